@@ -244,8 +244,25 @@ impl Drop for Cluster {
 
 /// Exit code and standard error output of a daemon that does not start.
 fn refused(config: &Path) -> (Option<i32>, String) {
-    let output = Command::new(DAEMON).arg("--config").arg(config).output().unwrap();
-    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    refused_with(&[], config)
+}
+
+/// The same with further arguments. One that starts after all is ended, and has no code.
+fn refused_with(arguments: &[&str], config: &Path) -> (Option<i32>, String) {
+    let log = config.with_extension("refusal");
+    let mut daemon = Command::new(DAEMON)
+        .args(arguments)
+        .arg("--config")
+        .arg(config)
+        .stderr(fs::File::create(&log).unwrap())
+        .spawn()
+        .unwrap();
+    let start = Instant::now();
+    while daemon.try_wait().unwrap().is_none() && start.elapsed() < PATIENCE {
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
+    daemon.kill().ok();
+    (daemon.wait().unwrap().code(), fs::read_to_string(log).unwrap())
 }
 
 fn others(member: u8) -> Vec<u8> {
@@ -533,33 +550,40 @@ fn a_corrupt_log_is_refused_with_its_offset_and_the_others_carry_on() {
     let mut cluster = Cluster::started(76);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let victim = others(owner)[0];
+    cluster.wait("the owner hear that it has stored something", || {
+        let members = cluster.cluster_status(owner)?.members;
+        let seen = members.into_iter().find(|info| info.member == u64::from(victim))?;
+        seen.matched_index.filter(|index| *index > 0)
+    });
     cluster.kill(victim);
     let data = cluster.path(&format!("data-{victim}"));
-    let segment = fs::read_dir(&data)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .find(|path| path.extension().is_some_and(|extension| extension == "hfl"))
-        .unwrap();
-    let mut bytes = fs::read(&segment).unwrap();
-    bytes[60] ^= 0x80;
-    fs::write(&segment, &bytes).unwrap();
+    // Every segment: killed while it began its log anew, a member has two and needs only one.
+    let files = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
+    let segments = files.filter(|path| path.extension().is_some_and(|ending| ending == "hfl"));
+    let damage = |segment: PathBuf| {
+        let mut bytes = fs::read(&segment).unwrap();
+        *bytes.get_mut(60)? ^= 0x80;
+        fs::write(&segment, &bytes).unwrap();
+        Some((segment, bytes))
+    };
+    let damaged: Vec<_> = segments.filter_map(damage).collect();
 
     let (code, complaint) = refused(&cluster.config(victim));
-    assert_eq!(code, Some(1));
+    assert_eq!(code, Some(1), "{complaint}");
     assert!(complaint.contains("is damaged at byte"), "{complaint}");
-    assert_eq!(fs::read(&segment).unwrap(), bytes, "left as it was");
+    for (segment, bytes) in damaged {
+        assert_eq!(fs::read(segment).unwrap(), bytes, "left as it was");
+    }
     let rest = others(victim);
     assert_eq!(cluster.wait_for_owner(&rest), owner);
 
     // Emptied, it would have forgotten what it promised; the others know better.
     fs::remove_dir_all(&data).unwrap();
     let (code, complaint) = refused(&cluster.config(victim));
-    assert_eq!(code, Some(1));
+    assert_eq!(code, Some(1), "{complaint}");
     assert!(complaint.contains("its disk lost data"), "{complaint}");
-    let mut again = Command::new(DAEMON);
-    let again = again.args(["--final-code", "78", "--config"]).arg(cluster.config(victim));
-    let left_alone = again.output().unwrap().status.code();
-    assert_eq!(left_alone, Some(78), "a service manager can tell that no restart helps");
+    let (left_alone, complaint) = refused_with(&["--final-code", "78"], &cluster.config(victim));
+    assert_eq!(left_alone, Some(78), "a service manager can tell no restart helps: {complaint}");
     assert_eq!(cluster.wait_for_owner(&rest), owner);
 }
 
