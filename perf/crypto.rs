@@ -366,10 +366,11 @@ impl Units {
 
 fn candidates(algorithm: AeadAlgorithm, ipsec_mb: Option<&str>) -> Vec<Box<dyn Candidate>> {
     let mut candidates: Vec<Box<dyn Candidate>> = Vec::new();
-    // ChaCha20-Poly1305 is the same at every level that has vectors.
+    // ChaCha20-Poly1305 does not ask for VAES.
     let is_told_apart = |level: Level| {
         algorithm != AeadAlgorithm::ChaCha20Poly1305
-            || [Level::chosen(), Level::Portable].contains(&level)
+            || level != Level::Aesni
+            || level == Level::chosen()
     };
     let is_gcm = AeadAlgorithm::GCM.contains(&algorithm);
     let portable = if is_gcm { "aes-gcm" } else { "chacha20poly1305" };

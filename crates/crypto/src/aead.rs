@@ -233,7 +233,7 @@ impl Cipher {
             #[cfg(target_arch = "x86_64")]
             AeadAlgorithm::ChaCha20Poly1305
                 if level != Level::Portable
-                    && let Some(key) = simd::ChaChaKey::new(key) =>
+                    && let Some(key) = simd::ChaChaKey::new(level, key) =>
             {
                 Self::Lanes(key)
             }

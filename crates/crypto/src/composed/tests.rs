@@ -89,16 +89,20 @@ struct Sample {
     octets: Vec<u8>,
 }
 
+fn random_key(rng: &mut ChaCha8Rng, level: Level, composition: Composition) -> Pair {
+    let mut key = vec![0; composition.key_len()];
+    rng.fill_bytes(&mut key);
+    let at = |level| ComposedKey::new(level, composition, &key).expect("the length is right");
+    Pair { tested: at(level), oracle: at(Level::Portable) }
+}
+
 fn random_keys(rng: &mut ChaCha8Rng, level: Level, count: usize) -> Vec<Pair> {
     let all: Vec<Composition> = Composition::all().collect();
     let pair = |_| {
         let composition = all[rng.next_u32() as usize % all.len()];
-        let mut key = vec![0; composition.key_len()];
-        rng.fill_bytes(&mut key);
-        let at = |level| ComposedKey::new(level, composition, &key).expect("the length is right");
-        let tested =
-            if rng.next_u32().is_multiple_of(2) { at(level) } else { without_sha(at(level)) };
-        Pair { tested, oracle: at(Level::Portable) }
+        let Pair { tested, oracle } = random_key(rng, level, composition);
+        let tested = if rng.next_u32().is_multiple_of(2) { tested } else { without_sha(tested) };
+        Pair { tested, oracle }
     };
     (0..count).map(pair).collect()
 }
@@ -166,6 +170,22 @@ fn every_level_does_what_the_crates_do_at_every_length() {
             // With lengths that no packet of theirs has, and too short for what is around the data.
             let data = (0..=300).chain([1408, 1424, 8992]).map(|data| len_of(composition, data));
             agrees(&mut rng, &keys, (0..80).chain(data), "one key");
+        }
+    }
+}
+
+/// Packets go abreast only where many are of one kind, which those of a mixture seldom are.
+#[test]
+fn every_level_does_what_the_crates_do_with_many_keys_of_one_kind() {
+    let mut rng = ChaCha8Rng::seed_from_u64(2);
+    let of_cbc = || Composition::all().filter(|composition| !composition.mode.is_ctr());
+    let levels = available().filter(|level| !is_emulated(*level));
+    for (level, composition) in levels.flat_map(|level| of_cbc().map(move |it| (level, it))) {
+        let keys: Vec<Pair> = (0..20).map(|_| random_key(&mut rng, level, composition)).collect();
+        for count in [1, 7, 16, 17, 64] {
+            let blocks = (0..count).map(|at| [4, 5, 5, 36, 40][at % 5] + at % 3);
+            let lens = blocks.map(|blocks| len_of(composition, 16 * blocks));
+            agrees(&mut rng, &keys, lens, &format!("{level}, {count} packets"));
         }
     }
 }

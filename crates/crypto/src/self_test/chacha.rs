@@ -4,8 +4,9 @@ use super::{NONCE, check};
 use crate::jobs::{self, OpenJob, SealJob};
 use crate::{AeadAlgorithm, AeadKey, CryptoError, Level, TAG_LEN};
 
-/// Lengths around blocks of either part, the last one beyond eight blocks of the cipher.
-const LENS: &[usize] = &[0, 1, 16, 63, 64, 65, 100, 448, 449, 700];
+/// Lengths around blocks of either part: so many short ones that they go abreast where the processor can, and long ones
+/// that do not, the last one beyond eight blocks of the cipher.
+const LENS: &[usize] = &[0, 1, 16, 63, 64, 65, 100, 127, 128, 129, 150, 448, 449, 700];
 const AAD: &[u8] = b"eight by";
 
 /// Seals a burst of packets with different lengths and two keys, and opens it with one of them forged.

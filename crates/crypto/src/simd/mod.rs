@@ -7,9 +7,9 @@
 //!         └─ single: 128 bits (AES-NI) ───────────── one after the other
 //! ```
 //!
-//! The only module of this crate with `unsafe` code: in `assembly`, `blocks`, `words`, the `rounds` and the `vector` modules
+//! The only module of this crate with `unsafe` code: in `abreast`, `assembly`, `blocks`, `words`, the `rounds` and the `vector` modules
 //! (assembly on registers and round keys, prefetching, loads and stores whose extent a slice or an array proves), in
-//! `composed::encrypt` (packets side by side, each taken out of its job, by the addresses of their blocks), and
+//! `composed::encrypt` and `composed::wide_cbc` (packets side by side, each taken out of its job, by the addresses of their blocks), and
 //! where code with these instructions is called from code without: an [`OwnKey`] cannot be made on a processor that
 //! lacks one of those of its width. Unit tests have `emulation` besides, with `unsafe` code of its own: by it they run
 //! the kernels for VAES on every processor that has vectors as wide.
@@ -18,6 +18,7 @@
 //! packets share a key. What was left in registers and on the stack is not wiped.
 #![allow(unsafe_code, reason = "vector instructions; each block says why it is sound")]
 
+mod abreast;
 mod alike;
 mod assembly;
 mod blocks;

@@ -11,7 +11,7 @@ pub(super) const LANES: usize = 8;
 pub(super) const BLOCK_LEN: usize = 64;
 
 /// "expand 32-byte k".
-const CONSTANTS: [u32; 4] = [0x6170_7865, 0x3320_646E, 0x7962_2D32, 0x6B20_6574];
+pub(super) const CONSTANTS: [u32; 4] = [0x6170_7865, 0x3320_646E, 0x7962_2D32, 0x6B20_6574];
 
 /// Orders of octets that turn each word to the left by 16 bits, and by 8.
 #[repr(C, align(32))]

@@ -1,5 +1,5 @@
 //! ChaCha20-Poly1305 (RFC 8439) over bursts: eight blocks of the key stream side by side, whatever packets they belong
-//! to, and tags of two packets in turns.
+//! to, and tags of two packets in turns. With AVX-512 packets of about one length go sixteen at a time instead: `wide`.
 //!
 //! ```text
 //!   jobs ─ one-time keys, a block of each packet ─┬─ to seal: key stream, then tags
@@ -8,12 +8,16 @@
 
 mod blocks;
 mod poly1305;
+mod wide;
+mod wide_poly1305;
 
 use std::arch::x86_64::*;
 
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::job::{Expanded, Job};
+use super::width::{Wide, Width};
+use crate::Level;
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
 use blocks::{BLOCK_LEN, Halves, LANES, States, key_stream};
 use poly1305::tags;
@@ -25,17 +29,22 @@ const TAGS: usize = 2;
 
 /// A key for these kernels, wiped when dropped; and the proof that this processor has their instructions.
 #[derive(Zeroize, ZeroizeOnDrop)]
-pub(crate) struct ChaChaKey([u8; 32]);
+pub(crate) struct ChaChaKey {
+    octets: [u8; 32],
+    /// Whether it has those for vectors of 512 bits, too.
+    is_wide: bool,
+}
 
 impl ChaChaKey {
     /// Takes a key of 32 octets; `None` for others, and without the instructions.
-    pub(crate) fn new(key: &[u8]) -> Option<Box<Self>> {
+    pub(crate) fn new(level: Level, key: &[u8]) -> Option<Box<Self>> {
         if key.len() != 32 || !std::arch::is_x86_feature_detected!("avx2") {
             return None;
         }
+        let is_wide = level == Level::Vaes512 && Wide::is_available() && wide::is_available();
         // In its place from the beginning: a move would leave a copy behind.
-        let mut own = Box::new(Self([0; 32]));
-        own.0.copy_from_slice(key);
+        let mut own = Box::new(Self { octets: [0; 32], is_wide });
+        own.octets.copy_from_slice(key);
         Some(own)
     }
 
@@ -63,7 +72,7 @@ fn one(
 ) -> [u8; TAG_LEN] {
     let mut states = States::new();
     for lane in 0..LANES {
-        states.set_key(lane, &key.0);
+        states.set_key(lane, &key.octets);
         states.set_nonce(lane, nonce);
         states.set_counter(lane, lane as u32);
     }
@@ -133,8 +142,10 @@ fn add_block(block: &mut [u8; BLOCK_LEN], stream: &[Halves; 2], lane: usize) {
 pub(super) fn run<J: Job>(jobs: &mut [J]) {
     for part in jobs.chunks_mut(PART) {
         let (mut order, mut count) = ([0_u64; PART], 0);
+        let mut is_wide = false;
         for (at, job) in part.iter_mut().enumerate() {
-            if job.key().chacha().is_some() {
+            if let Some(key) = job.key().chacha() {
+                is_wide |= key.is_wide;
                 // Packets of about the same length follow one another.
                 order[count] = (job.data_len() as u64) << 8 | at as u64;
                 count += 1;
@@ -142,15 +153,17 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
                 job.run_alone();
             }
         }
-        let order = &mut order[..count];
+        let mut order = &mut order[..count];
+        order.sort_unstable();
+        if is_wide {
+            // SAFETY: there is a key for these kernels, so the instructions are there.
+            order = unsafe { wide::run(part, order) };
+        }
         match order {
             [] => {}
             [one] => part.iter_mut().skip(*one as usize % PART).take(1).for_each(Job::run_alone),
-            _ => {
-                order.sort_unstable();
-                // SAFETY: there are keys for these kernels, so the instructions are there.
-                unsafe { run_part(part, order) };
-            }
+            // SAFETY: as above.
+            _ => unsafe { run_part(part, order) },
         }
     }
 }
@@ -195,15 +208,7 @@ fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; PAR
         let [key, other] = both.map(|at| &keys[at]);
         let tags: [_; TAGS] = tags([key, other], [a.aad(), b.aad()], [a.data(), b.data()]);
         for (at, tag) in (from..order.len()).zip(tags) {
-            let job = &mut jobs[place(order[at])];
-            if let Some(place) = job.tag_mut() {
-                *place = tag;
-                continue;
-            }
-            let differing = u128::from_ne_bytes(tag) ^ u128::from_ne_bytes(*job.tag());
-            let ok = std::hint::black_box(differing) == 0;
-            job.opened(ok);
-            if ok {
+            if settle(&mut jobs[place(order[at])], tag) && !J::SEALS {
                 order[kept] = order[at];
                 kept += 1;
             }
@@ -211,6 +216,19 @@ fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; PAR
         from += TAGS;
     }
     kept
+}
+
+/// Writes the tag that belongs to a packet, or compares it with the one that came. Gives whether the packet has it now.
+#[inline(always)]
+fn settle<J: Job>(job: &mut J, tag: [u8; TAG_LEN]) -> bool {
+    if let Some(place) = job.tag_mut() {
+        *place = tag;
+        return true;
+    }
+    let differing = u128::from_ne_bytes(tag) ^ u128::from_ne_bytes(*job.tag());
+    let ok = std::hint::black_box(differing) == 0;
+    job.opened(ok);
+    ok
 }
 
 /// What each lane has for the next block.
@@ -227,7 +245,7 @@ impl Lanes {
         let Some(key) = job.key().chacha() else { return };
         if self.keys[lane] != key {
             self.keys[lane] = key;
-            self.states.set_key(lane, &key.0);
+            self.states.set_key(lane, &key.octets);
         }
         self.states.set_nonce(lane, job.nonce());
     }

@@ -130,11 +130,12 @@ impl Packet<'_> {
     }
 }
 
-/// Encrypts all packets, whose keys have so many rounds.
+/// Writes the IVs of all packets and encrypts them, whose keys have so many rounds.
 #[target_feature(enable = "avx2,aes")]
 pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const LANES: usize>(
     packets: &mut Packets<'_, '_, K>,
 ) {
+    write_ivs(packets);
     let Some(first) = packets.at(0).and_then(|job| packets.keys(job)) else { return };
     let zero = _mm_setzero_si128();
     let mut lanes = Lanes {
@@ -211,7 +212,7 @@ impl<const LANES: usize> Lanes<'_, LANES> {
 
 /// Writes the IVs of all packets: their numbers, encrypted.
 #[target_feature(enable = "avx2,aes")]
-pub(super) fn write_ivs<K: Vectors>(packets: &mut Packets<'_, '_, K>) {
+fn write_ivs<K: Vectors>(packets: &mut Packets<'_, '_, K>) {
     let mut next = 0;
     while let Some(first) = packets.at(next).and_then(|job| packets.keys(job)) {
         let mut keys = [&first.iv; VECTORS];

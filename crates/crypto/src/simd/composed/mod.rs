@@ -11,15 +11,18 @@
 //! | SHA-1, SHA-256 | 4 | SHA-NI |
 //! | the same | 8 | AVX2 |
 //! | SHA-384, SHA-512 | 4 | AVX2 |
+//! | all, where enough packets are of about one length | 16, or 8 | AVX-512 |
 
 mod decrypt;
 mod encrypt;
 mod hash;
+mod rounds;
 mod sha1;
 mod sha256;
-mod sha2_lanes;
 mod sha512;
 mod short_lanes;
+mod wide_cbc;
+mod wide_hash;
 
 use std::arch::x86_64::*;
 use std::mem;
@@ -28,7 +31,7 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::blocks::ask_for_later;
 use super::schedule::{RoundKeys, expand};
-use super::width::has_vector_aes;
+use super::width::{Lanes, Wide, Width, has_vector_aes};
 use crate::composition::{ComposedPacket, Composition};
 use crate::{IntegrityAlgorithm, Level};
 use decrypt::decrypt;
@@ -38,6 +41,7 @@ use sha1::Sha1Ni;
 use sha256::Sha256Ni;
 use sha512::{Sha384Lanes, Sha512Lanes};
 use short_lanes::{Sha1Lanes, Sha256Lanes};
+use wide_cbc::Fours;
 
 /// Repeats a block with a constant in it, written out: as a loop it is not always unrolled, and then vectors do not
 /// stay in registers.
@@ -152,8 +156,7 @@ pub(crate) struct CbcHmac {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Kind {
     composition: Composition,
-    /// Whether AES works on two blocks at once (VAES).
-    has_pairs: bool,
+    lanes: Lanes,
     /// Whether SHA-1 and SHA-256 have instructions of their own (SHA-NI).
     has_sha: bool,
 }
@@ -191,11 +194,12 @@ impl CbcHmac {
         };
         // SAFETY: the instructions were just found to be there.
         unsafe { schedule.expand_round_keys(cipher_key, iv_key) };
-        let kind = Kind {
-            composition,
-            has_pairs: level != Level::Aesni && has_vector_aes(),
-            has_sha: std::arch::is_x86_feature_detected!("sha"),
+        let lanes = match level {
+            Level::Vaes512 if Wide::is_available() => Lanes::Wide,
+            Level::Vaes512 | Level::Vaes256 if has_vector_aes() => Lanes::Narrow,
+            _ => Lanes::Single,
         };
+        let kind = Kind { composition, lanes, has_sha: std::arch::is_x86_feature_detected!("sha") };
         Some(Self { schedule, kind })
     }
 
@@ -335,6 +339,19 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
     }
 
     fn hash<const SEALS: bool>(&mut self) {
+        let Self { kind, order, count, .. } = *self;
+        let mut left = Packets { jobs: self.jobs, kind, order, count };
+        if kind.lanes == Lanes::Wide {
+            // SAFETY: the instructions were found to be there when the keys were made.
+            unsafe { wide_hash::run::<K, SEALS>(&mut left) };
+        }
+        if left.count > 0 {
+            left.hash_in_turns::<SEALS>();
+        }
+    }
+
+    /// By the kernels whose lanes take the next packet as soon as they have done with one.
+    fn hash_in_turns<const SEALS: bool>(&mut self) {
         use IntegrityAlgorithm::{HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256};
         match (self.kind.composition.integrity, self.kind.has_sha) {
             (HmacSha1_96, true) => hash::run::<Sha1Ni, K, SEALS, _, _>(self),
@@ -346,30 +363,24 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         }
     }
 
+    /// Seals or opens all, whose keys have so many rounds.
     #[target_feature(enable = "avx2,aes")]
-    fn seal(&mut self) {
-        encrypt::write_ivs(self);
-        match (self.kind.has_pairs, self.kind.composition.mode.aes_key_len()) {
-            (true, 16) => encrypt::<Pairs, K, 10, _>(self),
-            (true, 24) => encrypt::<Pairs, K, 12, _>(self),
-            (true, _) => encrypt::<Pairs, K, 14, _>(self),
-            (false, 16) => encrypt::<Singles, K, 10, _>(self),
-            (false, 24) => encrypt::<Singles, K, 12, _>(self),
-            (false, _) => encrypt::<Singles, K, 14, _>(self),
+    fn run<const ROUNDS: usize>(&mut self, seals: bool) {
+        if seals {
+            match self.kind.lanes {
+                // SAFETY: the instructions were found to be there when the keys were made.
+                Lanes::Wide => unsafe { wide_cbc::encrypt::<K, ROUNDS>(self) },
+                Lanes::Narrow => encrypt::<Pairs, K, ROUNDS, _>(self),
+                Lanes::Single => encrypt::<Singles, K, ROUNDS, _>(self),
+            }
+            return self.hash::<true>();
         }
-        self.hash::<true>();
-    }
-
-    fn open(&mut self) {
         self.hash::<false>();
         self.refuse_forged();
-        match (self.kind.has_pairs, self.kind.composition.mode.aes_key_len()) {
-            (true, 16) => decrypt::<Pairs, K, 10>(self),
-            (true, 24) => decrypt::<Pairs, K, 12>(self),
-            (true, _) => decrypt::<Pairs, K, 14>(self),
-            (false, 16) => decrypt::<Singles, K, 10>(self),
-            (false, 24) => decrypt::<Singles, K, 12>(self),
-            (false, _) => decrypt::<Singles, K, 14>(self),
+        match self.kind.lanes {
+            Lanes::Wide => decrypt::<Fours, K, ROUNDS>(self),
+            Lanes::Narrow => decrypt::<Pairs, K, ROUNDS>(self),
+            Lanes::Single => decrypt::<Singles, K, ROUNDS>(self),
         }
     }
 }
@@ -443,8 +454,13 @@ fn run_part<K: Vectors>(jobs: &mut [ComposedPacket<'_, K>], seals: bool) {
             order[..count].sort_unstable_by_key(|at| std::cmp::Reverse(len(at)));
         }
         let mut packets = Packets { jobs, kind, order, count };
+        let run = match kind.composition.mode.aes_key_len() {
+            16 => Packets::run::<10>,
+            24 => Packets::run::<12>,
+            _ => Packets::run::<14>,
+        };
         // SAFETY: there is a key for these kernels, so the instructions are there.
-        unsafe { if seals { packets.seal() } else { packets.open() } };
+        unsafe { run(&mut packets, seals) };
     }
 }
 

@@ -3,14 +3,14 @@
 use std::arch::x86_64::*;
 
 use super::hash::Hash;
-use super::sha2_lanes::sha2_lanes;
+use super::rounds::{compress_by, sha2_rounds};
 use super::{load_wide, store_wide};
 
 /// Messages side by side.
 const LANES: usize = 4;
 
 /// Constants of the rounds (FIPS 180-4, section 4.2.3).
-static CONSTANTS: [u64; 80] = [
+pub(super) static CONSTANTS: [u64; 80] = [
     0x428a_2f98_d728_ae22,
     0x7137_4491_23ef_65cd,
     0xb5c0_fbcf_ec4d_3b2f,
@@ -153,14 +153,11 @@ impl Hash<LANES, 128> for Sha384Lanes {
     }
 }
 
-sha2_lanes! {
-    u64, i64, 4, 128, 5, CONSTANTS.as_chunks::<16>().0,
-    add _mm256_add_epi64, set _mm256_set1_epi64x,
-    right _mm256_srli_epi64, left _mm256_slli_epi64, bits 64,
-    sums [28 34 39] [14 18 41],
-    words [1 8 7] [19 61 6],
-    words_of, to_vectors
+sha2_rounds! {
+    sha512 rounds, "avx2", __m256i, ymm_reg, _mm256_add_epi64, _mm256_set1_epi64x,
+    _mm256_srli_epi64, _mm256_slli_epi64, _mm256_or_si256, _mm256_xor_si256, _mm256_and_si256
 }
+compress_by!(compress, rounds, u64, 4, 128);
 
 /// Rows become columns.
 #[inline]

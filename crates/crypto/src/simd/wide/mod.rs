@@ -3,7 +3,7 @@
 mod counters;
 mod keys;
 mod lockstep;
-mod vector;
+pub(super) mod vector;
 mod whole;
 
 use std::arch::x86_64::*;

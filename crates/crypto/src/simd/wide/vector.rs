@@ -8,7 +8,7 @@ use std::arch::x86_64::*;
 use crate::simd::blocks::{POLYNOMIAL, SWAP_HALVES, load_block, reversal, store_block};
 
 /// Octets of a vector: four blocks.
-pub(super) const VECTOR: usize = 64;
+pub(in crate::simd) const VECTOR: usize = 64;
 
 /// Third operand of a ternary operation: all three exclusive-ored.
 const XOR3: i32 = 0x96;
@@ -16,7 +16,7 @@ const XOR3: i32 = 0x96;
 /// Reads a whole vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(super) fn load(from: &[u8; VECTOR]) -> __m512i {
+pub(in crate::simd) fn load(from: &[u8; VECTOR]) -> __m512i {
     // SAFETY: the reference covers the 64 octets read, and the load takes any alignment.
     unsafe { _mm512_loadu_si512(from.as_ptr().cast()) }
 }
@@ -24,7 +24,7 @@ pub(super) fn load(from: &[u8; VECTOR]) -> __m512i {
 /// Writes a whole vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(super) fn store(into: &mut [u8; VECTOR], vector: __m512i) {
+pub(in crate::simd) fn store(into: &mut [u8; VECTOR], vector: __m512i) {
     // SAFETY: the reference covers the 64 octets written, and the store takes any alignment.
     unsafe { _mm512_storeu_si512(into.as_mut_ptr().cast(), vector) }
 }
@@ -40,7 +40,7 @@ pub(super) fn load_blocks(from: &[[u8; 16]; 4]) -> __m512i {
 /// One block in all four places.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(super) fn broadcast(from: &[u8; 16]) -> __m512i {
+pub(in crate::simd) fn broadcast(from: &[u8; 16]) -> __m512i {
     _mm512_broadcast_i32x4(load_block(from))
 }
 
@@ -73,7 +73,7 @@ fn first(octets: usize) -> __mmask64 {
 /// Reads up to a vector; the rest is zero.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(super) fn load_part(from: &[u8]) -> __m512i {
+pub(in crate::simd) fn load_part(from: &[u8]) -> __m512i {
     let mask = first(from.len());
     // SAFETY: octets that the mask leaves out are not accessed, and it has no more than the slice.
     unsafe { _mm512_maskz_loadu_epi8(mask, from.as_ptr().cast()) }
@@ -82,7 +82,7 @@ pub(super) fn load_part(from: &[u8]) -> __m512i {
 /// Writes the first octets of a vector, as many as fit.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(super) fn store_part(into: &mut [u8], vector: __m512i) {
+pub(in crate::simd) fn store_part(into: &mut [u8], vector: __m512i) {
     let mask = first(into.len());
     // SAFETY: octets that the mask leaves out are not accessed, and it has no more than the slice.
     unsafe { _mm512_mask_storeu_epi8(into.as_mut_ptr().cast(), mask, vector) }
@@ -135,7 +135,7 @@ pub(super) fn load_short(from: &[u8]) -> __m128i {
 /// Reads a nonce; the counter behind it is zero.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(super) fn load_nonce(from: &[u8; 12]) -> __m128i {
+pub(in crate::simd) fn load_nonce(from: &[u8; 12]) -> __m128i {
     // SAFETY: the mask leaves all but the 12 octets of the reference out.
     unsafe { _mm_maskz_loadu_epi32(0b0111, from.as_ptr().cast()) }
 }

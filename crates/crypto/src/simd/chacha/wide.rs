@@ -1,0 +1,135 @@
+//! ChaCha20-Poly1305 (RFC 8439) of sixteen packets [abreast](crate::simd::abreast).
+
+use std::arch::x86_64::*;
+
+use super::blocks::{BLOCK_LEN, CONSTANTS};
+use super::wide_poly1305::tags;
+use super::{place, settle};
+use crate::simd::abreast::{keep_lanes_busy, put_row, row, transpose_sixteen};
+use crate::simd::job::{Expanded, Job};
+use crate::simd::wide::vector::{load_nonce, load_part};
+
+/// Packets side by side.
+pub(super) const LANES: usize = 16;
+/// With fewer lanes busy the narrower kernels are faster, which fill theirs with blocks of any packets.
+const BUSY_LANES_MIN: usize = 5;
+
+/// One word of each packet's state, for all sixteen words.
+type States = [__m512i; 16];
+
+/// Whether this processor has the instructions, beyond those of its level.
+pub(super) fn is_available() -> bool {
+    std::arch::is_x86_feature_detected!("avx512ifma")
+}
+
+/// Runs the jobs of the order, the shortest first, that are worth it. Moves the others to its end, and gives them.
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+pub(super) fn run<'o, J: Job>(jobs: &mut [J], order: &'o mut [u64]) -> &'o mut [u64] {
+    let (mut end, mut left_from) = (order.len(), order.len());
+    while end > 0 {
+        let group = &order[end.saturating_sub(LANES)..end];
+        // One more block for the one-time key.
+        let steps = group.iter().map(|job| jobs[place(*job)].data_len().div_ceil(BLOCK_LEN) + 1);
+        if keep_lanes_busy(steps, BUSY_LANES_MIN) {
+            run_group(jobs, group);
+            end -= group.len();
+        } else {
+            (end, left_from) = (end - 1, left_from - 1);
+            order[left_from] = order[end];
+        }
+    }
+    &mut order[left_from..]
+}
+
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+fn run_group<J: Job>(jobs: &mut [J], group: &[u64]) {
+    let states = states_of(jobs, group);
+    let [a, b, c, d, e, f, g, h, ..] = block(&states, 0);
+    if J::SEALS {
+        add_streams(&states, jobs, group);
+    }
+    let (mut aad, mut data) = ([&[][..]; LANES], [&[][..]; LANES]);
+    for ((aad, data), job) in aad.iter_mut().zip(&mut data).zip(group) {
+        let job = &jobs[place(*job)];
+        (*aad, *data) = (job.aad(), job.data());
+    }
+    let tags = tags(&[a, b, c, d, e, f, g, h], &aad, &data);
+    let mut authentic = [NOBODY; LANES];
+    for ((job, tag), authentic) in group.iter().zip(tags).zip(&mut authentic) {
+        if settle(&mut jobs[place(*job)], tag) {
+            *authentic = *job;
+        }
+    }
+    if !J::SEALS {
+        add_streams(&states, jobs, &authentic);
+    }
+}
+
+/// In the place of a job that a lane has not.
+const NOBODY: u64 = u64::MAX;
+
+/// What each packet's blocks begin with (section 2.3), but for the counter.
+#[inline]
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+fn states_of<J: Job>(jobs: &[J], group: &[u64]) -> States {
+    let mut rows = [_mm512_setzero_si512(); LANES];
+    for (row, job) in rows.iter_mut().zip(group) {
+        let job = &jobs[place(*job)];
+        let Some(key) = job.key().chacha() else { continue };
+        *row = _mm512_inserti32x4::<2>(load_part(&key.octets), load_nonce(job.nonce()));
+    }
+    let columns = transpose_sixteen(&rows);
+    let mut states = [_mm512_setzero_si512(); 16];
+    for (word, constant) in states.iter_mut().zip(CONSTANTS) {
+        *word = _mm512_set1_epi32(constant.cast_signed());
+    }
+    states[4..12].copy_from_slice(&columns[..8]);
+    states[13..].copy_from_slice(&columns[8..11]);
+    states
+}
+
+/// The block of this number of each packet's key stream, word by word.
+#[inline]
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+fn block(states: &States, counter: u32) -> States {
+    let counter = _mm512_set1_epi32(counter.cast_signed());
+    let mut x = *states;
+    x[12] = counter;
+    macro_rules! add_and_turn {
+        ([$($a:literal $b:literal $d:literal),*], $by:literal) => {
+            $(
+                x[$a] = _mm512_add_epi32(x[$a], x[$b]);
+                x[$d] = _mm512_rol_epi32::<$by>(_mm512_xor_si512(x[$d], x[$a]));
+            )*
+        };
+    }
+    for _ in 0..10 {
+        add_and_turn!([0 4 12, 1 5 13, 2 6 14, 3 7 15], 16);
+        add_and_turn!([8 12 4, 9 13 5, 10 14 6, 11 15 7], 12);
+        add_and_turn!([0 4 12, 1 5 13, 2 6 14, 3 7 15], 8);
+        add_and_turn!([8 12 4, 9 13 5, 10 14 6, 11 15 7], 7);
+        add_and_turn!([0 5 15, 1 6 12, 2 7 13, 3 4 14], 16);
+        add_and_turn!([10 15 5, 11 12 6, 8 13 7, 9 14 4], 12);
+        add_and_turn!([0 5 15, 1 6 12, 2 7 13, 3 4 14], 8);
+        add_and_turn!([10 15 5, 11 12 6, 8 13 7, 9 14 4], 7);
+    }
+    for (at, (x, start)) in x.iter_mut().zip(states).enumerate() {
+        *x = _mm512_add_epi32(*x, if at == 12 { counter } else { *start });
+    }
+    x
+}
+
+/// Adds each lane's key stream to the data of its job.
+#[inline]
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+fn add_streams<J: Job>(states: &States, jobs: &mut [J], group: &[u64]) {
+    let lanes = || group.iter().enumerate().filter(|(_, job)| **job != NOBODY);
+    let longest = lanes().map(|(_, job)| jobs[place(*job)].data_len()).max().unwrap_or(0);
+    for (counter, from) in (1..).zip((0..longest).step_by(BLOCK_LEN)) {
+        let stream = transpose_sixteen(&block(states, counter));
+        for (lane, job) in lanes() {
+            let data = jobs[place(*job)].data_mut();
+            put_row(data, from, _mm512_xor_si512(row(data, from), stream[lane]));
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! HMAC (RFC 2104) of packets [abreast](crate::simd::abreast): sixteen with SHA-1 and SHA-256, eight with SHA-384 and
+//! SHA-512.
+//!
+//! Nothing is copied and no state leaves its vectors: padding is put into the last rows as they are read, and the
+//! columns that the inner hash ends with are the words of the outer one's block.
+
+use std::arch::x86_64::*;
+
+use super::rounds::{sha1_rounds, sha2_rounds};
+use super::{PART, Packets, Vectors, unrolled};
+use crate::IntegrityAlgorithm::{
+    self, HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256,
+};
+use crate::simd::abreast::{keep_lanes_busy, load_eight, row, transpose_eight, transpose_sixteen};
+use crate::simd::wide::vector::{VECTOR, load, store};
+
+sha1_rounds! {
+    sha1, "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2", __m512i, zmm_reg, _mm512_add_epi32, _mm512_set1_epi32,
+    _mm512_srli_epi32, _mm512_slli_epi32, _mm512_or_si512, _mm512_xor_si512, _mm512_and_si512
+}
+
+sha2_rounds! {
+    sha256 sha256, "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2", __m512i, zmm_reg, _mm512_add_epi32, _mm512_set1_epi32,
+    _mm512_srli_epi32, _mm512_slli_epi32, _mm512_or_si512, _mm512_xor_si512, _mm512_and_si512
+}
+
+sha2_rounds! {
+    sha512 sha512, "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2", __m512i, zmm_reg, _mm512_add_epi64, _mm512_set1_epi64,
+    _mm512_srli_epi64, _mm512_slli_epi64, _mm512_or_si512, _mm512_xor_si512, _mm512_and_si512
+}
+
+/// Lanes of the hashes whose words have 32 bits; the others have half as many.
+const LANES_MAX: usize = 16;
+
+/// A message with its padding (FIPS 180-4, section 5.1), whose length is a multiple of eight octets, as in ESP.
+#[derive(Clone, Copy, Default)]
+struct Padded<'a> {
+    octets: &'a [u8],
+    /// The eight octets behind these: what is hashed and not in the packet, and the bit that ends a message.
+    end: [u8; 8],
+    /// The last eight octets of all: how many bits were hashed, the key's block among them.
+    length: [u8; 8],
+    /// Rows of all this.
+    rows: usize,
+}
+
+impl<'a> Padded<'a> {
+    #[inline(always)]
+    fn new((octets, behind): (&'a [u8], Option<[u8; 4]>), block_len: usize) -> Self {
+        let (end, len) = match behind {
+            Some([a, b, c, d]) => ([a, b, c, d, 0x80, 0, 0, 0], octets.len() + 4),
+            None => ([0x80, 0, 0, 0, 0, 0, 0, 0], octets.len()),
+        };
+        let length = (8 * (block_len + len) as u64).to_be_bytes();
+        let rows = (octets.len() + 8 + block_len / 8).next_multiple_of(block_len) / VECTOR;
+        Self { octets, end, length, rows }
+    }
+
+    /// The row of this number; behind the last one it is of no use.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn row(&self, number: usize) -> __m512i {
+        let from = VECTOR * number;
+        if let Some(whole) = self.octets.get(from..).and_then(<[u8]>::first_chunk) {
+            return load(whole);
+        }
+        let has_end = self.octets.len() / VECTOR == number;
+        let end_at = u8::from(has_end) << (self.octets.len() % VECTOR / 8);
+        let length_at = u8::from(number + 1 == self.rows) << 7;
+        let ended =
+            _mm512_mask_set1_epi64(row(self.octets, from), end_at, i64::from_ne_bytes(self.end));
+        _mm512_mask_set1_epi64(ended, length_at, i64::from_ne_bytes(self.length))
+    }
+}
+
+/// A hash as it lies in lanes: in sixteen, or with `LONG` words in eight.
+#[derive(Clone, Copy)]
+struct Hash<const LONG: bool>(IntegrityAlgorithm);
+
+impl<const LONG: bool> Hash<LONG> {
+    const LANES: usize = if LONG { LANES_MAX / 2 } else { LANES_MAX };
+    const WORD_LEN: usize = VECTOR / Self::LANES;
+    const BLOCK_LEN: usize = 16 * Self::WORD_LEN;
+    /// Rows of each message that a block is.
+    const ROWS: usize = Self::BLOCK_LEN / VECTOR;
+
+    /// Words that come out.
+    const fn output_words(self) -> usize {
+        match self.0 {
+            HmacSha1_96 => 5,
+            HmacSha384_192 => 6,
+            HmacSha256_128 | HmacSha512_256 => 8,
+        }
+    }
+
+    /// With fewer lanes busy the narrower kernels are faster: SHA-NI above all, of which SHA-256 has the most.
+    const fn busy_lanes_min(self) -> usize {
+        match self.0 {
+            HmacSha1_96 => 4,
+            HmacSha256_128 => 10,
+            HmacSha384_192 | HmacSha512_256 => 1,
+        }
+    }
+
+    #[inline(never)]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn compress(self, states: &mut [__m512i; 8], words: &[__m512i; 16]) {
+        match self.0 {
+            _ if LONG => sha512(states, *words),
+            HmacSha1_96 => sha1(states, *words),
+            _ => sha256(states, *words),
+        }
+    }
+
+    /// Rows become columns; of long words the first eight rows and the others each by themselves.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn transpose(rows: &[__m512i; 16]) -> [__m512i; 16] {
+        if !LONG {
+            return transpose_sixteen(rows);
+        }
+        let mut columns = *rows;
+        for eight in columns.as_chunks_mut().0 {
+            *eight = transpose_eight(eight);
+        }
+        columns
+    }
+
+    /// The same words with their octets the other way round.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn swapped(words: __m512i) -> __m512i {
+        let order = match LONG {
+            true => _mm_set_epi64x(0x0809_0A0B_0C0D_0E0F, 0x0001_0203_0405_0607),
+            false => _mm_set_epi64x(0x0C0D_0E0F_0809_0A0B, 0x0405_0607_0001_0203),
+        };
+        _mm512_shuffle_epi8(words, _mm512_broadcast_i32x4(order))
+    }
+
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn in_every_lane(word: u64) -> __m512i {
+        if LONG { _mm512_set1_epi64(word.cast_signed()) } else { _mm512_set1_epi32(word as i32) }
+    }
+
+    /// The states behind the keys, for the message and for the hash around it.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn keyed<K: Vectors>(packets: &Packets<'_, '_, K>, jobs: &[u16]) -> [[__m512i; 8]; 2] {
+        let mut rows = [_mm512_setzero_si512(); 16];
+        for (lane, job) in jobs.iter().enumerate().take(Self::LANES) {
+            let Some(keys) = packets.keys(usize::from(*job)) else { continue };
+            let (inner, outer) = (load_eight(&keys.inner), load_eight(&keys.outer));
+            if LONG {
+                (rows[lane], rows[8 + lane]) = (inner, outer);
+            } else {
+                let inner = _mm512_castsi256_si512(_mm512_cvtepi64_epi32(inner));
+                rows[lane] = _mm512_inserti64x4::<1>(inner, _mm512_cvtepi64_epi32(outer));
+            }
+        }
+        let [a, b, c, d, e, f, g, h, outer @ ..] = Self::transpose(&rows);
+        [[a, b, c, d, e, f, g, h], outer]
+    }
+
+    /// Takes all of each message into its lane of the states.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn take_messages(self, states: &mut [__m512i; 8], messages: &[Padded<'_>; LANES_MAX]) {
+        let messages = &messages[..Self::LANES];
+        let longest = messages.iter().map(|message| message.rows).max().unwrap_or(0);
+        let common = messages.iter().map(|message| message.octets.len()).min().unwrap_or(0);
+        let common = common / Self::BLOCK_LEN * Self::ROWS;
+        // As long as all lanes have whole blocks, none needs a look of its own.
+        for first in (0..common).step_by(Self::ROWS) {
+            let mut rows = [_mm512_setzero_si512(); 16];
+            unrolled!(AT in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 => {
+                let whole = messages[AT % Self::LANES].octets.as_chunks().0;
+                rows[AT] = Self::swapped(load(&whole[first + AT / Self::LANES]));
+            });
+            self.compress(states, &Self::transpose(&rows));
+        }
+        for first in (common..longest).step_by(Self::ROWS) {
+            let mut rows = [_mm512_setzero_si512(); 16];
+            let mut busy = 0_u16;
+            for (lane, message) in messages.iter().enumerate() {
+                busy |= u16::from(first < message.rows) << lane;
+                for part in 0..Self::ROWS {
+                    rows[8 * part + lane] = Self::swapped(message.row(first + part));
+                }
+            }
+            let mut after = *states;
+            self.compress(&mut after, &Self::transpose(&rows));
+            for (state, after) in states.iter_mut().zip(after) {
+                *state = match LONG {
+                    true => _mm512_mask_mov_epi64(*state, busy as u8, after),
+                    false => _mm512_mask_mov_epi32(*state, busy, after),
+                };
+            }
+        }
+    }
+
+    /// Writes or compares the ICVs of as many packets as there are lanes, or of fewer.
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn run_group<K: Vectors, const SEALS: bool>(
+        self,
+        packets: &mut Packets<'_, '_, K>,
+        jobs: &[u16],
+    ) {
+        let [mut inner, mut outer] = Self::keyed(packets, jobs);
+        let mut messages = [Padded::default(); LANES_MAX];
+        // A lane without a packet does what another does; nobody asks for what comes out.
+        for (message, job) in messages.iter_mut().zip(jobs.iter().cycle()).take(Self::LANES) {
+            *message = Padded::new(packets.message(usize::from(*job)), Self::BLOCK_LEN);
+        }
+        self.take_messages(&mut inner, &messages);
+
+        let output = self.output_words();
+        let mut words = [_mm512_setzero_si512(); 16];
+        for (word, inner) in words.iter_mut().zip(inner).take(output) {
+            *word = inner;
+        }
+        words[output] = Self::in_every_lane(1 << (8 * Self::WORD_LEN - 1));
+        words[15] = Self::in_every_lane(8 * (Self::BLOCK_LEN + output * Self::WORD_LEN) as u64);
+        self.compress(&mut outer, &words);
+
+        let mut columns = [_mm512_setzero_si512(); 16];
+        // No ICV is longer than four words.
+        for (column, outer) in columns.iter_mut().zip(outer).take(4) {
+            *column = Self::swapped(outer);
+        }
+        for (job, row) in jobs.iter().zip(Self::transpose(&columns)) {
+            let mut output = [0; VECTOR];
+            store(&mut output, row);
+            packets.finish::<SEALS>(usize::from(*job), &output);
+        }
+    }
+
+    /// Does the packets that are worth it, and leaves the others in the order.
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn run<K: Vectors, const SEALS: bool>(self, packets: &mut Packets<'_, '_, K>) {
+        let order: [u16; PART] = packets.order;
+        let mut rest = order.get(..std::mem::take(&mut packets.count)).unwrap_or_default();
+        while let Some((longest, shorter)) = rest.split_first() {
+            let (group, behind) = rest.split_at(rest.len().min(Self::LANES));
+            let lens = || group.iter().map(|job| packets.message(usize::from(*job)).0.len());
+            // One more block for the end, and one for the outer hash.
+            let steps = lens().map(|len| len / Self::BLOCK_LEN + 2);
+            if keep_lanes_busy(steps, self.busy_lanes_min()) && lens().all(|len| len % 8 == 0) {
+                self.run_group::<K, SEALS>(packets, group);
+                rest = behind;
+            } else {
+                packets.order[packets.count] = *longest;
+                packets.count += 1;
+                rest = shorter;
+            }
+        }
+    }
+}
+
+/// Writes the ICVs of packets, or compares them and says so in their `ok`. Leaves those in the order that the narrower
+/// kernels are to do.
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+pub(super) fn run<K: Vectors, const SEALS: bool>(packets: &mut Packets<'_, '_, K>) {
+    match packets.kind.composition.integrity {
+        short @ (HmacSha1_96 | HmacSha256_128) => Hash::<false>(short).run::<K, SEALS>(packets),
+        long @ (HmacSha384_192 | HmacSha512_256) => Hash::<true>(long).run::<K, SEALS>(packets),
+    }
+}
