@@ -130,7 +130,9 @@ impl Port for LoopPort {
 
     fn rx(&mut self, into: &mut Burst) -> usize {
         assert!(into.is_empty(), "a worker receives into an empty burst");
-        *into = self.waiting.pop().unwrap_or_default();
+        if let Some(burst) = self.waiting.pop() {
+            *into = burst;
+        }
         into.len()
     }
 

@@ -230,7 +230,8 @@ impl<P: Port> Worker<P> {
         };
         nodes.begin(now);
         let mut packets = nodes.take_commands(judge, commands);
-        let context = nodes.take_stance(judge());
+        let mut context = judge();
+        nodes.take_stance(&mut context);
         nodes.give_up_reassembly(&context);
         nodes.give_up_fragments(&context);
         packets += nodes.receive(&context, Side::Outside);
@@ -289,19 +290,15 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Does what a handover asks for, and judges the packets of this poll.
-    fn take_stance<'a>(&mut self, context: Context<'a>) -> Context<'a> {
-        self.treat_ahead(&context);
-        let context = if self.handover.stance == Stance::Serving {
-            context
-        } else {
-            self.attend(&context);
-            let (lease, voice) = self.handover.judge(context.lease);
-            Context { lease, voice, ..context }
-        };
+    fn take_stance(&mut self, context: &mut Context<'_>) {
+        self.treat_ahead(context);
+        if self.handover.stance != Stance::Serving {
+            self.attend(context);
+            (context.lease, context.voice) = self.handover.judge(context.lease);
+        }
         if context.voice == LeaseState::Valid {
             self.io.mark_leased();
         }
-        context
     }
 
     /// Each command is judged by the lease as it is once the command has been taken: an announcement

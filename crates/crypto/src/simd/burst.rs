@@ -59,6 +59,10 @@ pub(super) struct Keys<'k> {
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
 pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
+    if jobs.len() < LOCKSTEP {
+        // SAFETY: the caller says that the instructions are there.
+        return jobs.iter_mut().for_each(|job| unsafe { alone::<W, J>(job) });
+    }
     let mut last = None;
     for job in jobs.iter().take(PREFETCH_JOBS) {
         prefetch::<W, J>(job, &mut last);

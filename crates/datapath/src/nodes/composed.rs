@@ -29,9 +29,10 @@ impl<P: Port> Nodes<P> {
         leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
         origin: Origin,
     ) {
-        let mut numbers = self.number::<K, true>(context, places, leaving, origin);
+        let mut numbers = ArrayVec::new();
+        self.number::<K, true>(context, places, leaving, origin, &mut numbers);
         self.seal_composed::<K>(context, places, &mut numbers, leaving);
-        self.send_numbered(context, places, numbers, leaving);
+        self.send_numbered(context, places, &mut numbers, leaving);
     }
 
     /// Makes ESP packets of all packets and seals them in one call, whatever SAs they belong to. Leaves the numbers of

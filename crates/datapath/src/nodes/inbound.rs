@@ -162,7 +162,8 @@ impl<P: Port> Nodes<P> {
         arriving: &mut ArrayVec<Arriving<P::Buf>, BURST>,
         origin: Origin,
     ) {
-        let places = self.find_inbound(context, spis, arriving, origin);
+        let mut places = Runs::new();
+        self.find_inbound(context, spis, arriving, origin, &mut places);
         let mut onward = OnwardBurst::new();
         // Algorithms with separate integrity are seldom, and their packets have lengths of their own; so are transport
         // mode and limits. A burst without any does not ask again.
@@ -207,9 +208,9 @@ impl<P: Port> Nodes<P> {
         spis: &Runs<u32>,
         arriving: &mut ArrayVec<Arriving<P::Buf>, BURST>,
         origin: Origin,
-    ) -> Runs<Option<Place>> {
+        places: &mut Runs<Option<Place>>,
+    ) {
         spis.keys().for_each(|spi| self.sad.approach_inbound(spi));
-        let mut places = Runs::new();
         let own = self.handoff.own();
         for (spi, packets) in spis.over(arriving) {
             // What another worker has is not looked for here: a long search where numbers are dense.
@@ -222,7 +223,6 @@ impl<P: Port> Nodes<P> {
                 }
             }
         }
-        places
     }
 
     /// A packet whose SA is not here: at another worker, or nowhere.

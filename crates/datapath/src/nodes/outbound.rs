@@ -7,7 +7,8 @@
 //!
 //! What can fail comes before numbers are taken: they are a granted resource. Only whether a buffer has room shows
 //! later, and then its number goes back.
-//! Each node goes over the whole burst before the next begins; see `inbound` for *touch*.
+//! Each node goes over the whole burst before the next begins; see `inbound` for *touch*. Nodes fill lists that they are
+//! given: one that is returned is copied with all its room, however few packets there are.
 
 use crate::control::counters::Metric;
 use crate::control::events::EventSink;
@@ -103,8 +104,9 @@ impl<P: Port> Nodes<P> {
         origin: Origin,
     ) {
         let LeavingBurst { packets: leaving, flows } = burst;
-        let named = policies(context, flows, leaving);
-        let places = self.find_outbound(context, &named, leaving, origin);
+        let (mut named, mut places) = (Runs::new(), Runs::new());
+        policies(context, flows, leaving, &mut named);
+        self.find_outbound(context, &named, leaving, origin, &mut places);
         flows.clear();
         // Algorithms with separate integrity are seldom, and their packets have lengths of their own; so are transport
         // mode, limits and tunnels over IPv6. A burst without any does not ask again.
@@ -114,9 +116,10 @@ impl<P: Port> Nodes<P> {
             self.leave_generally::<K>(context, &places, leaving, origin);
             leaving.clear();
         } else {
-            let mut numbers = self.number::<K, false>(context, &places, leaving, origin);
+            let mut numbers = ArrayVec::new();
+            self.number::<K, false>(context, &places, leaving, origin, &mut numbers);
             self.seal::<K>(context, &places, &mut numbers, leaving);
-            self.send_numbered(context, &places, numbers, leaving);
+            self.send_numbered(context, &places, &mut numbers, leaving);
         }
         if !self.too_long.is_empty() {
             self.go_on_in_pieces(context);
@@ -159,9 +162,9 @@ impl<P: Port> Nodes<P> {
         named: &Runs<Option<SaRef>>,
         leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
         origin: Origin,
-    ) -> Places {
+        places: &mut Places,
+    ) {
         named.keys().flatten().for_each(|named| self.sad.approach_outbound(named.spi));
-        let mut places = Runs::new();
         for (named, packets) in named.over(leaving) {
             let sa = named.map(|named| self.nearest(context, named, origin));
             let is_others =
@@ -182,7 +185,6 @@ impl<P: Port> Nodes<P> {
                 }
             }
         }
-        places
     }
 
     /// Gives whether any SA of the burst has separate integrity or limits, is in transport mode or over IPv6.
@@ -237,9 +239,9 @@ impl<P: Port> Nodes<P> {
         places: &Places,
         leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
         origin: Origin,
-    ) -> ArrayVec<SequenceRange, BURST> {
+        numbers: &mut ArrayVec<SequenceRange, BURST>,
+    ) {
         let largest = self.largest();
-        let mut numbers = ArrayVec::new();
         for (place, packets) in places.over(leaving) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             let (Some(place), Some(outbound)) = (place, outbound) else {
@@ -258,7 +260,6 @@ impl<P: Port> Nodes<P> {
             }
             numbers.push(self.take_numbers(context, place, packets, (count, bytes)));
         }
-        numbers
     }
 
     /// The numbers for so many packets of an SA, which have so many bytes together. For what there is none, goes no
@@ -430,7 +431,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         places: &Places,
-        numbers: ArrayVec<SequenceRange, BURST>,
+        numbers: &mut [SequenceRange],
         leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
     ) {
         if numbers.iter().any(|numbers| !numbers.is_empty()) {
@@ -441,10 +442,10 @@ impl<P: Port> Nodes<P> {
 
     /// Gives numbers back to their SAs that were not used.
     #[cold]
-    fn give_back(&mut self, places: &Places, numbers: ArrayVec<SequenceRange, BURST>) {
+    fn give_back(&mut self, places: &Places, numbers: &mut [SequenceRange]) {
         for (place, numbers) in places.keys().zip(numbers) {
             if let Some(outbound) = place.and_then(|place| self.sad.outbound_mut(place)) {
-                outbound.sa.give_back(numbers);
+                outbound.sa.give_back(std::mem::take(numbers));
             }
         }
     }

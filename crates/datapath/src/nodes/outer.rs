@@ -313,9 +313,11 @@ impl Outer {
     fn complete(&self, header: &mut [u8; ipv4::HEADER_LEN], total: u16, packet: PerPacket) {
         let PerPacket { traits: Traits(traits), number } = packet;
         let numbers = u64::from(total) << 32 | u64::from(number) << 16;
-        let Some(front) = header.first_chunk_mut() else { return };
+        // Not read from the header: these octets were just written in two pieces, and a load would wait for both.
+        let common = self.bytes.get(ethernet::HEADER_LEN..).and_then(<[u8]>::first_chunk);
+        let (Some(front), Some(common)) = (header.first_chunk_mut(), common) else { return };
         // So the number is laid over what the SA's identifications have in common at no further cost.
-        *front = (u64::from_ne_bytes(*front) ^ traits ^ numbers.to_be()).to_ne_bytes();
+        *front = (u64::from_ne_bytes(*common) ^ traits ^ numbers.to_be()).to_ne_bytes();
         let checksum = checksum::of_front(*front, self.sum);
         let [.., c0, c1, _, _, _, _, _, _, _, _] = header;
         [*c0, *c1] = checksum;

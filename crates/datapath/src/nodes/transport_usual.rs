@@ -39,12 +39,13 @@ impl<P: Port> Nodes<P> {
         leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
         origin: Origin,
     ) {
-        let mut numbers = self.number::<K, true>(context, places, leaving, origin);
+        let mut numbers = ArrayVec::new();
+        self.number::<K, true>(context, places, leaving, origin, &mut numbers);
         let rules = OuterRules::of(&header_kept(context.tables.tunnel));
         self.seal_by(context, places, &mut numbers, leaving, |outbound, numbers, buf, inner| {
             enclose(outbound, numbers, buf, inner, rules)
         });
-        self.send_numbered(context, places, numbers, leaving);
+        self.send_numbered(context, places, &mut numbers, leaving);
     }
 }
 

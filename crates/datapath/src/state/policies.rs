@@ -9,22 +9,25 @@ use arrayvec::ArrayVec;
 use holdfast_ipsec::Spd;
 use holdfast_packet::{BURST, PacketBuf, ethernet};
 
-/// The SA that the policy of each flow names.
+/// Puts the SA that the policy of each flow names into `named`.
 #[inline(never)]
 pub(crate) fn policies<K: Inner, B: PacketBuf>(
     context: &Context<'_>,
     flows: &Runs<K>,
     leaving: &mut ArrayVec<Leaving<B>, BURST>,
-) -> Runs<Option<SaRef>> {
+    named: &mut Runs<Option<SaRef>>,
+) {
     let spd = &context.tables.spd;
     flows.keys().for_each(|flow| flow.prefetch_policy(spd));
-    let (mut named, mut is_complete) = (Runs::new(), true);
+    let mut is_complete = true;
     for (flow, packets) in flows.iter() {
         let policy = flow.policy(spd);
         is_complete &= policy.is_some();
         named.extend(policy, packets);
     }
-    if is_complete { named } else { policies_of_errors::<K, B>(spd, &named, leaving) }
+    if !is_complete {
+        *named = policies_of_errors::<K, B>(spd, named, leaving);
+    }
 }
 
 /// The SA of each packet where some flow has no policy: an ICMP error of such a flow takes that of the answers to
