@@ -27,11 +27,11 @@ impl<P: Port> Nodes<P> {
         for buf in burst.drain(..) {
             let frame = buf.bytes();
             if let Some((flow, inner)) = usual_packet(frame, own, context.tables, context.lease) {
-                leaving.push(flow, Leaving::new(buf, inner));
+                leaving.push_asking(flow, Leaving::new(buf, inner), &context.tables.spd);
             } else if let Some((flow, inner)) =
                 usual_packet_v6(frame, own, context.tables, context.lease)
             {
-                leaving_v6.push(flow, Leaving::new(buf, inner));
+                leaving_v6.push_asking(flow, Leaving::new(buf, inner), &context.tables.spd);
             } else {
                 self.other_from_inside(context, buf, &mut leaving, &mut leaving_v6);
             }

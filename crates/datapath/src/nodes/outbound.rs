@@ -28,7 +28,7 @@ use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_crypto::SealJob;
-use holdfast_ipsec::{DropReason, ESP_HEADER_LEN, OutboundSa, Sealing, SequenceRange};
+use holdfast_ipsec::{DropReason, ESP_HEADER_LEN, OutboundSa, Sealing, SequenceRange, Spd};
 use holdfast_packet::{BURST, PackedFlow, PacketBuf, Port, Side, ethernet};
 
 /// A packet from inside on its way through the nodes; one without a buffer has left it.
@@ -75,6 +75,15 @@ impl<B, K: Inner> LeavingBurst<B, K> {
     pub(crate) fn push(&mut self, flow: K, packet: Leaving<B>) {
         self.packets.push(packet);
         self.flows.extend(flow, 1);
+    }
+
+    /// Adds a packet, and asks for its policy, which comes while the next ones are looked at.
+    #[inline(always)]
+    pub(crate) fn push_asking(&mut self, flow: K, packet: Leaving<B>, spd: &Spd<SaRef>) {
+        self.packets.push(packet);
+        if self.flows.extend(flow, 1) {
+            flow.prefetch_policy(spd);
+        }
     }
 
     pub(crate) fn extend(&mut self, packet: Option<(K, Leaving<B>)>) {

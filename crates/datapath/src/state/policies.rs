@@ -18,7 +18,6 @@ pub(crate) fn policies<K: Inner, B: PacketBuf>(
     named: &mut Runs<Option<SaRef>>,
 ) {
     let spd = &context.tables.spd;
-    flows.keys().for_each(|flow| flow.prefetch_policy(spd));
     let mut is_complete = true;
     for (flow, packets) in flows.iter() {
         let policy = flow.policy(spd);
