@@ -444,8 +444,11 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
 fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
     const LABELS: &[(&str, FlowLabel)] =
         &[("sa", FlowLabel::Sa), ("copy", FlowLabel::Copy), ("zero", FlowLabel::Zero)];
-    const SPREADS: &[(&str, Spread)] =
-        &[("connection", Spread::Connection), ("peer", Spread::Peer)];
+    const SPREADS: &[(&str, Spread)] = &[
+        ("connection", Spread::Connection),
+        ("peer", Spread::Peer),
+        ("identity", Spread::Identity),
+    ];
     const BANS: &[(&str, DontFragment)] =
         &[("copy", DontFragment::Copy), ("set", DontFragment::Set), ("clear", DontFragment::Clear)];
     let dscp = s.or("dscp", default.dscp, code_point).value;

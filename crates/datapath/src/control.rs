@@ -15,4 +15,5 @@ pub(crate) mod mutation;
 pub(crate) mod ring;
 pub(crate) mod routes;
 pub(crate) mod siblings;
+pub(crate) mod spread;
 pub(crate) mod tables;

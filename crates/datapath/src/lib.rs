@@ -73,9 +73,10 @@ pub use control::mutation::set_mutation;
 pub use control::ring::{COMMAND_RING, EVENT_RING, RingReceiver, RingSender, ring};
 pub use control::routes::InsideRoutes;
 pub use control::siblings::Siblings;
+pub use control::spread::{Behind, Spread};
 pub use control::tables::{
     AddressesV6, ConnectionCount, DontFragment, FlowLabel, FurtherCommon, OutsideV6, Prefix, SaRef,
-    Spread, Stations, Tables, TablesPublisher, TablesReader, TargetEntry, TargetTable, TunnelRules,
+    Stations, Tables, TablesPublisher, TablesReader, TargetEntry, TargetTable, TunnelRules,
     VirtualRouter, Way, next_hop,
 };
 pub use holdfast_ipsec::DropReason;

@@ -107,5 +107,5 @@ pub use ready::{Change, Datagram, IkeSpi, Outcome, Ready};
 pub use refused::{RefusedPeer, Remark};
 pub use renamed::goes_on;
 pub use state::RecordFormat;
-pub use state_eap::user_of;
+pub use state_eap::{identity_of, user_of};
 pub use sync::SyncSupport;

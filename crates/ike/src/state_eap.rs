@@ -65,13 +65,19 @@ pub(crate) fn encode_rounds(
     Some((rounds.connection.clone(), SecretBytes::new(out.writer.into_bytes())))
 }
 
+/// Who the peer of a recorded IKE SA proved to be; `None` while it has not.
+#[must_use]
+pub fn identity_of(record: &[u8]) -> Option<Identity> {
+    let mut input = In { now: Nanos::ZERO, cursor: Cursor::new(record) };
+    let is_sa = input.cursor.u16().ok()? == VERSION_1 || input.cursor.u8() == Ok(KIND_SA);
+    if is_sa { input.peer().ok().map(|(_, identity)| identity) } else { None }
+}
+
 /// The name that the peer of a recorded IKE SA proved, if it is one that users have.
 #[must_use]
 pub fn user_of(record: &[u8]) -> Option<String> {
-    let mut input = In { now: Nanos::ZERO, cursor: Cursor::new(record) };
-    let is_sa = input.cursor.u16() != Ok(VERSION_1) && input.cursor.u8() == Ok(KIND_SA);
-    let peer = if is_sa { input.peer().ok() } else { None };
-    match peer?.1 {
+    // That version is from before there were users.
+    match identity_of(record).filter(|_| !record.starts_with(&VERSION_1.to_be_bytes()))? {
         Identity::Fqdn(name) | Identity::Email(name) => Some(name),
         _ => None,
     }

@@ -2,13 +2,13 @@
 
 use holdfast_cluster::{Incarnation, MemberId, SettingMap, TargetId};
 use holdfast_datapath::{
-    AddressesV6, FurtherCommon, MappedPort, MarkEnds, MemberAddresses, OutsideV6, Prefix, Stations,
-    TunnelRules, VirtualRouter, next_hop,
+    AddressesV6, FurtherCommon, MappedPort, MarkEnds, MemberAddresses, OutsideV6, Prefix, Spread,
+    Stations, TunnelRules, VirtualRouter, next_hop,
 };
 use holdfast_eap::PasswordHash;
 use holdfast_eap::radius::Server;
 use holdfast_ike::{Connection, Datagram, Identity, IkeConfig};
-use holdfast_packet::{Flow, MacAddr, Side};
+use holdfast_packet::{MacAddr, Side};
 use holdfast_pki::Credential;
 use holdfast_replica::Timing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,10 +146,9 @@ impl MemberConfig {
         self.addresses().is_some_and(|own| own.is_hop_inside(address))
     }
 
-    /// The place of a connection in the table of targets.
-    pub(crate) fn spread_hash(&self, flow: &Flow) -> u64 {
-        let spread = self.traffic.as_ref().map(|traffic| traffic.tunnel.spread);
-        spread.unwrap_or_default().hash(flow, self.flow_seed)
+    /// What new connections are spread over the targets by.
+    pub(crate) fn spread(&self) -> Spread {
+        self.traffic.as_ref().map(|traffic| traffic.tunnel.spread).unwrap_or_default()
     }
 
     /// What all members have alike of `addresses`: where routes lead to the common one, each has a network of its own.

@@ -68,7 +68,7 @@ impl<P: Port> Nodes<P> {
             ),
         };
         let sa = sa.map(|named| self.nearest(context, *named, Origin::Port));
-        let hash = tables.tunnel.spread.hash(flow, seed);
+        let hash = tables.tunnel.spread.hash(flow, seed, &tables.identities);
         let arrival = || Arrival { flow: *flow, hash, opens: true };
         let (_, destination) = flow.addresses();
         let is_served = tables.serves(destination);

@@ -5,13 +5,14 @@ use crate::control::member_addresses::MemberAddresses;
 use crate::control::ring::{RingReceiver, RingSender, ring};
 use crate::control::routes::InsideRoutes;
 use crate::control::siblings::Siblings;
+use crate::control::spread::{Behind, Spread};
 use crate::nodes::others::Nested;
 use crate::state::mark::{MARK_OVERHEAD, Marker};
 use crate::state::placement::{Arrival, Placement};
 use holdfast_ipsec::{Spd, Spi};
 use holdfast_maglev::Table;
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
-use holdfast_packet::{Flow, MacAddr, Nanos, Side};
+use holdfast_packet::{MacAddr, Nanos, Side};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -176,27 +177,6 @@ pub struct TunnelRules {
     pub spread: Spread,
 }
 
-/// What decides over the target of a new connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Spread {
-    /// The connection: each by itself.
-    #[default]
-    Connection,
-    /// The inner address it comes from: those of one peer meet at one target.
-    Peer,
-}
-
-impl Spread {
-    /// The place of a connection in the table of targets; `flow` leads to the service.
-    #[must_use]
-    pub fn hash(self, flow: &Flow, seed: u64) -> u64 {
-        match self {
-            Self::Connection => flow.hash(seed),
-            Self::Peer => flow.of_source().hash(seed),
-        }
-    }
-}
-
 impl Default for TunnelRules {
     fn default() -> Self {
         Self {
@@ -306,6 +286,8 @@ pub struct Tables {
     /// Packets from inside that none of those takes, and that are to get an SA: they are told of by
     /// [`WorkerEvent::Awaited`](crate::WorkerEvent::Awaited).
     pub awaited: Arc<Spd<()>>,
+    /// Who is behind which addresses, by packets towards them; empty but for [`Spread::Identity`].
+    pub identities: Spd<Behind>,
     /// SAs that may stand in for those in [`spd`](Self::spd).
     pub siblings: Siblings,
     /// Those that have addresses out of networks of the same peer.
@@ -348,6 +330,7 @@ impl Tables {
             further_commons: Arc::default(),
             nat_traversal_port: PORT_NAT_TRAVERSAL,
             spd: Spd::default(),
+            identities: Spd::default(),
             awaited: Arc::default(),
             siblings: Siblings::default(),
             nested: Nested::default(),
@@ -571,29 +554,9 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_packet::FlowKey;
-    use std::collections::BTreeSet;
 
     fn generation(n: u64) -> Arc<Tables> {
         Arc::new(Tables { generation: n, ..Tables::empty() })
-    }
-
-    #[test]
-    fn connections_of_one_peer_have_one_place_where_peers_are_spread() {
-        let places = |spread: Spread, of: [u8; 4]| {
-            let flows = (1_000..1_050).map(|src_port| FlowKey {
-                src: of.into(),
-                dst: [198, 51, 100, 100].into(),
-                protocol: 6,
-                src_port,
-                dst_port: 80 + src_port % 2,
-            });
-            flows.map(|flow| spread.hash(&Flow::V4(flow), 7)).collect::<BTreeSet<_>>()
-        };
-        let (ann, bob) = ([10, 77, 0, 1], [10, 77, 0, 2]);
-        assert_eq!(places(Spread::Peer, ann).len(), 1);
-        assert_ne!(places(Spread::Peer, ann), places(Spread::Peer, bob));
-        assert_eq!(places(Spread::Connection, ann).len(), 50);
     }
 
     #[test]

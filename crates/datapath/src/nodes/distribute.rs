@@ -1,7 +1,8 @@
 //! Nodes: which target an inner packet goes to, and its way there.
 
 use crate::control::counters::Metric;
-use crate::control::tables::{Spread, TargetEntry, Way};
+use crate::control::spread::Spread;
+use crate::control::tables::{TargetEntry, Way};
 use crate::nodes::classify::from_local;
 use crate::nodes::cut::TooLong;
 use crate::nodes::inner::{Connections, Inner, Parts};
@@ -404,7 +405,7 @@ fn choose_target<'a, K: Inner>(
         let (flow, tables) = (connection.into_flow(), context.tables);
         let hash = match tables.tunnel.spread {
             Spread::Connection => connection.hash(tables.flow_seed),
-            by => by.hash(&flow, tables.flow_seed),
+            by => by.hash(&flow, tables.flow_seed, &tables.identities),
         };
         Arrival { flow, hash, opens: opens() }
     };

@@ -3,6 +3,7 @@
 use crate::config::{Delivery, MemberConfig, TargetConfig, Traffic};
 use crate::limits;
 use crate::networks::Networks;
+use crate::networks::identities::Identities;
 use crate::networks::neighbours::Neighbours;
 use crate::succession::Succession;
 use crate::targets::Targets;
@@ -42,6 +43,7 @@ pub(crate) struct TablesKeeper {
     /// What each SA protects, to find its policies when it is gone.
     selectors: BTreeMap<Spi, Arc<Selectors>>,
     nested: Nested,
+    identities: Identities,
     /// Metrics of connections, where they are not 0.
     metrics: BTreeMap<String, u8>,
     /// What the SAs of connections may use, where that is limited.
@@ -158,6 +160,7 @@ impl TablesKeeper {
             held_back: Vec::new(),
             selectors: BTreeMap::new(),
             nested: Nested::default(),
+            identities: Identities::new(config),
             metrics: metrics(config),
             limits: limited(config),
             awaited: awaited(config),
@@ -190,6 +193,7 @@ impl TablesKeeper {
         }
         self.limits = limited(config);
         self.awaited = awaited(config);
+        self.identities.follow(config, state);
         let stays = |id: &TargetId| config.targets().iter().any(|target| target.id == *id);
         self.silent.retain(|id, _| stays(id));
         // A target may have another address.
@@ -305,7 +309,12 @@ impl TablesKeeper {
     pub(crate) fn target_if_all_served(&self, config: &MemberConfig, flow: &Flow) -> Option<u64> {
         let all: Vec<(u64, u32)> =
             config.targets().iter().map(|target| (target.id.0, target.weight.max(1))).collect();
-        self.table_of(config, &all).lookup(config.spread_hash(flow))
+        self.table_of(config, &all).lookup(self.spread_hash(config, flow))
+    }
+
+    /// The place of a connection in the table of targets.
+    pub(crate) fn spread_hash(&self, config: &MemberConfig, flow: &Flow) -> u64 {
+        config.spread().hash(flow, config.flow_seed, self.identities.policies())
     }
 
     /// How packets reach a target: on this member's own host without the inside network, else marked
@@ -352,6 +361,7 @@ impl TablesKeeper {
         let selectors = child.parameters.selectors.clone();
         let age = age_of(child);
         self.note_nested(child, state);
+        self.identities.add(child, age, state);
         if self.per_worker.contains(&child.parameters.connection) {
             self.spread.insert(spi, (age, sa));
         }
@@ -440,6 +450,7 @@ impl TablesKeeper {
         for spi in gone {
             self.spread.remove(spi);
             self.wide.remove(spi);
+            self.identities.remove(*spi);
         }
         self.nested.remove(gone);
         self.dirty = true;
@@ -478,7 +489,7 @@ impl TablesKeeper {
 
     /// Whether the policies are what the records say.
     pub(crate) fn is_whole(&self) -> bool {
-        self.unreviewed.is_empty()
+        self.unreviewed.is_empty() && self.identities.are_read()
     }
 
     /// When the next slice is to be reviewed.
@@ -504,6 +515,13 @@ impl TablesKeeper {
     }
 
     fn review(&mut self, most: usize, state: &State, mask: u32) {
+        for _ in 0..most {
+            let Some(spi) = self.identities.next_unread() else { break };
+            if let Some(child) = state.child(spi) {
+                self.identities.add(child, age_of(child), state);
+                self.dirty = true;
+            }
+        }
         let count = self.unreviewed.len().min(most);
         let mut gone = BTreeSet::new();
         for spi in self.unreviewed.drain(..count).collect::<Vec<_>>() {
@@ -523,6 +541,7 @@ impl TablesKeeper {
                 Some(child) => self.add(child, state, mask),
                 None => {
                     self.wide.remove(&spi);
+                    self.identities.remove(spi);
                     gone.insert(spi);
                 }
             }
@@ -594,6 +613,7 @@ impl TablesKeeper {
             nat_traversal_port: ike.nat_traversal_port,
             spd: self.policies.clone(),
             awaited: Arc::clone(&self.awaited),
+            identities: self.identities.policies().clone(),
             siblings: self.siblings(state),
             nested: self.nested.clone(),
             targets: self.targets(now, (config, state), &networks.inside, (targets, owner)),

@@ -216,7 +216,9 @@ impl Member {
         };
         for flow in flows {
             look.unmet.remove(&flow.key);
-            if placements.table.lookup(self.config.spread_hash(&flow.key)) != Some(flow.target) {
+            if placements.table.lookup(self.tables.spread_hash(&self.config, &flow.key))
+                != Some(flow.target)
+            {
                 look.take(flow.key, flow.target);
             }
         }
@@ -237,7 +239,8 @@ impl Member {
             return;
         };
         for (flow, target) in std::mem::take(&mut look.unmet) {
-            if placements.table.lookup(self.config.spread_hash(&flow)) != Some(target) {
+            if placements.table.lookup(self.tables.spread_hash(&self.config, &flow)) != Some(target)
+            {
                 look.take(flow, target);
             }
         }

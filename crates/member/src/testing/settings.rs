@@ -5,12 +5,14 @@
 //!   renamed.NAME      how a connection is called from now on
 //!   target.NAME       its weight, "1"
 //!   user.NAME         its password, "as started" for the one that it had then
+//!   spread            connections are spread by identity, whatever it says
 //!   refused.ID        member ID cannot use a configuration with this
 //! ```
 
 use super::{Life, World};
 use crate::{MemberConfig, SharedConfig, Traffic};
 use holdfast_cluster::{MemberId, Setting, SettingMap};
+use holdfast_datapath::{Spread, TunnelRules};
 use holdfast_eap::PasswordHash;
 use holdfast_ike::Start;
 use holdfast_ipsec::TrafficSelector;
@@ -84,13 +86,14 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
         let as_started = ike.users.get(name).filter(|_| password == AS_STARTED).cloned();
         Some((name.to_owned(), as_started.unwrap_or_else(|| PasswordHash::of(password))))
     });
+    let spread = if settings.contains_key("spread") { Spread::Identity } else { tunnel.spread };
     Ok(SharedConfig {
         credentials: ike.credentials.clone(),
         connections: connections.collect(),
         users: users.collect(),
         radius: Vec::new(),
         targets: targets.collect(),
-        tunnel: *tunnel,
+        tunnel: TunnelRules { spread, ..*tunnel },
         succession: config.succession.clone(),
         at_next_start: Vec::new(),
     })

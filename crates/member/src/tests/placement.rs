@@ -1,11 +1,14 @@
 //! Which target has which connection: it is the same one for as long as the connection lives.
 
 use super::*;
-use crate::FlowQuery;
 use crate::testing::Life;
+use crate::{FlowQuery, SettingsWish, WishedSettings};
+use holdfast_datapath::Spread;
+use holdfast_ipsec::TrafficSelector;
 use holdfast_packet::Side;
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
 
 /// A connection by the client's address and port.
 type Client = (IpAddr, u16);
@@ -149,4 +152,79 @@ fn a_takeover_moves_no_connection_of_a_drained_target_nor_of_a_silent_one() {
     take_over(&mut world);
     assert_eq!(placement(&mut world), before);
     assert_lawful(&mut world);
+}
+
+const SITES: u8 = 8;
+
+/// The first peer calls as ever; the others have a network of 256 addresses each.
+fn sites(setup: Setup) -> World {
+    let mut world = world(Setup { peers: 1 + SITES, ..setup });
+    for (site, peer) in (0..).zip(world.peers_mut()).skip(1) {
+        peer.ask_for(TrafficSelector::prefix(Ipv4Addr::new(10, 77, site, 0), 24));
+    }
+    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, Some(10_000));
+    connect_all(&mut world);
+    world
+}
+
+fn connect_all(world: &mut World) {
+    let now = world.now();
+    world.peers_mut().iter_mut().for_each(|peer| peer.connect(now));
+    world.run_for_ms(ALL_PORTS_MS);
+    assert!(world.peers().iter().all(Peer::is_connected));
+}
+
+/// These hosts of every site call for the first time; the targets that those of each site come to.
+fn targets_by_site(world: &mut World, hosts: Range<u8>) -> Vec<BTreeSet<String>> {
+    let address = |site, host| Ipv4Addr::new(10, 77, site, host);
+    for host in hosts.clone() {
+        let now = world.now();
+        for (site, peer) in (0..).zip(world.peers_mut()).skip(1) {
+            peer.pretend(now, address(site, host));
+        }
+        world.run_for_ms(5);
+    }
+    let placed: BTreeMap<IpAddr, String> =
+        placement(world).into_iter().map(|((client, _), target)| (client, target)).collect();
+    let of_site =
+        |site| hosts.clone().map(|host| placed[&address(site, host).into()].clone()).collect();
+    (1..=SITES).map(of_site).collect()
+}
+
+#[test]
+fn all_addresses_of_one_identity_meet_at_one_target_also_with_new_sas_and_a_new_owner() {
+    let mut world = sites(Setup { spread: Spread::Identity, ..Setup::default() });
+    let first = targets_by_site(&mut world, 1..21);
+    assert!(first.iter().all(|targets| targets.len() == 1), "{first:?}");
+    assert!(first.iter().any(|targets| *targets != first[0]), "{first:?}");
+
+    let now = world.now();
+    world.peers_mut().iter_mut().for_each(|peer| peer.delete_ike(now));
+    world.run_for_ms(1_000);
+    assert!(!world.peers().iter().any(Peer::is_connected));
+    connect_all(&mut world);
+    assert_eq!(targets_by_site(&mut world, 21..41), first, "they have connected anew");
+    take_over(&mut world);
+    assert_eq!(targets_by_site(&mut world, 41..61), first);
+}
+
+#[test]
+fn peers_that_are_connected_are_spread_by_identity_once_the_configuration_says_so() {
+    let mut world = sites(Setup { shared_settings: true, ..Setup::default() });
+    world.run_until(PATIENCE_MS, |world| world.revision() == Some(1)).expect("a revision");
+    let before = targets_by_site(&mut world, 1..21);
+    assert!(before.iter().all(|targets| targets.len() > 1), "{before:?}");
+
+    let change = WishedSettings::Some(vec![("spread".to_owned(), Some(b"on"[..].into()))]);
+    let note = String::new();
+    let wish =
+        SettingsWish { change, note, confirm_within_s: 0, spares_users: false, is_plan: false };
+    let first = owner(&world);
+    ask(&mut world, first, OperatorRequest::ChangeSettings(Box::new(wish)));
+    world.run_until(PATIENCE_MS, |world| world.revision() == Some(2)).expect("the next one");
+    world.run_for_ms(100);
+    let after = targets_by_site(&mut world, 21..41);
+    assert!(after.iter().all(|targets| targets.len() == 1), "{after:?}");
 }

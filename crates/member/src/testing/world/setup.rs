@@ -9,7 +9,9 @@ use crate::testing::versions::{select_v6, v6_of};
 use crate::{Addresses, Delivery, MemberConfig, SuccessionPolicy, TargetConfig, Traffic};
 use holdfast_cluster::{Incarnation, MemberId, Mutation, SettingMap, TargetId, set_mutation};
 use holdfast_crypto::SecretBytes;
-use holdfast_datapath::{AddressesV6, FurtherCommon, MemberAddresses, OutsideV6, Prefix, Stations};
+use holdfast_datapath::{
+    AddressesV6, FurtherCommon, MemberAddresses, OutsideV6, Prefix, Spread, Stations, TunnelRules,
+};
 use holdfast_eap::{Offer, PasswordHash};
 use holdfast_ike::{
     Connection, EsnPolicy, Identity, IkeConfig, RemoteAuth, Start, SyncSupport, TakeoverPolicy,
@@ -125,6 +127,8 @@ pub struct Setup {
     pub level_max: u32,
     /// Whether each member has a guardian that tells the others when its process is dead.
     pub guardians: bool,
+    /// What new connections are spread over the targets by.
+    pub spread: Spread,
     /// The law that is broken on purpose.
     pub mutation: Option<Mutation>,
 }
@@ -171,6 +175,7 @@ impl Default for Setup {
             by_server: false,
             level_max: u32::MAX,
             guardians: false,
+            spread: Spread::Connection,
             mutation: None,
         }
     }
@@ -382,7 +387,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
                 })
                 .collect(),
             workers: setup.workers,
-            tunnel: holdfast_datapath::TunnelRules::default(),
+            tunnel: TunnelRules { spread: setup.spread, ..TunnelRules::default() },
         }),
         maglev_seed: 7,
         flow_seed: 9,
