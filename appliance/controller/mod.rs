@@ -93,6 +93,9 @@ const HOUSEKEEPING_MS: u64 = 100;
 /// Ticks in one turn of the controller beyond which the log says so: two more and the lease may end.
 const LONG_TURN_TICKS: u64 = 2;
 
+/// Ticks between two looks at the workers at most: a longer silence would not count in full.
+const WORKER_CHECK_TICKS_MAX: u64 = 2;
+
 /// How long a full ring is left alone before it is tried again.
 const BACKLOG_RETRY_MS: u64 = 1;
 
@@ -205,7 +208,7 @@ pub struct Controller {
     /// Of a bond, a bit for each link; else 0.
     links_up: [u32; 2],
     next_housekeeping: Nanos,
-    next_worker_check: Nanos,
+    workers_checked: Nanos,
     calendar: Calendar,
     started: Nanos,
     started_unix_ms: u64,
@@ -247,7 +250,7 @@ impl Controller {
             ports_up: [None; 2],
             links_up: [0; 2],
             next_housekeeping: Nanos::ZERO,
-            next_worker_check: Nanos::ZERO,
+            workers_checked: Nanos::ZERO,
             calendar: Calendar::new(clock::now(), clock::unix_ms()),
             started: clock::now(),
             started_unix_ms: clock::unix_ms(),
@@ -313,8 +316,10 @@ impl Controller {
             if self.parts.radius.has_unread() {
                 self.parts.radius.handle_unread();
             }
+            // A heartbeat takes the place of a standby's tick, but not of what else the member does then.
+            let was_due = self.is_member_due(clock::now());
             self.take_inbox()?;
-            self.let_time_pass()?;
+            self.let_time_pass(was_due)?;
             stopwatch.stop(LONG_TURN_TICKS * tick_ns);
             if self.has_ended() {
                 return if self.port_lost { Err(ControllerError::PortLost) } else { Ok(()) };
@@ -325,14 +330,16 @@ impl Controller {
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
         let parts = &mut self.parts;
         let retry = (!self.backlog.is_empty()).then(|| clock::now().plus_ms(BACKLOG_RETRY_MS));
+        let tick_ns = parts.config.cluster.timing.clockwork().tick_ns();
         let deadline = [
-            parts.member.next_deadline(),
+            parts.member.latest_deadline(),
             parts.transport.poll_timeout(),
             parts.notices.as_ref().and_then(NoticeListener::poll_timeout),
             parts.server.poll_timeout(),
             parts.radius.poll_timeout(),
             Some(self.next_housekeeping),
-            Some(self.next_worker_check),
+            // As a rule they are looked at in the turn of a tick or a heartbeat: to wake up costs more than to look.
+            Some(self.workers_checked.plus_ns(WORKER_CHECK_TICKS_MAX * tick_ns)),
             retry,
             self.ends,
         ];
@@ -549,7 +556,11 @@ impl Controller {
         Ok(())
     }
 
-    fn let_time_pass(&mut self) -> Result<(), ControllerError> {
+    fn is_member_due(&self, now: Nanos) -> bool {
+        self.parts.member.next_deadline().is_some_and(|due| due <= now)
+    }
+
+    fn let_time_pass(&mut self, member_was_due: bool) -> Result<(), ControllerError> {
         let now = clock::now();
         self.parts.transport.handle_timeout(now);
         self.parts.server.handle_timeout(now);
@@ -559,9 +570,10 @@ impl Controller {
             notices.handle_timeout(now);
         }
         self.look_after_ports()?;
-        if self.next_worker_check <= now {
-            let tick_ns = self.parts.config.cluster.timing.clockwork().tick_ns();
-            self.next_worker_check = now.plus_ns(tick_ns);
+        let tick_ns = self.parts.config.cluster.timing.clockwork().tick_ns();
+        // A heartbeat may come a little early.
+        if now.since(self.workers_checked) >= tick_ns - tick_ns / 4 {
+            self.workers_checked = now;
             self.look_after_workers(now)?;
         }
         if self.next_housekeeping <= now {
@@ -578,7 +590,7 @@ impl Controller {
             self.tell_figures()?;
         }
         let now = clock::now();
-        if self.parts.member.next_deadline().is_some_and(|due| due <= now) {
+        if member_was_due || self.is_member_due(now) {
             self.parts.member.handle_timeout(now);
         }
         self.carry_out()

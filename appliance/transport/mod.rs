@@ -369,6 +369,15 @@ impl Transport {
         self.events.pop_front()
     }
 
+    /// The same without the copy of a message that came together with it: each would be answered in two lanes again.
+    fn poll_event_once(&mut self) -> Option<TransportEvent> {
+        let event = self.poll_event()?;
+        if matches!(event, TransportEvent::Message { .. }) && self.events.front() == Some(&event) {
+            self.events.pop_front();
+        }
+        Some(event)
+    }
+
     /// Takes an event of the poll.
     pub fn handle_event(&mut self, now: Nanos, token: Token) {
         if token.0 == self.first_token {

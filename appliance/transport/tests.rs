@@ -244,6 +244,17 @@ fn a_heartbeat_goes_in_two_connections_unless_the_other_has_work() {
 }
 
 #[test]
+fn a_copy_right_behind_its_message_is_left_out_and_nothing_else() {
+    let folder = authority(&[1, 2]);
+    let (mut a, _) = pair(folder.path());
+    let message = |(from, text): (u64, &str)| TransportEvent::Message { from, bytes: text.into() };
+    let came = [(2, "beat"), (2, "beat"), (3, "beat"), (2, "beat"), (2, "other")];
+    a.transport.events = came.map(message).into();
+    let taken: Vec<_> = std::iter::from_fn(|| a.transport.poll_event_once()).collect();
+    assert_eq!(taken, [(2, "beat"), (3, "beat"), (2, "beat"), (2, "other")].map(message));
+}
+
+#[test]
 fn a_full_queue_loses_its_oldest_messages() {
     let folder = authority(&[1, 2]);
     let (mut a, mut b) = pair(folder.path());

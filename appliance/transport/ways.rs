@@ -175,8 +175,7 @@ impl Ways {
     /// What happened next, if anything. A member is lost with its last way.
     pub fn poll_event(&mut self) -> Option<TransportEvent> {
         loop {
-            let second = self.second.as_mut().map(|second| &mut second.transport);
-            let event = self.first.poll_event().or_else(|| second?.poll_event())?;
+            let event = self.all_mut().find_map(Transport::poll_event_once)?;
             if !matches!(event, TransportEvent::Down(member) if self.is_connected(member)) {
                 return Some(event);
             }

@@ -41,7 +41,7 @@
 //!
 //! * After every call drain [`Member::poll_output`] and carry the outputs out in order; call
 //!   [`Member::handle_timeout`] when [`Member::next_deadline`] has come, inputs that arrived before
-//!   first.
+//!   first. Who would sleep for it may do so until [`Member::latest_deadline`].
 //! * `now` never goes back and is the clock the workers compare the lease with.
 //! * Law 1: a lease is put out only while this member is the owner by the records and holds the
 //!   lease of the term it took ownership in; it is taken back in the output that ends it.

@@ -188,11 +188,21 @@ impl Member {
         self.settle(now);
     }
 
-    /// When to call [`Self::handle_timeout`] at the latest; a moment in the past means at once.
+    /// From when on [`Self::handle_timeout`] has something to do; a moment in the past means at once.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Nanos> {
+        self.deadline_beside(self.replica.poll_timeout())
+    }
+
+    /// When to wake up for that at the latest: a standby can wait for its next heartbeat.
+    #[must_use]
+    pub fn latest_deadline(&self) -> Option<Nanos> {
+        self.deadline_beside(self.replica.latest_timeout())
+    }
+
+    fn deadline_beside(&self, of_replica: Option<Nanos>) -> Option<Nanos> {
         let always = [
-            self.replica.poll_timeout(),
+            of_replica,
             self.networks.due(),
             self.tables.due().filter(|_| !self.config.is_witness()),
             self.targets.due(),

@@ -342,7 +342,19 @@ impl Replica {
         self.next_tick.plus_ns(passed.saturating_add(1).saturating_mul(tick_ns))
     }
 
-    /// When to call [`Self::handle_timeout`] at the latest.
+    /// When to wake up for [`Self::poll_timeout`] at the latest. A follower that has just heard its leader may sleep a
+    /// tick longer, so that it wakes for heartbeats alone: should none come, it makes up for that tick and campaigns no
+    /// later.
+    #[must_use]
+    pub fn latest_timeout(&self) -> Option<Nanos> {
+        let raft = &self.node.raft;
+        let is_led = raft.state == StateRole::Follower && self.leader().is_some();
+        let spare_ticks =
+            if is_led && raft.election_elapsed == 0 { OVERDUE_TICKS_MAX - 1 } else { 0 };
+        Some(self.poll_timeout()?.plus_ns(spare_ticks * self.config.timing.tick_ns()))
+    }
+
+    /// From when on [`Self::handle_timeout`] has something to do.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
         (!self.halted).then_some(self.next_tick)

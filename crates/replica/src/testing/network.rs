@@ -347,7 +347,7 @@ impl Network {
 
     fn next_timer(&self) -> Option<(u64, MemberId)> {
         let timer = |id: MemberId| {
-            let due = self.replica(id)?.poll_timeout()?;
+            let due = self.replica(id)?.latest_timeout()?;
             Some((self.true_time(id, due).max(self.node(id).stalled_until), id))
         };
         self.nodes.keys().filter_map(|id| timer(*id)).min()

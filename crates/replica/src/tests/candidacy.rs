@@ -1,6 +1,7 @@
 //! Who stands when, and what that is worth.
 
-use super::{ONE, THREE, TWO, drain, others};
+use super::{ONE, THREE, TWO, drain, others, settled};
+use crate::Timing;
 use crate::testing::{Conditions, Network, Prng};
 use holdfast_cluster::MemberId;
 
@@ -27,6 +28,23 @@ fn replaced(network: &mut Network, owner: MemberId) -> (MemberId, u64) {
     let crashed_ns = network.now_ns();
     let next = network.run_until_owned();
     (next, (network.now_ns() - crashed_ns) / 1_000)
+}
+
+#[test]
+fn a_follower_that_hears_its_leader_need_not_wake_before_the_next_heartbeat() {
+    let tick_ns = Timing::DEFAULT.tick_ns();
+    for seed in 0..20 {
+        let (mut network, owner) = settled(seed, Conditions::default());
+        let follower = others(&network, owner)[0];
+        let heard =
+            |network: &Network| network.replica(follower).unwrap().leader_heard().unwrap().1;
+        let before = heard(&network);
+        network.run_until("a heartbeat", 10, |network| heard(network) > before);
+        let wakes = network.replica(follower).unwrap().latest_timeout().unwrap();
+        assert!(wakes > heard(&network).plus_ns(tick_ns), "seed {seed}");
+        let leader = network.replica(owner).unwrap();
+        assert_eq!(leader.latest_timeout(), leader.poll_timeout(), "a leader misses no tick");
+    }
 }
 
 #[test]
