@@ -146,10 +146,12 @@ impl PacketBuf for Mbuf {
     #[inline]
     fn approach(&self) {
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: a hint, which every such processor takes for any address.
+        // SAFETY: a hint for any address, which processors that do not know it pass over.
         unsafe {
-            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            _mm_prefetch::<_MM_HINT_T0>(self.as_ptr().cast());
+            // To be written: whoever asks is about to move the packet's ends.
+            std::arch::asm!(
+                "prefetchw [{0}]", in(reg) self.as_ptr(), options(nostack, readonly, preserves_flags)
+            );
         }
     }
 

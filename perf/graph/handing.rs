@@ -43,17 +43,21 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
     for direction in [Direction::Encrypt, Direction::Decrypt] {
         for sas in [4, 1_000] {
             let load = Load { workers: WORKERS, ..Load::usual(Size::Octets(64), sas) };
-            let [right, blind] = [Spread::Right, Spread::Blind].map(|spread| {
-                let [least, median, _] =
-                    report::spread(both(direction, &load, spread, options, tsc));
-                println!(
-                    "{} {sas} SAs, {}: {least:.0} / {median:.0} cycles a packet",
-                    direction.name(),
-                    if spread == Spread::Right { "each at its worker" } else { "half handed on" }
-                );
-                median
-            });
-            println!("handing a packet on: {:.0} cycles", 2.0 * (blind - right));
+            let mut runs = [Vec::new(), Vec::new()];
+            for _ in 0..options.turns {
+                for (runs, spread) in runs.iter_mut().zip([Spread::Right, Spread::Blind]) {
+                    runs.extend(both(direction, &load, spread, options, tsc));
+                }
+            }
+            let [right, blind] = runs.map(report::spread);
+            for (name, [least, median, _]) in
+                [("each at its worker", right), ("half handed on", blind)]
+            {
+                let direction = direction.name();
+                println!("{direction} {sas} SAs, {name}: {least:.0} / {median:.0} cycles a packet");
+            }
+            let [least, median] = [0, 1].map(|at| 2.0 * (blind[at] - right[at]));
+            println!("handing a packet on: {least:.0} / {median:.0} cycles");
         }
     }
 }

@@ -12,7 +12,7 @@ const ROOM: usize = 2048 + HEADROOM;
 /// a burst is a row of pointers.
 pub(crate) struct PooledBuf(Box<Block>);
 
-#[repr(align(64))]
+#[repr(C, align(64))]
 struct Block {
     start: usize,
     end: usize,
@@ -54,7 +54,7 @@ impl PacketBuf for PooledBuf {
 
     #[inline]
     fn approach(&self) {
-        holdfast_crypto::prefetch(&*self.0, 1);
+        holdfast_crypto::prefetch_to_write(&self.0.start, 0);
     }
 
     #[inline]

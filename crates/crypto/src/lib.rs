@@ -83,6 +83,16 @@ pub fn prefetch<T>(value: &T, lines: usize) {
     let _ = (value, lines);
 }
 
+/// Asks for the cache line so many octets from a value, which another processor has and this one is about to change: read
+/// first, it would cross between them twice.
+#[inline(always)]
+pub fn prefetch_to_write<T>(value: &T, offset: isize) {
+    #[cfg(target_arch = "x86_64")]
+    simd::ask_to_write(std::ptr::from_ref(value).wrapping_byte_offset(offset).cast());
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = (value, offset);
+}
+
 #[cfg(test)]
 mod known_answers;
 #[cfg(test)]

@@ -536,7 +536,10 @@ impl<P: Port> Nodes<P> {
 fn approach<B: PacketBuf>(packets: &[B]) {
     packets.iter().for_each(PacketBuf::approach);
     for first in packets.iter().filter_map(|packet| packet.bytes().first()) {
-        holdfast_crypto::prefetch(first, 2);
+        // Headers are put in front of them.
+        [-64, 0, 64]
+            .into_iter()
+            .for_each(|offset| holdfast_crypto::prefetch_to_write(first, offset));
     }
 }
 

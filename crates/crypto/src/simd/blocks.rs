@@ -73,6 +73,15 @@ pub(crate) fn ask_for<T>(value: &T, lines: usize) {
     }
 }
 
+/// Asks for a line, and that no other processor keeps it.
+#[inline(always)]
+pub(crate) fn ask_to_write(line: *const u8) {
+    // SAFETY: a hint, which changes nothing wherever the line is; processors that do not know it pass over it.
+    unsafe {
+        std::arch::asm!("prefetchw [{0}]", in(reg) line, options(nostack, readonly, preserves_flags));
+    }
+}
+
 /// Asks for the first lines of a value that will be needed some time later: into the second level, as
 /// [`approach`] does.
 #[inline(always)]
