@@ -3,5 +3,6 @@
 
 pub(crate) mod clock;
 pub(crate) mod frames;
+pub(crate) mod pcap;
 pub(crate) mod report;
 pub(crate) mod setup;

@@ -86,6 +86,22 @@ impl Row {
         both.map(|cycles| format!("{cycles:.0}")).collect::<Vec<_>>().join(" / ")
     }
 
+    /// Whether it is of this implementation.
+    pub(crate) fn is_of(&self, implementation: &str) -> bool {
+        self.implementation.as_deref() == Some(implementation)
+    }
+
+    /// Its cycles as a share of the fewest that any of `others` has for the same case: by the least, and by the median.
+    pub(crate) fn cycles_by_the_best_of(&self, others: &[Self]) -> [f64; 2] {
+        let case =
+            |row: &Self| (row.direction, row.aead, row.sas, row.size.clone(), row.what.clone());
+        [0, 1].map(|at| {
+            let same = others.iter().filter(|row| case(row) == case(self));
+            let best = same.filter_map(|row| Some(row.cycles?[at])).fold(f64::NAN, f64::min);
+            self.cycles.map_or(f64::NAN, |cycles| cycles[at]) / best
+        })
+    }
+
     /// Packets a second before the cycles, for a cell of a table.
     pub(crate) fn mpps(&self) -> String {
         format!("{:.1} ({})", self.mpps_p50.unwrap_or(f64::NAN), self.cycles())

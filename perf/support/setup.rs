@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 254);
-const INSIDE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 100);
+pub(crate) const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 254);
+pub(crate) const INSIDE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 100);
 const TARGETS: u64 = 3;
 
 /// Which way packets go.

@@ -1,34 +1,11 @@
-//! Packets in files, and whether what an implementation sent is right.
+//! Whether what an implementation sent is right.
 
 use crate::case::{Case, PACKETS};
+use crate::support::pcap;
 use crate::support::setup::Direction;
 use holdfast_ipsec::InboundSa;
 use holdfast_packet::{ethernet, ipv4};
-use pcap_file::pcap::{PcapPacket, PcapReader, PcapWriter};
-use std::fs::File;
 use std::path::Path;
-use std::time::Duration;
-
-/// Writes frames one after the other.
-pub(crate) fn write(file: &Path, frames: &[Vec<u8>]) {
-    let file = File::create(file).expect("the file can be written");
-    let mut writer = PcapWriter::new(file).expect("the file can be written");
-    for frame in frames {
-        let len = frame.len() as u32;
-        let packet = PcapPacket::new(Duration::ZERO, len, frame);
-        writer.write_packet(&packet).expect("the file can be written");
-    }
-}
-
-fn read(file: &Path) -> Vec<Vec<u8>> {
-    let mut reader = PcapReader::new(File::open(file).expect("it has been captured"))
-        .expect("the capture has a header");
-    let mut frames = Vec::new();
-    while let Some(packet) = reader.next_packet() {
-        frames.push(packet.expect("the capture is whole").data.into_owned());
-    }
-    frames
-}
 
 /// Checks that the capture holds every packet of the replay, in order, as it has to be on the other
 /// side: sealed with the SA's key under numbers that rise, or opened. The portable AEAD opens what was
@@ -37,7 +14,7 @@ fn read(file: &Path) -> Vec<Vec<u8>> {
 /// # Errors
 /// What is wrong.
 pub(crate) fn check(case: &Case, file: &Path) -> Result<(), String> {
-    let frames = read(file);
+    let frames = pcap::read(file);
     if frames.len() != PACKETS {
         return Err(format!("{} packets came through of {PACKETS}", frames.len()));
     }

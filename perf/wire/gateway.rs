@@ -132,6 +132,7 @@ impl Gateway {
             .arg(format!("--config=(0,0,{cpu}),(1,0,{cpu})"))
             .args(["-f".as_ref(), configuration.as_os_str()])
             .args(["-t", "1", "-s", BUFFERS, "--rxoffload", "0x0", "--txoffload", "0x0"]);
+        replay.pace(&mut command);
         if mode == Mode::Library {
             command.arg("-l");
         }

@@ -1,5 +1,5 @@
 //! Packets through real DPDK ports on one processor: our worker against DPDK's own example of an IPsec
-//! gateway, `ipsec-secgw`. `./perf/run wire [--json FILE] [--rounds N] [--only WORD]`.
+//! gateway, `ipsec-secgw`. `./perf/run wire [--json FILE] [--rounds N] [--only WORD] [--bursts | --latency]`.
 //!
 //! Both replay the same file for ever (`net_pcap` with `infinite_rx`: a copy of each packet into a fresh
 //! buffer) and send to `net_null`. Each measurement is a process of its own, and the implementations take
@@ -15,6 +15,7 @@ mod case;
 mod device;
 mod gateway;
 mod meter;
+mod pace;
 #[path = "../support/mod.rs"]
 #[allow(dead_code, reason = "each bench uses its part of what they share")]
 mod support;
@@ -22,11 +23,13 @@ mod support;
 use case::Case;
 use device::Order;
 use gateway::Mode;
-use std::path::{Path, PathBuf};
+use pace::Pace;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 use support::clock::{self, Tsc};
+use support::pcap;
 use support::report::{self, Row};
 use support::setup::Direction;
 
@@ -50,11 +53,13 @@ pub(crate) struct Figure {
 }
 
 /// Packets to receive, and where.
+#[derive(Clone, Copy)]
 pub(crate) struct Replay<'a> {
     case: &'a Case,
     folder: &'a Path,
-    file: PathBuf,
+    file: &'a Path,
     cpu: usize,
+    pace: Pace,
 }
 
 /// Who is measured.
@@ -125,9 +130,11 @@ fn parse_order(words: &[String]) -> Order {
 
 /// Our worker, in a process of its own.
 fn ours(replay: &Replay<'_>, what: &str, capture: Option<&Path>) -> Vec<Figure> {
-    let output = Command::new(std::env::current_exe().expect("it runs"))
+    let mut command = Command::new(std::env::current_exe().expect("it runs"));
+    replay.pace(&mut command);
+    let output = command
         .args([DEVICE, &replay.case.to_string()])
-        .arg(&replay.file)
+        .arg(replay.file)
         .args([&replay.cpu.to_string(), &WINDOWS.to_string(), what])
         .args(capture)
         .stdin(Stdio::null())
@@ -145,32 +152,57 @@ fn parse_figure(line: &str) -> Option<Figure> {
     Some(Figure { packets, dropped, elapsed: Duration::from_nanos(numbers.next()?) })
 }
 
+/// One of the tables.
+struct Comparison {
+    name: &'static str,
+    has: fn(&Case) -> bool,
+    measure: fn(&Replay<'_>, usize, Tsc) -> Vec<Row>,
+    markdown: fn(&[Row]) -> String,
+}
+
+impl Comparison {
+    fn asked_for() -> Self {
+        let is_asked = |option: &str| std::env::args().any(|word| word == option);
+        if is_asked("--bursts") {
+            let markdown = |rows: &[Row]| markdown(rows, "what");
+            Self { name: "bursts", has: pace::has_bursts, measure: pace::bursts, markdown }
+        } else if is_asked("--latency") {
+            let markdown = pace::latencies_markdown;
+            Self { name: "latency", has: pace::has_latencies, measure: pace::latencies, markdown }
+        } else {
+            Self { name: "wire", has: |_| true, measure, markdown: |rows| markdown(rows, "size") }
+        }
+    }
+}
+
 fn compare() {
+    let comparison = Comparison::asked_for();
     let rounds = report::option("--rounds").and_then(|n| n.parse().ok()).unwrap_or(ROUNDS);
     let only = report::option("--only");
     let tsc = Tsc::of_this_machine();
     println!("# {}, {} MHz TSC, {rounds} rounds", clock::machine(), tsc.mhz);
     let folder = tempfile::tempdir().expect("there is room for captures");
+    let (folder, file) = (folder.path(), &folder.path().join("replay.pcap"));
     let cpu = thread::available_parallelism().map_or(1, usize::from) - 1;
     let mut rows = Vec::new();
-    for case in Case::all() {
+    for case in Case::all().iter().filter(|case| (comparison.has)(case)) {
         let name = case.to_string();
         if only.as_ref().is_none_or(|word| name.split('/').any(|part| part == word)) {
-            let file = folder.path().join("replay.pcap");
-            capture::write(&file, &case.frames());
-            let replay = Replay { case: &case, folder: folder.path(), file, cpu };
-            let measured = measure(&replay, rounds, tsc);
+            pcap::write(file, &case.frames());
+            let replay = Replay { case, folder, file, cpu, pace: Pace::Saturated };
+            Implementation::all().iter().for_each(|who| who.capture(&replay));
+            let measured = (comparison.measure)(&replay, rounds, tsc);
             measured.iter().for_each(|row| println!("{row}"));
             rows.extend(measured);
         }
     }
-    report::write("wire", &rows, only.is_none() && gateway::is_there(), &markdown(&rows));
+    let is_all = only.is_none() && gateway::is_there();
+    report::write(comparison.name, &rows, is_all, &(comparison.markdown)(&rows));
 }
 
 fn measure(replay: &Replay<'_>, rounds: usize, tsc: Tsc) -> Vec<Row> {
     let mut all: Vec<(Implementation, Vec<Figure>)> =
         Implementation::all().into_iter().map(|who| (who, Vec::new())).collect();
-    all.iter().for_each(|(who, _)| who.capture(replay));
     for _ in 0..rounds {
         for (who, figures) in &mut all {
             figures.extend(who.measure(replay));
@@ -189,30 +221,19 @@ fn measure(replay: &Replay<'_>, rounds: usize, tsc: Tsc) -> Vec<Row> {
     all.into_iter().map(row).collect()
 }
 
-/// A line for each implementation, a column for each size, and how ours compares.
-fn markdown(rows: &[Row]) -> String {
+/// A line for each implementation, a column for each value of a field, and how ours compares.
+fn markdown(rows: &[Row], across: &str) -> String {
     let heads = ["direction", "aead", "sas", "implementation"];
-    let ours: Vec<Row> = rows.iter().filter(|row| is(row, OURS)).cloned().collect();
+    let working = rows.iter().filter(|row| !row.is_of(PORTS_ALONE)).cloned();
+    let (ours, gateways): (Vec<Row>, Vec<Row>) = working.partition(|row| row.is_of(OURS));
+    let times = |ours: &Row| {
+        let [least, median] = ours.cycles_by_the_best_of(&gateways).map(f64::recip);
+        format!("{least:.2} / {median:.2}")
+    };
     format!(
         "Mpps (cycles a packet: least / median of the windows).\n\n{}\n\
          Times the packets of the better gateway, by the least / the median cycles:\n\n{}",
-        report::table(rows, &heads, "size", Row::mpps),
-        report::table(&ours, &heads[..3], "size", |ours| times_the_better_gateway(ours, rows)),
+        report::table(rows, &heads, across, Row::mpps),
+        report::table(&ours, &heads[..3], across, times),
     )
-}
-
-fn is(row: &Row, implementation: &str) -> bool {
-    row.implementation.as_deref() == Some(implementation)
-}
-
-fn times_the_better_gateway(ours: &Row, rows: &[Row]) -> String {
-    let case = |row: &Row| (row.direction, row.aead, row.sas, row.size.clone());
-    let gateways = rows.iter().filter(|row| !is(row, OURS) && !is(row, PORTS_ALONE));
-    let same = gateways.filter(|row| case(row) == case(ours));
-    let theirs: Vec<[f64; 3]> = same.filter_map(|row| row.cycles).collect();
-    let times = |at: usize| {
-        let better = theirs.iter().map(|cycles| cycles[at]).fold(f64::INFINITY, f64::min);
-        better / ours.cycles.map_or(f64::NAN, |cycles| cycles[at])
-    };
-    format!("{:.2} / {:.2}", times(0), times(1))
 }
