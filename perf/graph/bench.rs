@@ -120,6 +120,12 @@ impl Bench {
         rounds[ROUNDS_PER_RUN / 2]
     }
 
+    /// Cycles a packet: the mean of as many rounds as so many runs have, whatever interrupts them.
+    pub(crate) fn mean(&mut self, runs: usize, tsc: Tsc) -> f64 {
+        let rounds = runs * ROUNDS_PER_RUN;
+        tsc.cycles((0..rounds).map(|_| self.round()).sum()) / (rounds * PACKETS_PER_ROUND) as f64
+    }
+
     /// Fills the buffers, and times only what the worker does with them.
     fn round(&mut self) -> std::time::Duration {
         let (from, metric) = (self.direction.from(), self.direction.metric());

@@ -1,6 +1,6 @@
 //! The whole worker graph over in-memory frames: from parsing the Ethernet header to handing over
 //! for transmission, no NIC. `cargo bench -p holdfast-datapath --bench graph -- [--json FILE] [--runs N] [--turns N] [--quick]
-//! [--scale | --bursts | --capture | --handing | --networks]`.
+//! [--scale | --bursts | --capture | --handing | --networks | --vpp BUILD]`.
 //!
 //! The graph is saturated: every frame is full. Buffers are filled outside of the time that
 //! counts, 256 at a time, so they are in the second level cache, as in the comparison. A *run* is the
@@ -20,6 +20,7 @@ mod scale;
 #[path = "../support/mod.rs"]
 #[allow(dead_code, reason = "each bench uses its part of what they share")]
 mod support;
+mod vpp;
 
 use bench::{Bench, NoAead};
 use holdfast_crypto::{AeadAlgorithm, AeadBurst, Engine};
@@ -136,6 +137,9 @@ fn main() {
     }
     if options.networks {
         return networks::run(&options, tsc);
+    }
+    if let Some(build) = report::option("--vpp") {
+        return vpp::run(build.as_ref(), &options, tsc);
     }
     let rows = table(&options, tsc);
     report::write("graph", &rows, options.is_all(), &markdown(&rows));

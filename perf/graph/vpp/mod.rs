@@ -1,0 +1,106 @@
+//! The worker graph beside VPP's: the same frames, keys and processor, by turns.
+//!
+//! VPP replays them by its packet generator and tells the cycles of each node; all nodes but the generator count.
+//! These are means, so ours are means here too, over as many packets.
+
+mod configuration;
+mod process;
+
+use crate::bench::{Bench, PACKETS_PER_ROUND, ROUNDS_PER_RUN};
+use crate::support::clock::Tsc;
+use crate::support::frames::{Load, Size};
+use crate::support::report::{self, Row};
+use crate::support::setup::Direction;
+use crate::{Options, implementations};
+use holdfast_crypto::AeadAlgorithm;
+use process::Vpp;
+use rustix::thread::{CpuSet, sched_setaffinity};
+use std::path::Path;
+
+const OURS: &str = "holdfast";
+/// A turn is as long as so many of our runs: about ten milliseconds.
+const RUNS_A_TURN: usize = 4;
+/// Of a turn.
+const PACKETS: u64 = (RUNS_A_TURN * ROUNDS_PER_RUN * PACKETS_PER_ROUND) as u64;
+
+pub(crate) fn run(build: &Path, options: &Options, tsc: Tsc) {
+    let cpu = std::thread::available_parallelism().map_or(1, usize::from) - 1;
+    let mut rows = Vec::new();
+    for (direction, load) in cases().filter(|(direction, load)| options.wants(&direction.row(load)))
+    {
+        let vpp = Vpp::start(build, direction, &load, cpu);
+        if rows.is_empty() {
+            println!("# {}", vpp.version());
+        }
+        let measured = measure(&vpp, (direction, &load), cpu, options, tsc);
+        measured.iter().for_each(|row| println!("{row}"));
+        rows.extend(measured);
+    }
+    let text = markdown(&rows);
+    println!("\n{text}");
+    report::write("vpp", &rows, options.is_all(), &text);
+}
+
+fn cases() -> impl Iterator<Item = (Direction, Load)> {
+    let mut cases = Vec::new();
+    for direction in [Direction::Encrypt, Direction::Decrypt] {
+        for algorithm in [AeadAlgorithm::Aes128Gcm16, AeadAlgorithm::Aes256Gcm16] {
+            for sas in [1, 1_000] {
+                for size in [Size::Octets(64), Size::Imix, Size::Octets(1420)] {
+                    cases.push((direction, Load { algorithm, ..Load::usual(size, sas) }));
+                }
+            }
+        }
+    }
+    cases.into_iter()
+}
+
+/// A row of ours, and one for each of VPP's engines.
+fn measure(
+    vpp: &Vpp,
+    (direction, load): (Direction, &Load),
+    cpu: usize,
+    options: &Options,
+    tsc: Tsc,
+) -> Vec<Row> {
+    let aead = implementations().remove(0);
+    let mut bench = Bench::new(direction, load, aead, RUNS_A_TURN * options.runs);
+    let mut ours = Vec::new();
+    let mut engines: Vec<_> = vpp.engines().into_iter().map(|name| (name, Vec::new())).collect();
+    for _ in 0..options.runs {
+        go_to(cpu);
+        ours.push(bench.mean(RUNS_A_TURN, tsc));
+        // What tells VPP what to do is not to take its processor.
+        go_to(0);
+        for (engine, cycles) in &mut engines {
+            cycles.push(vpp.run(engine));
+        }
+    }
+    let row = |name: &str, cycles| direction.row(load).timed(name, cycles, tsc);
+    let theirs = engines.into_iter().map(|(engine, cycles)| row(&format!("vpp {engine}"), cycles));
+    // Only our worker looks for replays.
+    let theirs = theirs.map(|row| Row { window: None, ..row });
+    std::iter::once(row(OURS, ours)).chain(theirs).collect()
+}
+
+fn go_to(cpu: usize) {
+    let mut cpus = CpuSet::new();
+    cpus.set(cpu);
+    sched_setaffinity(None, &cpus).expect("the processor is ours");
+}
+
+fn markdown(rows: &[Row]) -> String {
+    let heads = ["direction", "aead", "sas", "implementation"];
+    let (ours, theirs): (Vec<Row>, Vec<Row>) =
+        rows.iter().cloned().partition(|row| row.is_of(OURS));
+    let share = |ours: &Row| {
+        let [least, median] = ours.cycles_by_the_best_of(&theirs);
+        format!("{least:.2} / {median:.2}")
+    };
+    format!(
+        "Cycles a packet: least / median of the runs.\n\n{}\n\
+         Our cycles as a share of those of VPP's better engine, by the least / the median:\n\n{}",
+        report::table(rows, &heads, "size", Row::cycles),
+        report::table(&ours, &heads[..3], "size", share),
+    )
+}

@@ -1,0 +1,145 @@
+//! A running VPP, and what it tells of its nodes.
+
+use super::{PACKETS, configuration};
+use crate::support::frames::{Frames, Load};
+use crate::support::pcap;
+use crate::support::setup::Direction;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// Its implementations of AES-GCM that may be the fastest.
+const ENGINES: [&str; 2] = ["native", "ipsecmb"];
+/// For its start, and for a run.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Between two questions: each takes its thread from the packets.
+const LOOK: Duration = Duration::from_millis(40);
+/// The node that stands in for a card's driver.
+const GENERATOR: &str = "pg-input";
+
+/// Ended when dropped.
+pub(super) struct Vpp {
+    child: Child,
+    control: PathBuf,
+    folder: TempDir,
+    direction: Direction,
+}
+
+/// A line of `show runtime`.
+struct Node {
+    name: String,
+    packets: u64,
+    cycles_a_packet: f64,
+}
+
+impl Vpp {
+    /// Starts the one in the folder `build`, and waits until it has its tunnels.
+    pub(super) fn start(build: &Path, direction: Direction, load: &Load, cpu: usize) -> Self {
+        let folder = tempfile::tempdir().expect("there is room for files");
+        let file = |name: &str| folder.path().join(name);
+        let plain = Frames::plain(load);
+        let frames = match direction {
+            Direction::Decrypt => Frames::esp(load, plain.len(), true),
+            Direction::Encrypt => plain,
+        };
+        let frames: Vec<_> = (0..frames.len()).map(|n| frames.get(n).to_vec()).collect();
+        pcap::write(&file("replay.pcap"), &frames);
+        let write = |name, text| fs::write(file(name), text).expect("a file can be written");
+        write("commands", configuration::commands(direction, load, &file("replay.pcap")));
+        write("startup", configuration::startup(folder.path(), cpu));
+        let log = File::create(file("log")).expect("a file can be written");
+        let child = Command::new(build.join("bin/vpp"))
+            .arg("-c")
+            .arg(file("startup"))
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().expect("a descriptor"))
+            .stderr(log)
+            .spawn()
+            .expect("VPP starts");
+        let vpp = Self { child, control: build.join("bin/vppctl"), folder, direction };
+        vpp.wait_for("its start", || {
+            vpp.ask("show packet-generator").contains(&PACKETS.to_string()).then_some(())
+        });
+        vpp
+    }
+
+    pub(super) fn version(&self) -> String {
+        self.ask("show version").split(" built").next().unwrap_or_default().to_owned()
+    }
+
+    /// Those that this build has.
+    pub(super) fn engines(&self) -> Vec<&'static str> {
+        let all = self.ask("show crypto engines");
+        let engines: Vec<_> = ENGINES.into_iter().filter(|name| all.contains(name)).collect();
+        assert!(!engines.is_empty(), "this VPP has none of the engines {ENGINES:?}: {all}");
+        engines
+    }
+
+    /// Cycles a packet of one run, in which every packet has to get through.
+    pub(super) fn run(&self, engine: &str) -> f64 {
+        for bits in [128, 256] {
+            for suffix in ["", "-icv16-aad8"] {
+                let said = self.ask(&format!("set crypto handler aes-{bits}-gcm{suffix} {engine}"));
+                assert!(said.trim().is_empty(), "VPP does not take {engine}: {said}");
+            }
+        }
+        self.ask("clear runtime");
+        self.ask("packet-generator enable-stream replay");
+        let nodes = self.wait_for("the end of a run", || {
+            let nodes: Vec<_> = self.ask("show runtime").lines().filter_map(Node::parse).collect();
+            (passed(&nodes, GENERATOR) >= PACKETS).then_some(nodes)
+        });
+        let (_, to) = configuration::interfaces(self.direction);
+        for node in [format!("esp4-{}-tun", self.direction.name()), format!("{to}-tx")] {
+            let count = passed(&nodes, &node);
+            assert_eq!(count, PACKETS, "through {node}: {}", self.ask("show errors"));
+        }
+        let graph = nodes.iter().filter(|node| node.name != GENERATOR);
+        graph.map(|node| node.cycles_a_packet * node.packets as f64).sum::<f64>() / PACKETS as f64
+    }
+
+    fn ask(&self, command: &str) -> String {
+        let mut control = Command::new(&self.control);
+        control.arg("-s").arg(self.folder.path().join("cli")).args(command.split(' '));
+        let output = control.stdin(Stdio::null()).output().expect("vppctl starts");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    fn wait_for<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
+        let start = Instant::now();
+        loop {
+            thread::sleep(LOOK);
+            if let Some(found) = look() {
+                return found;
+            }
+            let log = || fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
+            assert!(start.elapsed() < PATIENCE, "VPP never came to {what}: {}", log());
+        }
+    }
+}
+
+impl Drop for Vpp {
+    fn drop(&mut self) {
+        // Asked to end, it removes its shared memory.
+        let pid = rustix::process::Pid::from_child(&self.child);
+        let _gone = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+        let _ended = self.child.wait();
+    }
+}
+
+fn passed(nodes: &[Node], name: &str) -> u64 {
+    nodes.iter().find(|node| node.name == name).map_or(0, |node| node.packets)
+}
+
+impl Node {
+    /// Of name, state, calls, packets, suspensions, cycles a packet and packets a call; a state may have several words.
+    fn parse(line: &str) -> Option<Self> {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let [name, .., packets, _, cycles, _] = *words else { return None };
+        let (packets, cycles_a_packet) = (packets.parse().ok()?, cycles.parse().ok()?);
+        Some(Self { name: name.to_owned(), packets, cycles_a_packet })
+    }
+}
