@@ -62,6 +62,21 @@ COMPLETE=bash _CLAP_COMPLETE_INDEX=3 _CLAP_COMPLETE_COMP_TYPE=9 _CLAP_COMPLETE_S
 [ -s /usr/share/man/man1/holdfast-sa-list.1.gz ] || [ -s /usr/share/man/man1/holdfast.1.gz ]
 told "completion knows names"
 
+# until_told UNIT WORDS: waits for a line in the journal of a unit.
+until_told() {
+  for _ in $(seq 100); do journalctl --quiet --unit "$1" --grep "$2" && return; sleep 0.2; done
+  return 1
+}
+systemctl start holdfast-guardian
+until_told holdfast-guardian 'a daemon has started'
+guardian=$(pid_of holdfast-guardian)
+systemctl kill -s KILL holdfastd
+until_told holdfast-guardian 'the daemon has ended'
+[ "$guardian" = "$(pid_of holdfast-guardian)" ]
+for _ in $(seq 100); do holdfast status | grep -q 'owned by member 1' && break; sleep 0.2; done
+systemctl start holdfastd
+told "what kills the daemon's unit leaves its guardian, which proves the death"
+
 /out/doctor
 before=$(pid_of holdfastd)
 dpkg --install /out/new/*.deb
