@@ -245,7 +245,7 @@ fn ipv6_inside_the_tunnel_reaches_every_target_also_after_a_takeover() {
     for (number, target) in (1..).zip(&scene.bed.topology.targets) {
         tell_names(target, "inside", number, &over);
     }
-    let address = format!("addr add {CLIENT_INNER_V6}/128 dev lo\n");
+    let address = format!("addr add {CLIENT_INNER_V6}/128 dev lo nodad\n");
     allow_ipv6(&scene.bed.topology.client);
     scene.bed.topology.client.links(&address).expect("an address");
     scene.connect_all().expect("the tunnel comes up");

@@ -116,7 +116,7 @@ fn serving_ipv6(serving: Option<u8>, over: &Arc<AtomicBool>) -> Scene {
         followers.serve_ipv6(&scene.bed, number).expect("it starts anew");
     }
     allow_ipv6(&scene.bed.topology.client);
-    let address = format!("addr add {CLIENT_INNER_V6}/128 dev lo\n");
+    let address = format!("addr add {CLIENT_INNER_V6}/128 dev lo nodad\n");
     scene.bed.topology.client.links(&address).expect("an address");
     scene.connect_all().expect("the tunnel comes up");
     scene

@@ -23,9 +23,10 @@ pub(crate) fn serve_ipv6(target: &Namespace, number: u8, service: Ipv6Addr, peer
 
 fn serve_ipv6_on(device: &str, target: &Namespace, number: u8, service: Ipv6Addr, peers: &[&str]) {
     allow_ipv6(target);
+    // Without `nodad` an address is tentative for a moment, even on `lo`, and cannot be bound.
     let mut commands = format!(
         "addr add fd00::{number}/64 dev {device} nodad\n\
-         addr add {service}/128 dev lo\n"
+         addr add {service}/128 dev lo nodad\n"
     );
     for peers in peers {
         commands += &format!("route add {peers} via {INSIDE_V6} dev {device}\n");
@@ -40,8 +41,9 @@ const NAMES: SocketAddrV6 = SocketAddrV6::new(SERVICE_V6, ECHO_PORT, 0, 0);
 pub(crate) fn tell_names(target: &Namespace, device: &str, number: u8, over: &Arc<AtomicBool>) {
     serve_ipv6_on(device, target, number, SERVICE_V6, &["fd77::/64"]);
     let over = Arc::clone(over);
+    let bound = target.spawn("bind", || UdpSocket::bind(NAMES)).expect("a thread starts");
+    let socket = bound.join().expect("it ends").flatten().expect("the target has the address");
     let serve = move || -> io::Result<()> {
-        let socket = UdpSocket::bind(NAMES)?;
         socket.set_read_timeout(Some(Duration::from_millis(100)))?;
         while !over.load(Ordering::Relaxed) {
             if let Ok((_, from)) = socket.recv_from(&mut [0; 16]) {

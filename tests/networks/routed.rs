@@ -141,7 +141,7 @@ fn ipv6_reaches_a_target_behind_a_router_and_its_answers_follow_a_takeover() {
         followers.serve_ipv6(&scene.bed, number).expect("it starts anew");
     }
     allow_ipv6(client);
-    client.links(&format!("addr add {CLIENT_INNER_V6}/128 dev lo\n")).expect("an address");
+    client.links(&format!("addr add {CLIENT_INNER_V6}/128 dev lo nodad\n")).expect("an address");
     scene.connect_all().expect("the tunnel comes up");
     let every_target = BTreeSet::from([1, 2, 3]);
     scene.wait_for("answers of every target", |scene| {
