@@ -44,7 +44,7 @@ const NEAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 #[test]
 fn a_member_serves_through_every_kind_of_card() {
     let cards = wanted();
-    let lab = Lab::build(&cards);
+    let lab = Lab::build(&cards, Plan::default());
     let rows: Vec<Row> = cards.iter().map(|&card| lab.look_at(card)).collect();
     println!("\n{}\n", Table(&rows));
     assert!(rows.iter().all(Row::is_well), "a card does not do what it should");
@@ -71,9 +71,8 @@ struct Lab {
 }
 
 impl Lab {
-    fn build(cards: &[Card]) -> Self {
-        let plan =
-            Plan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..Plan::default() };
+    fn build(cards: &[Card], plan: Plan) -> Self {
+        let plan = Plan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..plan };
         let scene = plan
             .build_with(|cluster, bed| [1, 2].into_iter().try_for_each(|n| cluster.start(bed, n)))
             .expect("two members serve");

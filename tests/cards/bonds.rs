@@ -1,5 +1,6 @@
 //! Bonds of two cards on each side: a link of them may fail, with and without LACP.
 
+use crate::common::{Plan, expect_lawful};
 use crate::{Lab, MACHINE, PATIENCE, Tried, text};
 use holdfast_bed::machine::{Card, Side};
 use holdfast_bed::process::Process;
@@ -13,7 +14,7 @@ const SIDES: [Side; 2] = [Side::Outside, Side::Inside];
 
 #[test]
 fn a_member_goes_on_through_the_link_that_its_bond_has_left() {
-    let lab = Lab::build(&LINKS);
+    let mut lab = Lab::build(&LINKS, Plan { captured: true, ..Plan::default() });
     for side in SIDES {
         // The switch does not send back through one link what came through another.
         LINKS.iter().for_each(|&link| set_port(&lab, link, side, "isolated on"));
@@ -22,6 +23,9 @@ fn a_member_goes_on_through_the_link_that_its_bond_has_left() {
     let switch = Switch::start(&lab);
     tell(&lab, "LACP", serve_by(&lab, "mode=4,xmit_policy=l34"));
     assert!(switch.was_in_sync(), "the links were bundled");
+    let outside = lab.scene.captured().outside().expect("captures are readable");
+    assert!(outside.esp_of_member.contains_key(&MACHINE), "the capture has what the bonds sent");
+    expect_lawful(&outside);
 }
 
 fn tell(lab: &Lab, what: &str, tried: Tried) {
@@ -69,7 +73,8 @@ fn serve_by(lab: &Lab, options: &str) -> Tried {
         .map_err(text)?;
     let followed = lab.wait_for("another owner", || matches!(lab.owner(), Some(1 | 2)));
     LINKS.iter().try_for_each(|&link| lab.machine.plug(link, Side::Outside, true)).map_err(text)?;
-    followed
+    followed?;
+    lab.wait_for("connections through the successor", || lab.expect_connections().is_ok())
 }
 
 /// Has the switch send what is for all, or for a station it does not know, through one link of a bundle only.
