@@ -53,7 +53,7 @@ macro_rules! unrolled {
         })*
     };
 }
-use unrolled;
+pub(super) use unrolled;
 
 /// Packets that are worked on together at most.
 const PART: usize = 64;

@@ -19,6 +19,8 @@ const VECTORS: usize = 4;
 const BLOCK_LEN: usize = 16;
 /// Rounds of the AES that makes IVs.
 const IV_ROUNDS: usize = 10;
+/// Rounds whose keys stay in registers: with all of them in memory the loads take longer than AES.
+const HELD: usize = 5;
 
 /// A block of each of sixteen packets.
 type Blocks = [__m512i; VECTORS];
@@ -63,17 +65,29 @@ impl Table {
         }
     }
 
-    /// The sum of two blocks of each lane, encrypted.
+    /// The keys of the first rounds.
+    #[inline(always)]
+    const fn first(&self) -> [Blocks; HELD] {
+        let [a, b, c, d, e, ..] = self.0;
+        [a, b, c, d, e]
+    }
+
+    /// The sum of two blocks of each lane, encrypted; with its [`first`](Self::first) keys at hand.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    fn encrypt<const ROUNDS: usize>(&self, mut state: Blocks, plain: &Blocks) -> Blocks {
+    fn encrypt<const ROUNDS: usize>(
+        &self,
+        first: &[Blocks; HELD],
+        mut state: Blocks,
+        plain: &Blocks,
+    ) -> Blocks {
         for at in 0..VECTORS {
-            state[at] = _mm512_xor_si512(state[at], _mm512_xor_si512(plain[at], self.0[0][at]));
+            state[at] = _mm512_xor_si512(state[at], _mm512_xor_si512(plain[at], first[0][at]));
         }
         unrolled!(ROUND in 1 2 3 4 5 6 7 8 9 10 11 12 13 => {
             if ROUND < ROUNDS {
-                for (state, keys) in state.iter_mut().zip(self.0[ROUND]) {
-                    *state = _mm512_aesenc_epi128(*state, keys);
+                for (state, keys) in state.iter_mut().zip(first.get(ROUND).unwrap_or(&self.0[ROUND])) {
+                    *state = _mm512_aesenc_epi128(*state, *keys);
                 }
             }
         });
@@ -133,7 +147,8 @@ fn encrypt_group<const ROUNDS: usize>(
         *plain = load(four);
     }
     table.fill::<IV_ROUNDS>(|lane| &keys[lane].iv);
-    let mut chains = table.encrypt::<IV_ROUNDS>([_mm512_setzero_si512(); VECTORS], &plain);
+    let mut chains =
+        table.encrypt::<IV_ROUNDS>(&table.first(), [_mm512_setzero_si512(); VECTORS], &plain);
     for (four, ivs) in packets.as_chunks_mut::<4>().0.iter_mut().zip(chains) {
         for (packet, iv) in four.iter_mut().zip(parted(ivs)) {
             let first = packet.split_off_first_mut();
@@ -167,7 +182,7 @@ unsafe fn encrypt_stretch<const ROUNDS: usize>(
     count: usize,
 ) {
     let next = next.as_chunks::<4>().0;
-    for number in 0..count {
+    let read = |number: usize| {
         let mut plain = [_mm512_setzero_si512(); VECTORS];
         for (plain, four) in plain.iter_mut().zip(next) {
             let mut blocks = [_mm_setzero_si128(); 4];
@@ -177,7 +192,14 @@ unsafe fn encrypt_stretch<const ROUNDS: usize>(
             }
             *plain = joined(blocks);
         }
-        *chains = read_anew(table).encrypt::<ROUNDS>(*chains, &plain);
+        plain
+    };
+    let Some(last) = count.checked_sub(1) else { return };
+    let (first, mut plain) = (table.first(), read(0));
+    for number in 0..count {
+        *chains = read_anew(table).encrypt::<ROUNDS>(&first, *chains, &plain);
+        // The chains wait for these, and nothing for the stores: so these come first.
+        plain = read(last.min(number + 1));
         for (sealed, four) in chains.iter().zip(next) {
             for (block, next) in parted(*sealed).into_iter().zip(four) {
                 // SAFETY: as above.

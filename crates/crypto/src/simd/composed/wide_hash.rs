@@ -5,6 +5,8 @@
 //! columns that the inner hash ends with are the words of the outer one's block.
 
 use std::arch::x86_64::*;
+use std::cmp::Ordering;
+use std::mem;
 
 use super::rounds::{sha1_rounds, sha2_rounds};
 use super::{PART, Packets, Vectors, unrolled};
@@ -12,6 +14,7 @@ use crate::IntegrityAlgorithm::{
     self, HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256,
 };
 use crate::simd::abreast::{keep_lanes_busy, load_eight, row, transpose_eight, transpose_sixteen};
+use crate::simd::blocks::read_anew;
 use crate::simd::wide::vector::{VECTOR, load, store};
 
 sha1_rounds! {
@@ -83,6 +86,9 @@ impl<const LONG: bool> Hash<LONG> {
     const BLOCK_LEN: usize = 16 * Self::WORD_LEN;
     /// Rows of each message that a block is.
     const ROWS: usize = Self::BLOCK_LEN / VECTOR;
+    /// Octets from a row to the last line of the one in its place in the next block: the processor does not follow so
+    /// many messages by itself.
+    const AHEAD_LEN: usize = Self::BLOCK_LEN + VECTOR;
 
     /// Words that come out.
     const fn output_words(self) -> usize {
@@ -99,16 +105,6 @@ impl<const LONG: bool> Hash<LONG> {
             HmacSha1_96 => 4,
             HmacSha256_128 => 10,
             HmacSha384_192 | HmacSha512_256 => 1,
-        }
-    }
-
-    #[inline(never)]
-    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    fn compress(self, states: &mut [__m512i; 8], words: &[__m512i; 16]) {
-        match self.0 {
-            _ if LONG => sha512(states, *words),
-            HmacSha1_96 => sha1(states, *words),
-            _ => sha256(states, *words),
         }
     }
 
@@ -162,41 +158,88 @@ impl<const LONG: bool> Hash<LONG> {
         [[a, b, c, d, e, f, g, h], outer]
     }
 
-    /// Takes all of each message into its lane of the states.
+    /// The rows of a block in which messages end or have ended, and the lanes that have it.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    fn take_messages(self, states: &mut [__m512i; 8], messages: &[Padded<'_>; LANES_MAX]) {
-        let messages = &messages[..Self::LANES];
-        let longest = messages.iter().map(|message| message.rows).max().unwrap_or(0);
-        let common = messages.iter().map(|message| message.octets.len()).min().unwrap_or(0);
-        let common = common / Self::BLOCK_LEN * Self::ROWS;
-        // As long as all lanes have whole blocks, none needs a look of its own.
-        for first in (0..common).step_by(Self::ROWS) {
-            let mut rows = [_mm512_setzero_si512(); 16];
-            unrolled!(AT in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 => {
-                let whole = messages[AT % Self::LANES].octets.as_chunks().0;
-                rows[AT] = Self::swapped(load(&whole[first + AT / Self::LANES]));
-            });
-            self.compress(states, &Self::transpose(&rows));
-        }
-        for first in (common..longest).step_by(Self::ROWS) {
-            let mut rows = [_mm512_setzero_si512(); 16];
-            let mut busy = 0_u16;
-            for (lane, message) in messages.iter().enumerate() {
-                busy |= u16::from(first < message.rows) << lane;
-                for part in 0..Self::ROWS {
-                    rows[8 * part + lane] = Self::swapped(message.row(first + part));
-                }
+    fn late_block(messages: &[Padded<'_>; LANES_MAX], first: usize) -> ([__m512i; 16], u16) {
+        let mut rows = [_mm512_setzero_si512(); 16];
+        let mut busy = 0_u16;
+        for (lane, message) in messages.iter().enumerate().take(Self::LANES) {
+            busy |= u16::from(first < message.rows) << lane;
+            for part in 0..Self::ROWS {
+                rows[8 * part + lane] = Self::swapped(message.row(first + part));
             }
-            let mut after = *states;
-            self.compress(&mut after, &Self::transpose(&rows));
+        }
+        (rows, busy)
+    }
+
+    /// The words of the outer hash's block: so many of the inner one's state, and padding.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn outer_block(inner: &[__m512i; 8], output: usize) -> [__m512i; 16] {
+        let mut words = [_mm512_setzero_si512(); 16];
+        unrolled!(AT in 0 1 2 3 4 5 6 7 8 => {
+            words[AT] = match AT.cmp(&output) {
+                Ordering::Less => inner[AT % 8],
+                Ordering::Equal => Self::in_every_lane(1 << (8 * Self::WORD_LEN - 1)),
+                Ordering::Greater => _mm512_setzero_si512(),
+            };
+        });
+        words[15] = Self::in_every_lane(8 * (Self::BLOCK_LEN + output * Self::WORD_LEN) as u64);
+        words
+    }
+
+    /// The HMAC of each message, in its lane of the states. All blocks go through one loop, so that the rounds are
+    /// written out in it: called, they would get their words through memory.
+    #[inline(never)]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn authenticate<const SHA1: bool>(
+        self,
+        [inner, outer]: &[[__m512i; 8]; 2],
+        messages: &[Padded<'_>; LANES_MAX],
+    ) -> [__m512i; 8] {
+        let lanes = || messages.iter().take(Self::LANES);
+        let longest = lanes().map(|message| message.rows).max().unwrap_or(0);
+        let common = lanes().map(|message| message.octets.len()).min().unwrap_or(0);
+        let common = common / Self::BLOCK_LEN * Self::ROWS;
+        let (mut states, mut first) = (*inner, 0);
+        while first <= longest {
+            let (words, busy) = if first < common {
+                // No lane needs a look of its own.
+                let mut rows = [_mm512_setzero_si512(); 16];
+                unrolled!(AT in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 => {
+                    let whole = read_anew(messages)[AT % Self::LANES].octets.as_chunks().0;
+                    let row = &whole[first + AT / Self::LANES];
+                    _mm_prefetch::<_MM_HINT_T0>(row.as_ptr().wrapping_add(Self::AHEAD_LEN).cast());
+                    rows[AT] = Self::swapped(load(row));
+                });
+                (Self::transpose(&rows), u16::MAX)
+            } else if first < longest {
+                let (rows, busy) = Self::late_block(messages, first);
+                (Self::transpose(&rows), busy)
+            } else {
+                (
+                    Self::outer_block(&mem::replace(&mut states, *outer), self.output_words()),
+                    u16::MAX,
+                )
+            };
+            let mut after = states;
+            if LONG {
+                sha512(&mut after, words);
+            } else if SHA1 {
+                sha1(&mut after, words);
+            } else {
+                sha256(&mut after, words);
+            }
             for (state, after) in states.iter_mut().zip(after) {
                 *state = match LONG {
                     true => _mm512_mask_mov_epi64(*state, busy as u8, after),
                     false => _mm512_mask_mov_epi32(*state, busy, after),
                 };
             }
+            first += Self::ROWS;
         }
+        states
     }
 
     /// Writes or compares the ICVs of as many packets as there are lanes, or of fewer.
@@ -206,23 +249,17 @@ impl<const LONG: bool> Hash<LONG> {
         packets: &mut Packets<'_, '_, K>,
         jobs: &[u16],
     ) {
-        let [mut inner, mut outer] = Self::keyed(packets, jobs);
+        let keyed = Self::keyed(packets, jobs);
         let mut messages = [Padded::default(); LANES_MAX];
         // A lane without a packet does what another does; nobody asks for what comes out.
         for (message, job) in messages.iter_mut().zip(jobs.iter().cycle()).take(Self::LANES) {
             *message = Padded::new(packets.message(usize::from(*job)), Self::BLOCK_LEN);
         }
-        self.take_messages(&mut inner, &messages);
-
-        let output = self.output_words();
-        let mut words = [_mm512_setzero_si512(); 16];
-        for (word, inner) in words.iter_mut().zip(inner).take(output) {
-            *word = inner;
-        }
-        words[output] = Self::in_every_lane(1 << (8 * Self::WORD_LEN - 1));
-        words[15] = Self::in_every_lane(8 * (Self::BLOCK_LEN + output * Self::WORD_LEN) as u64);
-        self.compress(&mut outer, &words);
-
+        let outer = if !LONG && self.0 == HmacSha1_96 {
+            Hash::<false>(self.0).authenticate::<true>(&keyed, &messages)
+        } else {
+            self.authenticate::<false>(&keyed, &messages)
+        };
         let mut columns = [_mm512_setzero_si512(); 16];
         // No ICV is longer than four words.
         for (column, outer) in columns.iter_mut().zip(outer).take(4) {
@@ -239,7 +276,7 @@ impl<const LONG: bool> Hash<LONG> {
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn run<K: Vectors, const SEALS: bool>(self, packets: &mut Packets<'_, '_, K>) {
         let order: [u16; PART] = packets.order;
-        let mut rest = order.get(..std::mem::take(&mut packets.count)).unwrap_or_default();
+        let mut rest = order.get(..mem::take(&mut packets.count)).unwrap_or_default();
         while let Some((longest, shorter)) = rest.split_first() {
             let (group, behind) = rest.split_at(rest.len().min(Self::LANES));
             let lens = || group.iter().map(|job| packets.message(usize::from(*job)).0.len());
