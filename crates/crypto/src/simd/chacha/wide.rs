@@ -4,10 +4,11 @@ use std::arch::x86_64::*;
 
 use super::blocks::{BLOCK_LEN, CONSTANTS};
 use super::wide_poly1305::tags;
-use super::{place, settle};
+use super::{PART, place, settle};
 use crate::simd::abreast::{keep_lanes_busy, put_row, row, transpose_sixteen};
+use crate::simd::composed::unrolled;
 use crate::simd::job::{Expanded, Job};
-use crate::simd::wide::vector::{load_nonce, load_part};
+use crate::simd::wide::vector::{load, load_nonce, load_part, store};
 
 /// Packets side by side.
 pub(super) const LANES: usize = 16;
@@ -123,13 +124,31 @@ fn block(states: &States, counter: u32) -> States {
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn add_streams<J: Job>(states: &States, jobs: &mut [J], group: &[u64]) {
-    let lanes = || group.iter().enumerate().filter(|(_, job)| **job != NOBODY);
-    let longest = lanes().map(|(_, job)| jobs[place(*job)].data_len()).max().unwrap_or(0);
-    for (counter, from) in (1..).zip((0..longest).step_by(BLOCK_LEN)) {
+    let mut lane_of = [u8::MAX; PART];
+    for (lane, job) in (0..).zip(group).filter(|(_, job)| **job != NOBODY) {
+        lane_of[place(*job)] = lane;
+    }
+    let mut data: [&mut [u8]; LANES] = Default::default();
+    for (job, lane) in jobs.iter_mut().zip(lane_of) {
+        if let Some(data) = data.get_mut(usize::from(lane)) {
+            *data = job.data_mut();
+        }
+    }
+    let longest = data.iter().map(|data| data.len()).max().unwrap_or(0);
+    let common = data.iter().map(|data| data.len()).min().unwrap_or(0) / BLOCK_LEN;
+    for (counter, number) in (1..).zip(0..longest.div_ceil(BLOCK_LEN)) {
         let stream = transpose_sixteen(&block(states, counter));
-        for (lane, job) in lanes() {
-            let data = jobs[place(*job)].data_mut();
-            put_row(data, from, _mm512_xor_si512(row(data, from), stream[lane]));
+        if number < common {
+            unrolled!(LANE in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 => {
+                let whole = &mut data[LANE].as_chunks_mut().0[number];
+                _mm_prefetch::<_MM_HINT_T0>(whole.as_ptr().wrapping_add(2 * BLOCK_LEN).cast());
+                store(whole, _mm512_xor_si512(load(whole), stream[LANE]));
+            });
+        } else {
+            let from = BLOCK_LEN * number;
+            for (data, stream) in data.iter_mut().zip(stream) {
+                put_row(data, from, _mm512_xor_si512(row(data, from), stream));
+            }
         }
     }
 }

@@ -8,11 +8,13 @@ use std::arch::x86_64::*;
 use super::wide::LANES;
 use crate::algorithm::TAG_LEN;
 use crate::simd::abreast::{load_eight, row, transpose_eight};
-use crate::simd::wide::vector::{VECTOR, store};
+use crate::simd::wide::vector::{VECTOR, load, store};
 
 /// Messages in one vector.
 const HALF: usize = LANES / 2;
 const BLOCK_LEN: usize = 16;
+/// Rows that all messages have at least where the powers of r pay.
+const ROWS_MIN: usize = 3;
 
 /// Eight numbers, from their lowest limbs on.
 type Limbs = [__m512i; 3];
@@ -38,26 +40,87 @@ fn limbs(lower: __m512i, upper: __m512i) -> Limbs {
     [lowest::<44>(lower), lowest::<44>(middle), _mm512_srli_epi64::<24>(upper)]
 }
 
-/// A sum of three products: of their lower 52 bits, and of those above.
+/// What is multiplied by: r, or a power of it.
+#[derive(Clone, Copy)]
+struct Factor {
+    limbs: Limbs,
+    /// The upper limbs times 20: what they are worth where a product passes 2^132.
+    around: [__m512i; 2],
+}
+
+impl Factor {
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+    fn new(limbs: Limbs) -> Self {
+        let [_, middle, high] = limbs;
+        let around =
+            [_mm512_slli_epi64::<2>(times_five(middle)), _mm512_slli_epi64::<2>(times_five(high))];
+        Self { limbs, around }
+    }
+}
+
+/// A sum of products, limb by limb: of their lower 52 bits, and of those above. There is room for far more than the
+/// twelve that four blocks add to each.
+#[derive(Clone, Copy)]
+struct Products {
+    lower: Limbs,
+    upper: Limbs,
+}
+
+impl Products {
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+    fn none() -> Self {
+        Self { lower: [_mm512_setzero_si512(); 3], upper: [_mm512_setzero_si512(); 3] }
+    }
+
+    /// Limbs of less than 2^46, times less than 2^49: all are within the 52 bits that count.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+    fn plus(mut self, number: Limbs, factor: &Factor) -> Self {
+        let ([r0, r1, r2], [around1, around2]) = (factor.limbs, factor.around);
+        let others = [[r0, r1, r2], [around2, r0, r1], [around1, around2, r0]];
+        for (limb, others) in number.into_iter().zip(others) {
+            for (at, other) in others.into_iter().enumerate() {
+                self.lower[at] = _mm512_madd52lo_epu64(self.lower[at], limb, other);
+                self.upper[at] = _mm512_madd52hi_epu64(self.upper[at], limb, other);
+            }
+        }
+        self
+    }
+
+    /// Modulo 2^130 - 5, not fully reduced: the middle limb may be a little more than its bits.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+    fn reduced(self) -> Limbs {
+        let add = |a, b| _mm512_add_epi64(a, b);
+        let ([low, middle, high], [low_above, middle_above, high_above]) = (self.lower, self.upper);
+        let middle =
+            add(add(middle, _mm512_slli_epi64::<8>(low_above)), _mm512_srli_epi64::<44>(low));
+        let high =
+            add(add(high, _mm512_slli_epi64::<8>(middle_above)), _mm512_srli_epi64::<44>(middle));
+        // What is above 130 bits comes back times five.
+        let above = add(_mm512_slli_epi64::<10>(high_above), _mm512_srli_epi64::<42>(high));
+        let low = add(lowest::<44>(low), times_five(above));
+        let middle = add(lowest::<44>(middle), _mm512_srli_epi64::<44>(low));
+        [lowest::<44>(low), middle, lowest::<42>(high)]
+    }
+}
+
+/// A whole block of each message, with the bit above it that every one of an AEAD has.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
-fn products(factors: Limbs, others: Limbs) -> (__m512i, __m512i) {
-    let (mut lower, mut upper) = (_mm512_setzero_si512(), _mm512_setzero_si512());
-    for (factor, other) in factors.into_iter().zip(others) {
-        lower = _mm512_madd52lo_epu64(lower, factor, other);
-        upper = _mm512_madd52hi_epu64(upper, factor, other);
-    }
-    (lower, upper)
+fn block_of(lower: __m512i, upper: __m512i) -> Limbs {
+    let [low, middle, high] = limbs(lower, upper);
+    [low, middle, _mm512_or_si512(high, _mm512_set1_epi64(1 << 40))]
 }
 
 /// Eight messages on their way.
 #[derive(Clone, Copy)]
 struct Half {
-    /// Modulo 2^130 - 5, not fully reduced: the middle limb may be a little more than its bits.
+    /// As [`Products::reduced`] leaves it.
     sum: Limbs,
-    r: Limbs,
-    /// The upper limbs of r times 20: what they are worth where a product passes 2^132.
-    around: [__m512i; 2],
+    r: Factor,
     s: Limbs,
 }
 
@@ -76,35 +139,48 @@ impl Half {
             _mm512_and_si512(words[0], _mm512_set1_epi64(0x0FFF_FFFC_0FFF_FFFF)),
             _mm512_and_si512(words[1], _mm512_set1_epi64(0x0FFF_FFFC_0FFF_FFFC)),
         );
-        let around =
-            [_mm512_slli_epi64::<2>(times_five(r[1])), _mm512_slli_epi64::<2>(times_five(r[2]))];
-        Self { sum: [_mm512_setzero_si512(); 3], r, around, s: limbs(words[2], words[3]) }
+        Self { sum: [_mm512_setzero_si512(); 3], r: Factor::new(r), s: limbs(words[2], words[3]) }
+    }
+
+    /// The sum with a block added.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+    fn with(&self, lower: __m512i, upper: __m512i) -> Limbs {
+        let ([a, b, c], [low, middle, high]) = (self.sum, block_of(lower, upper));
+        [_mm512_add_epi64(a, low), _mm512_add_epi64(b, middle), _mm512_add_epi64(c, high)]
     }
 
     /// Adds a whole block and multiplies, in the lanes that are `busy`.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn take(&mut self, lower: __m512i, upper: __m512i, busy: __mmask8) {
-        let add = |a, b| _mm512_add_epi64(a, b);
-        let [a, b, c] = limbs(lower, upper);
-        // The bit above the block, which every one of an AEAD has.
-        let c = _mm512_or_si512(c, _mm512_set1_epi64(1 << 40));
-        // Less than 2^46, times less than 2^49: all are within the 52 bits that count.
-        let sum = [add(self.sum[0], a), add(self.sum[1], b), add(self.sum[2], c)];
-        let ([r0, r1, r2], [around1, around2]) = (self.r, self.around);
-        let (low, low_above) = products(sum, [r0, around2, around1]);
-        let (middle, middle_above) = products(sum, [r1, r0, around2]);
-        let (high, high_above) = products(sum, [r2, r1, r0]);
-        let middle =
-            add(add(middle, _mm512_slli_epi64::<8>(low_above)), _mm512_srli_epi64::<44>(low));
-        let high =
-            add(add(high, _mm512_slli_epi64::<8>(middle_above)), _mm512_srli_epi64::<44>(middle));
-        // What is above 130 bits comes back times five.
-        let above = add(_mm512_slli_epi64::<10>(high_above), _mm512_srli_epi64::<42>(high));
-        let low = add(lowest::<44>(low), times_five(above));
-        let middle = add(lowest::<44>(middle), _mm512_srli_epi64::<44>(low));
-        for (sum, new) in self.sum.iter_mut().zip([lowest::<44>(low), middle, lowest::<42>(high)]) {
+        let product = Products::none().plus(self.with(lower, upper), &self.r).reduced();
+        for (sum, new) in self.sum.iter_mut().zip(product) {
             *sum = _mm512_mask_mov_epi64(*sum, busy, new);
+        }
+    }
+
+    /// Takes so many rows of each message, four blocks with one reduction: (sum + a) r^4 + b r^3 + c r^2 + d r.
+    #[inline(never)]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
+    fn take_rows(&mut self, messages: &[&[u8]; HALF], rows: usize) {
+        let times =
+            |one: &Factor, other| Factor::new(Products::none().plus(one.limbs, other).reduced());
+        let square = times(&self.r, &self.r);
+        let (cube, fourth) = (times(&square, &self.r), times(&square, &square));
+        for number in 0..rows {
+            let mut words = [_mm512_setzero_si512(); HALF];
+            for (words, message) in words.iter_mut().zip(messages) {
+                *words = load(&message.as_chunks().0[number]);
+            }
+            let [a0, a1, b0, b1, c0, c1, d0, d1] = transpose_eight(&words);
+            // What waits for the row before comes last.
+            self.sum = Products::none()
+                .plus(block_of(d0, d1), &self.r)
+                .plus(block_of(c0, c1), &square)
+                .plus(block_of(b0, b1), &cube)
+                .plus(self.with(a0, a1), &fourth)
+                .reduced();
         }
     }
 
@@ -135,8 +211,15 @@ impl Half {
 fn take_padded(halves: &mut [Half; 2], octets: &[&[u8]; LANES]) -> [__m512i; 2] {
     let lens = octets.map(|octets| octets.len() as u64);
     let longest = lens.into_iter().max().unwrap_or(0) as usize;
+    let shortest = lens.into_iter().min().unwrap_or(0) as usize;
     let lens = [load_eight(&lens.as_chunks().0[0]), load_eight(&lens.as_chunks().0[1])];
-    for from in (0..longest).step_by(VECTOR) {
+    let common = if shortest >= ROWS_MIN * VECTOR { shortest / VECTOR } else { 0 };
+    if common > 0 {
+        for (half, eight) in halves.iter_mut().zip(octets.as_chunks().0) {
+            half.take_rows(eight, common);
+        }
+    }
+    for from in (common * VECTOR..longest).step_by(VECTOR) {
         let mut words = [[_mm512_setzero_si512(); HALF]; 2];
         for (words, eight) in words.iter_mut().zip(octets.as_chunks::<HALF>().0) {
             for (words, octets) in words.iter_mut().zip(eight) {
@@ -197,8 +280,9 @@ mod tests {
             key
         };
         for key in [0, 1, 2, 1 << 44, u128::MAX].map(|r| [key(r, 0), key(r, u128::MAX)]).concat() {
-            for (len, first) in
-                [16, 32, 48, 160].into_iter().flat_map(|len| (0..16).map(move |first| (len, first)))
+            for (len, first) in [16, 32, 48, 160, 192, 464]
+                .into_iter()
+                .flat_map(|len| (0..16).map(move |first| (len, first)))
             {
                 // With r = 1, 32 such octets and their length add up to a little less than 2^130: around the modulus.
                 let message = |lane: usize| {
