@@ -7,7 +7,7 @@
 use crate::case::{Case, Shape};
 use crate::scapy::Scapy;
 use holdfast_crypto::{AeadBurst, Engine};
-use holdfast_ipsec::{DropReason, InboundSa, Opening};
+use holdfast_ipsec::{ComposedShape, DropReason, InboundSa, Opening, Shape as _};
 use holdfast_packet::FlowKey;
 
 /// Numbers that share their upper half.
@@ -101,7 +101,11 @@ fn numbers_around_every_window_of_appendix_a2_are_judged_as_what_they_are() {
 /// Opens packets as a worker does a burst: looks at each before the first is accepted.
 fn open_together(sa: &mut InboundSa, burst: &mut [Vec<u8>]) -> Vec<Result<(), DropReason>> {
     let prepare = |esp: &mut Vec<u8>| {
-        if sa.has_separate_integrity() { sa.prepare_separate(esp) } else { sa.prepare(esp) }
+        if sa.has_separate_integrity() {
+            sa.prepare_separate(ComposedShape::of(sa), esp)
+        } else {
+            sa.prepare(esp)
+        }
     };
     let openings: Vec<Result<Opening, DropReason>> = burst.iter_mut().map(prepare).collect();
     let finish = |(opening, esp): (Result<Opening, DropReason>, &mut Vec<u8>)| {

@@ -123,7 +123,8 @@ impl AeadKey {
     }
 
     /// Has what a short packet needs of the key brought nearer: for keys of many packets that will be sealed
-    /// or opened in one go, so that the misses overlap. Changes nothing else.
+    /// or opened in one go, so that the misses overlap. Best between other work: a processor waits for only so many lines at
+    /// a time, and stands still where it is asked for more. Changes nothing else.
     #[inline]
     pub fn approach(&self) {
         #[cfg(target_arch = "x86_64")]

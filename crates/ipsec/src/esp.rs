@@ -62,7 +62,8 @@ impl Layout {
     /// SPI and number, and what is encrypted; `None` when the packet cannot be one by its length.
     pub(crate) fn split(self, esp: &mut [u8]) -> Option<Parts<'_>> {
         let encrypted = esp.len().checked_sub(self.header_len + self.icv_len)?;
-        if encrypted == 0 || encrypted % self.alignment != 0 {
+        // Boundaries are powers of two.
+        if encrypted == 0 || encrypted & (self.alignment - 1) != 0 {
             return None;
         }
         let (numbers, rest) = esp.split_first_chunk_mut()?;
@@ -72,7 +73,7 @@ impl Layout {
 }
 
 /// Trailers without their next header, by their padding octets: which of a packet's last sixteen octets they are, and
-/// what they must be.
+/// what they must be. The first octet is the lowest, so that a packet's need not be turned.
 pub(crate) static LONG_TRAILERS: [(u128, u128); 15] = {
     let mut trailers = [(0, 0); 15];
     let mut padding = 0;
@@ -83,8 +84,9 @@ pub(crate) static LONG_TRAILERS: [(u128, u128); 15] = {
             octets = octets << 8 | number as u128;
             number += 1;
         }
-        trailers[padding] =
+        let (mask, trailer) =
             (u128::MAX >> (8 * (14 - padding)), (octets << 8 | padding as u128) << 8);
+        trailers[padding] = (mask.swap_bytes(), trailer.swap_bytes());
         padding += 1;
     }
     trailers

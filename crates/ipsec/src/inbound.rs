@@ -285,7 +285,7 @@ impl InboundSa {
     /// The first two steps for a single packet, and whether it is authentic.
     fn open_first(&self, esp: &mut [u8]) -> Result<(Opening, bool), DropReason> {
         if self.has_separate_integrity() {
-            let opening = self.prepare_separate(esp)?;
+            let opening = self.prepare_separate(ComposedShape::of(self), esp)?;
             let mut one = [opening.composed(self, esp).ok_or(DropReason::EspMalformed)?];
             Engine.open_composed(&mut one);
             let authentic = one.iter().all(|packet| packet.ok);
@@ -353,13 +353,18 @@ impl InboundSa {
         holdfast_crypto::prefetch(self, 2);
     }
 
-    /// Asks for the replay window and the key, once [`prefetch`](Self::prefetch) has brought the SA itself.
+    /// Asks for the replay window, once [`prefetch`](Self::prefetch) has brought the SA itself.
     #[inline]
     pub fn prefetch_behind(&self) {
         if self.v6 == PairV6::Alone {
             holdfast_crypto::prefetch(&self.pair_v6, 1);
         }
         self.window.prefetch();
+    }
+
+    /// Asks for what a short packet needs of the key; see [`AeadKey::approach`].
+    #[inline]
+    pub fn approach_key(&self) {
         self.key.approach();
     }
 

@@ -57,7 +57,7 @@ pub use inbound::{
     UsualRun,
 };
 pub use limit::{Limiter, Limits};
-pub use outbound::{OutboundSa, Sealing};
+pub use outbound::{Composer, OutboundSa, Sealing};
 pub use parameters::{ChildSaParameters, Encapsulation, Mode, SaKey};
 pub use replay::{
     Replay, ReplayEdge, ReplayWindow, UNSEEN_RUNS_MAX, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,

@@ -15,6 +15,8 @@ use crate::{
     ChildSaParameters, DropReason, Encapsulation, Limiter, Limits, Mode, SequenceRange, Spi, Width,
 };
 
+pub use separate_integrity::Composer;
+
 /// One outbound SA on the worker that owns it.
 ///
 /// Sealing takes three steps, so that a worker can have many packets encrypted in one go:
@@ -298,12 +300,6 @@ impl OutboundSa {
     #[inline]
     pub fn prefetch(&self) {
         holdfast_crypto::prefetch(self, 1);
-    }
-
-    /// Asks for what a short packet needs of the key, once [`prefetch`](Self::prefetch) has brought the SA itself.
-    #[inline]
-    pub fn prefetch_behind(&self) {
-        self.key.approach();
     }
 
     /// How many numbers are left of what was granted.

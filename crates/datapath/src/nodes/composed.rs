@@ -5,13 +5,13 @@ use crate::control::mutation::{Mutation, mutated};
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::{Leaving, Places};
-use crate::nodes::outer::OuterRules;
+use crate::nodes::outer::{Outer, OuterRules};
 use crate::nodes::too_big::clamp;
 use crate::state::sad::Outbound;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_crypto::ComposedPacket;
-use holdfast_ipsec::{Sealing, SequenceRange};
+use holdfast_ipsec::{Composer, SequenceRange};
 use holdfast_packet::{BURST, IpFlow, PacketBuf, Port, ethernet};
 
 impl<P: Port> Nodes<P> {
@@ -50,7 +50,8 @@ impl<P: Port> Nodes<P> {
         let mut verdicts: ArrayVec<&mut bool, BURST> = ArrayVec::new();
         for ((place, packets), numbers) in places.over(leaving).zip(numbers) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
-            let Some(outbound) = outbound else { continue };
+            let Some(Outbound { sa, outer, .. }) = outbound else { continue };
+            let Some(composer) = sa.composer() else { continue };
             for packet in packets {
                 let inner = packet.inner();
                 let Leaving { buf: Some(buf), sealed, .. } = packet else { continue };
@@ -62,9 +63,8 @@ impl<P: Port> Nodes<P> {
                         self.largest_through(context, place),
                     );
                 }
-                let begun = enclose::<K, _>(outbound, numbers, buf, &inner, rules);
-                let job = begun.and_then(|(esp, sealing)| sealing.composed(&outbound.sa, esp));
-                if let Some(job) = job {
+                if let Some(job) = enclose::<K, _>((&composer, outer), numbers, buf, &inner, rules)
+                {
                     jobs.push(job);
                     verdicts.push(sealed);
                 }
@@ -80,17 +80,17 @@ impl<P: Port> Nodes<P> {
 }
 
 /// Makes an ESP packet, still in clear, of the frame in `buf`, outer headers included, and takes one hop off the
-/// packet inside (RFC 4301, 5.1.2.1). `None` when there is no room.
+/// packet inside (RFC 4301, 5.1.2.1), and gives what seals it. `None` when there is no room.
 #[inline]
 fn enclose<'a, K: Inner, B: PacketBuf>(
-    Outbound { sa, outer, .. }: &Outbound,
+    (composer, outer): (&Composer<'a>, &Outer),
     numbers: &mut SequenceRange,
     buf: &'a mut B,
     inner: &InnerPacket,
     rules: OuterRules,
-) -> Option<(&'a mut [u8], Sealing)> {
+) -> Option<ComposedPacket<'a>> {
     let (inner_len, headers_len) = (usize::from(inner.len), outer.len());
-    let (in_front, esp_len) = sa.composed_lens(inner_len)?;
+    let (in_front, esp_len) = composer.lens(inner_len);
     let start = buf.headroom().checked_sub(headers_len + in_front - ethernet::HEADER_LEN)?;
     let frame = buf.reframe(start, headers_len + esp_len).ok()?;
     let esp = frame.get_mut(headers_len..)?;
@@ -98,8 +98,7 @@ fn enclose<'a, K: Inner, B: PacketBuf>(
     let traits = K::traits(packet);
     // Whoever had none left has no number.
     K::take_spare_hop(packet)?;
-    let sequence = numbers.next();
-    let sealing = sa.enclose_composed(numbers, esp, inner_len, K::Unpacked::PROTOCOL)?;
+    let sequence = composer.enclose(numbers, esp, inner_len, K::Unpacked::PROTOCOL)?;
     outer.write(frame, rules.of_packet(traits, sequence));
-    Some((frame.get_mut(headers_len..)?, sealing))
+    Some(composer.job(sequence, frame.get_mut(headers_len..)?))
 }

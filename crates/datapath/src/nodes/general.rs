@@ -154,6 +154,7 @@ impl<P: Port> Nodes<P> {
         for (place, packets) in places.over(leaving) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             let Some(Outbound { sa, outer, .. }) = outbound else { continue };
+            sa.key().approach();
             for packet in packets {
                 let Leaving { buf: Some(buf), sealing: Some(sealing), sealed, .. } = packet else {
                     continue;

@@ -316,6 +316,7 @@ impl<P: Port> Nodes<P> {
         for (place, packets) in places.over(arriving) {
             let inbound = place.and_then(|place| self.sad.inbound(place));
             let Some(Inbound { sa, .. }) = inbound else { continue };
+            sa.approach_key();
             for packet in packets {
                 let Some(esp) = packet.buf.as_mut().map(PacketBuf::bytes_mut) else { continue };
                 if GENERAL && sa.has_separate_integrity() {
@@ -350,9 +351,10 @@ impl<P: Port> Nodes<P> {
             if !sa.has_separate_integrity() {
                 continue;
             }
+            let shape = ComposedShape::of(sa);
             for packet in packets {
                 let Some(esp) = packet.buf.as_mut().map(PacketBuf::bytes_mut) else { continue };
-                packet.opening = sa.prepare_separate(esp);
+                packet.opening = sa.prepare_separate(shape, esp);
                 let Ok(opening) = &packet.opening else { continue };
                 if let Some(job) = opening.composed(sa, esp) {
                     jobs.push(job);

@@ -210,7 +210,6 @@ impl<P: Port> Nodes<P> {
             outbound.sa.prefetch();
         }
         for outbound in sas() {
-            outbound.sa.prefetch_behind();
             general |= !outbound.sa.is_usual() || outbound.outer.is_v6();
             outdated |= !outbound.outer.is_of(context.tables.generation);
         }
@@ -409,6 +408,7 @@ impl<P: Port> Nodes<P> {
         for ((place, packets), numbers) in places.over(leaving).zip(numbers) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             let Some(outbound) = outbound else { continue };
+            outbound.sa.key().approach();
             for packet in packets {
                 let inner = packet.inner();
                 let Leaving { buf: Some(buf), sealing, sealed, .. } = packet else { continue };

@@ -5,8 +5,8 @@ use holdfast_crypto::{AeadAlgorithm, ComposedPacket};
 use holdfast_packet::IpFlow;
 
 use super::{InboundSa, Opened, Opening};
-use crate::DropReason;
 use crate::esp::{Aad, Layout, NUMBERS_LEN, implicit_half};
+use crate::{ComposedShape, DropReason};
 
 impl InboundSa {
     /// Whether integrity has an algorithm of its own here, beside the cipher. [`Opening::composed`] gives the jobs for
@@ -22,13 +22,17 @@ impl InboundSa {
     }
 
     /// Judges a received packet of an SA with separate integrity as far as that goes without decrypting it, and changes
-    /// nothing; see [`prepare`](Self::prepare).
+    /// nothing; see [`prepare`](Self::prepare). `shape` is the SA's, looked up once for all its packets.
     ///
     /// # Errors
     /// [`DropReason::EspMalformed`], [`DropReason::UnknownSpi`], [`DropReason::Replayed`], [`DropReason::TooOld`].
     #[inline]
-    pub fn prepare_separate(&self, esp: &mut [u8]) -> Result<Opening, DropReason> {
-        let parts = self.layout().split(esp).ok_or(DropReason::EspMalformed)?;
+    pub fn prepare_separate(
+        &self,
+        shape: ComposedShape,
+        esp: &mut [u8],
+    ) -> Result<Opening, DropReason> {
+        let parts = shape.0.split(esp).ok_or(DropReason::EspMalformed)?;
         let [s0, s1, s2, s3, n0, n1, n2, n3] = *parts.numbers;
         let low = u32::from_be_bytes([n0, n1, n2, n3]);
         let sequence = self.judge(u32::from_be_bytes([s0, s1, s2, s3]), low)?;
@@ -93,11 +97,11 @@ mod tests {
 
     use super::*;
     use crate::testing::{inner, parameters};
-    use crate::{ComposedShape, OpenedUsual, OutboundSa, SequenceRange};
+    use crate::{OpenedUsual, OutboundSa, SequenceRange, Shape};
 
     /// What one look, and the closer one where that says nothing, make of an authentic packet; and whether it was one.
     fn judged(receiver: &mut InboundSa, esp: &mut [u8]) -> (Result<Opened, DropReason>, bool) {
-        let opening = match receiver.prepare_separate(esp) {
+        let opening = match receiver.prepare_separate(ComposedShape::of(receiver), esp) {
             Ok(opening) => opening,
             Err(reason) => return (Err(reason), false),
         };

@@ -86,7 +86,7 @@ impl Shape for TransportShape {
 
 /// The shape of a cipher's packets that has a separate integrity algorithm.
 #[derive(Clone, Copy, Debug)]
-pub struct ComposedShape(Layout);
+pub struct ComposedShape(pub(super) Layout);
 
 impl Shape for ComposedShape {
     const IS_COMPOSED: bool = true;
@@ -109,11 +109,11 @@ impl Shape for ComposedShape {
     #[inline]
     fn payload_len<const NEXT_HEADER: u8>(data: &[u8]) -> Option<usize> {
         // Up to fourteen octets of padding are looked at together with what is behind them.
-        let last = u128::from_be_bytes(*data.last_chunk()?);
-        let padding = usize::from((last >> 8) as u8);
+        let last = u128::from_le_bytes(*data.last_chunk()?);
+        let padding = usize::from((last >> 112) as u8);
         let (mask, trailer) = *LONG_TRAILERS.get(padding)?;
         let around = padding + TRAILER_LEN;
-        (last & mask == trailer | u128::from(NEXT_HEADER))
+        (last & mask == trailer | u128::from(NEXT_HEADER) << 120)
             .then(|| data.len().saturating_sub(around))
     }
 }
