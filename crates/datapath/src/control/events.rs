@@ -54,6 +54,7 @@ impl EventSink {
     }
 
     /// Packets treated from now on have waited since `since`.
+    #[inline]
     pub(crate) fn note_pile(&mut self, since: Nanos, now: Nanos) {
         let grew_ns = now.since(since);
         if grew_ns >= self.pile.grew_ns || now >= self.pile.until {
@@ -67,6 +68,7 @@ impl EventSink {
     }
 
     /// Begins a poll.
+    #[inline]
     pub(crate) fn begin(&mut self, now: Nanos) {
         let polled = std::mem::replace(&mut self.polled, now);
         if polled > Nanos::ZERO {
@@ -74,7 +76,9 @@ impl EventSink {
         }
         self.pushed = false;
         self.punts_left = PUNTS_PER_POLL;
-        self.flush();
+        if !self.backlog.is_empty() {
+            self.flush();
+        }
     }
 
     /// True when an event went out since [`EventSink::begin`].
@@ -142,6 +146,7 @@ impl EventSink {
         }
     }
 
+    #[cold]
     fn flush(&mut self) {
         while let Some(event) = self.backlog.pop() {
             if let Err(event) = self.push(event) {

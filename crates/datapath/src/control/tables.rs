@@ -517,7 +517,15 @@ pub struct TablesReader {
 impl TablesReader {
     /// Moves on to the newest generation. The one left behind is not freed here, because the
     /// publisher holds it too.
+    #[inline]
     pub fn refresh(&mut self) {
+        if !self.ring.is_empty() {
+            self.take_newest();
+        }
+    }
+
+    #[cold]
+    fn take_newest(&mut self) {
         while let Some(newer) = self.ring.pop() {
             self.current = newer;
         }

@@ -171,10 +171,11 @@ impl<P: Port> Nodes<P> {
             context.map_ports_in(onward.inner_packets());
         }
         let Onward { packets, courses, hashes, flows } = onward;
-        let known = self.find_targets(context, courses, hashes);
+        let mut known = ArrayVec::new();
+        self.find_targets(context, courses, hashes, &mut known);
         let mut count = 0;
         let (mut packets, mut flows) = (packets.drain(..), flows.drain(..));
-        let found = hashes.drain(..).zip(known);
+        let found = hashes.drain(..).zip(known.iter().copied());
         for ((Course { connection, has_flow }, len), (hash, known)) in courses.iter().zip(found) {
             let packets = packets.by_ref().take(len);
             let flow = if has_flow { flows.next() } else { None }.unwrap_or(connection);
@@ -191,7 +192,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// The target of each connection, if it is known. Each step is a loop of its own, so that the processor
+    /// Adds the target of each connection to `known`, if it has one. Each step is a loop of its own, so that the processor
     /// gets on with the next connections while it waits for memory.
     #[inline]
     fn find_targets<K: Inner>(
@@ -199,17 +200,16 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         courses: &Runs<Course<K>>,
         hashes: &[u64],
-    ) -> ArrayVec<Option<TargetNumber>, BURST> {
+        known: &mut ArrayVec<Option<TargetNumber>, BURST>,
+    ) {
         let Connections { flows, hops, .. } = K::parts(self).connections;
         hops.refresh(flows, context.tables);
         if FlowTable::<K>::NEEDS_TWO_STEPS {
             hashes.iter().for_each(|hash| flows.prefetch_flow(*hash));
         }
-        let connections = courses.keys().map(|course| course.connection.words());
-        connections
-            .zip(hashes)
-            .map(|(connection, hash)| flows.lookup(*hash, &connection, context.now))
-            .collect()
+        for (course, hash) in courses.keys().zip(hashes) {
+            known.push(flows.lookup(*hash, &course.connection.words(), context.now));
+        }
     }
 
     /// Sends on packets of one course, and gives how many went.

@@ -48,7 +48,7 @@ impl<P: Port> Queue<P> {
         Self { port, outgoing: ArrayVec::new_const() }
     }
 
-    /// Sends what was collected. What the port does not take is dropped and counted: waiting for
+    /// Sends what was collected, which is something. What the port does not take is dropped and counted: waiting for
     /// room would stall every other packet.
     fn flush(
         &mut self,
@@ -57,9 +57,6 @@ impl<P: Port> Queue<P> {
         guard: &Guard,
         tap: Option<(Side, &mut Box<Tap>)>,
     ) {
-        if self.outgoing.is_empty() {
-            return;
-        }
         if !guard.allows() {
             counters.drop_packets(DropReason::LeaseExpired, self.outgoing.len() as u64);
             if let Some((side, tap)) = tap {
@@ -237,9 +234,11 @@ impl<P: Port> Io<P> {
     pub(crate) fn flush(&mut self) {
         let Self { outside, inside, local, counters, guard, tap } = self;
         for (side, queue) in [(Side::Outside, outside), (Side::Inside, inside)] {
-            queue.flush(Metric::tx(side), counters, guard, tap.as_mut().map(|tap| (side, tap)));
+            if !queue.outgoing.is_empty() {
+                queue.flush(Metric::tx(side), counters, guard, tap.as_mut().map(|tap| (side, tap)));
+            }
         }
-        if let Some(local) = local {
+        if let Some(local) = local.as_mut().filter(|local| !local.queue.outgoing.is_empty()) {
             local.queue.flush(Metric::LOCAL_TX, counters, guard, None);
         }
     }
