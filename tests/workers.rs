@@ -88,6 +88,29 @@ fn two_workers_share_the_ports() {
 }
 
 #[test]
+fn a_worker_that_sleeps_on_purpose_is_not_stuck() {
+    in_own_process("a_worker_that_sleeps_on_purpose_is_not_stuck", || {
+        let plan = WorkerPlan {
+            outside: config::Port::new("net_null0,no-rx=1", 1),
+            inside: config::Port::new("net_null1,no-rx=1", 1),
+            local: None,
+            nat_traversal_port: 4500,
+            dpdk: dpdk(64),
+            lease: LeaseCell::new(),
+            locks: None,
+            timing: Timing::BRISK,
+            wake: Arc::new(|| {}),
+        };
+        let mut set = worker::start(&plan, &mut TablesPublisher::new()).unwrap();
+        let polls = |set: &WorkerSet| set.counters().map(|c| c.metric(Metric::Polls)).sum::<u64>();
+        wait_for("more polls than come before the first sleep", &mut set, |set| polls(set) > 110);
+        // Two seconds of looks, all at moments before the end of its sleep.
+        assert!((1..=1_000).all(|tick| !set.is_stuck(0, Nanos::from_ms(2 * tick))));
+        set.stop();
+    });
+}
+
+#[test]
 fn two_ports_of_af_xdp_leave_each_other_buffers() {
     let test = "two_ports_of_af_xdp_leave_each_other_buffers";
     let Some(namespace) = member_namespace("dw-xdp") else { return };

@@ -6,13 +6,14 @@ use std::time::Duration;
 /// Empty polls before the first sleep: some ten microseconds, longer than the gaps within a burst
 /// of traffic.
 const EMPTY_POLLS_BEFORE_SLEEP: u32 = 100;
-/// A worker that has had no packet for so long is taken to be out of business, as on a standby.
+/// A worker on duty that has had no packet for so long is taken to be out of business.
 const OUT_OF_BUSINESS_MS: u64 = 20;
 /// How much longer such a worker sleeps. The first packet waits that long, no other; and what comes meanwhile has to
 /// fit into the port's queue.
-const OUT_OF_BUSINESS_FACTOR: u32 = 4;
-/// How long one of a member that does not own: the controller wakes it when there is something for it to do.
-const WITHOUT_LEASE_FACTOR: u32 = 40;
+const OUT_OF_BUSINESS_FACTOR: u64 = 4;
+/// The longest sleep of a standby's worker, which the controller wakes when there is something for it to do. Only
+/// frames for the member's own address wait for it: BFD gives them 150 ms, a bond's LACP wants a poll within 100.
+const OFF_DUTY_SLEEP_MS_MAX: u64 = 20;
 
 /// The policy between polls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,8 +56,8 @@ impl Idle {
         Self { policy, empty_polls: 0, last_packet: now }
     }
 
-    /// What to do after a poll at `now` that moved `packets`; `owns` tells whether there is a lease.
-    pub(super) fn after_poll(&mut self, now: Nanos, packets: usize, owns: bool) -> Pause {
+    /// What to do after a poll at `now` that moved `packets`.
+    pub(super) fn after_poll(&mut self, now: Nanos, packets: usize, is_on_duty: bool) -> Pause {
         if packets > 0 {
             self.empty_polls = 0;
             self.last_packet = now;
@@ -67,13 +68,15 @@ impl Idle {
         if self.empty_polls < EMPTY_POLLS_BEFORE_SLEEP {
             return Pause::Relax;
         }
-        let out_of_business = now.ms_since(self.last_packet) >= OUT_OF_BUSINESS_MS;
-        let factor = match (out_of_business, owns) {
-            (false, _) => 1,
-            (true, true) => OUT_OF_BUSINESS_FACTOR,
-            (true, false) => WITHOUT_LEASE_FACTOR,
-        };
-        Pause::Sleep(Duration::from_micros(u64::from(sleep_us.saturating_mul(factor))))
+        let (short_ns, quiet_ns) = (u64::from(sleep_us) * 1_000, now.since(self.last_packet));
+        Pause::Sleep(Duration::from_nanos(if !is_on_duty {
+            // Half as long as nothing came: so a stray broadcast costs a dozen wake-ups, not hundreds.
+            (quiet_ns / 2).min(OFF_DUTY_SLEEP_MS_MAX * 1_000_000).max(short_ns)
+        } else if quiet_ns >= OUT_OF_BUSINESS_MS * 1_000_000 {
+            short_ns * OUT_OF_BUSINESS_FACTOR
+        } else {
+            short_ns
+        }))
     }
 }
 
@@ -110,13 +113,31 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_sleeps_longer() {
+    fn an_owner_without_traffic_sleeps_a_little_longer() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {
             idle.after_poll(Nanos::ZERO, 0, true);
         }
         assert_eq!(sleep_us(idle.after_poll(Nanos::from_ms(19), 0, true)), Some(50));
         assert_eq!(sleep_us(idle.after_poll(Nanos::from_ms(20), 0, true)), Some(200));
-        assert_eq!(sleep_us(idle.after_poll(Nanos::from_ms(20), 0, false)), Some(2_000));
+        assert_eq!(sleep_us(idle.after_poll(Nanos::from_secs(60), 0, true)), Some(200));
+    }
+
+    #[test]
+    fn a_standby_wakes_seldom_even_where_it_hears_broadcasts() {
+        let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
+        let (mut now, mut next_frame, mut sleeps_us) = (Nanos::ZERO, Nanos::ZERO, Vec::new());
+        while now < Nanos::from_secs(1) {
+            let has_frame = now >= next_frame;
+            if has_frame {
+                next_frame = next_frame.plus_ms(100);
+            }
+            if let Some(us) = sleep_us(idle.after_poll(now, usize::from(has_frame), false)) {
+                sleeps_us.push(us);
+                now = now.plus_us(u64::try_from(us).unwrap());
+            }
+        }
+        assert!(sleeps_us.len() <= 220, "{} wake-ups", sleeps_us.len());
+        assert_eq!((sleeps_us.first(), sleeps_us.iter().max()), (Some(&50), Some(&20_000)));
     }
 }

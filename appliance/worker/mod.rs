@@ -22,7 +22,7 @@
 //!   that CPU's NUMA node; SAs and keys come from the controller and are where it runs;
 //! * [`start`] returns when every worker polls. DPDK starts once in a process, so it is called once;
 //! * a worker whose controller is stuck falls silent when its lease ends; a worker that is stuck
-//!   itself stops counting polls, which [`WorkerSet::is_stuck`] tells within about a lease;
+//!   itself stops counting polls, which [`WorkerSet::is_stuck`] tells within about a lease of when it was to wake;
 //! * dropping the [`WorkerSet`] joins the threads, then stops and closes the ports.
 
 mod idle;
@@ -180,7 +180,6 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
             worker: number,
             cpu: plan.dpdk.cpus.get(number as usize).copied(),
             idle: idle_policy(plan.dpdk.idle),
-            lease: plan.lease.clone(),
             locks: plan.locks,
         };
         let (thread, ends) = match queues {
@@ -267,6 +266,9 @@ impl WorkerSet {
     /// Whether a worker does not poll and will not by itself: to be called at every tick.
     pub fn is_stuck(&mut self, worker: u32, now: Nanos) -> bool {
         let thread = self.threads.get(worker as usize);
+        if thread.is_some_and(|thread| thread.is_resting(now)) {
+            return false;
+        }
         self.workers.get_mut(worker as usize).is_some_and(|controls| {
             let polls = controls.ends.counters.metric(Metric::Polls);
             controls.watch.is_stuck(now, polls, || thread.and_then(WorkerThread::sight))

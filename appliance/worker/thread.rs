@@ -4,15 +4,16 @@ use super::WorkerError;
 use super::idle::{Idle, IdlePolicy, Pause};
 use crate::clock;
 use crate::guardian::locks::LifeLocks;
-use holdfast_datapath::{LeaseCell, PollResult};
+use holdfast_datapath::PollResult;
 use holdfast_dpdk_wrap::{Eal, RegisteredThread};
 use holdfast_member::ThreadSight;
+use holdfast_packet::Nanos;
 use rustix::thread::{CpuSet, Pid, gettid, sched_setaffinity, set_current_timer_slack};
 use std::fmt;
 use std::fs;
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 
@@ -24,17 +25,23 @@ pub(super) struct ThreadOptions {
     /// The CPU it is bound to; `None` lets the system choose.
     pub(super) cpu: Option<usize>,
     pub(super) idle: IdlePolicy,
-    /// Whether the member owns: else its workers sleep longer.
-    pub(super) lease: LeaseCell,
     pub(super) locks: Option<&'static LifeLocks>,
 }
 
 /// A running worker thread. Stopped and joined when dropped.
 #[derive(Debug)]
 pub(super) struct WorkerThread {
-    stop: Arc<AtomicBool>,
+    shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
     id: Pid,
+}
+
+/// What a thread and the controller tell each other.
+#[derive(Debug, Default)]
+struct Shared {
+    stop: AtomicBool,
+    /// When its sleep ends, in nanoseconds: until then it is not stuck for not polling.
+    wakes_at: AtomicU64,
 }
 
 /// Wakes the controller, once until it has looked.
@@ -61,12 +68,12 @@ impl WorkerThread {
         build: impl FnOnce() -> (P, C) + Send + 'static,
     ) -> Result<(Self, C), WorkerError>
     where
-        P: FnMut(holdfast_packet::Nanos) -> PollResult,
+        P: FnMut(Nanos) -> PollResult,
         C: Send + 'static,
     {
-        let stop = Arc::new(AtomicBool::new(false));
+        let shared = Arc::new(Shared::default());
         let (report, set_up) = mpsc::channel();
-        let stop_flag = Arc::clone(&stop);
+        let of_thread = Arc::clone(&shared);
         let worker = options.worker;
         let body = move || {
             let identity = match set_up_this_thread(eal, &options) {
@@ -78,7 +85,7 @@ impl WorkerThread {
             };
             let (mut poll, for_controller) = build();
             let _ = report.send(Ok((gettid(), for_controller)));
-            run(&mut poll, (options.idle, &options.lease), &stop_flag, &bell);
+            run(&mut poll, options.idle, &of_thread, &bell);
             // Buffers go back while the thread still has its cache.
             drop(poll);
             drop(identity);
@@ -88,7 +95,7 @@ impl WorkerThread {
             .spawn(body)
             .map_err(WorkerError::Thread)?;
         match set_up.recv() {
-            Ok(Ok((id, made))) => Ok((Self { stop, thread: Some(thread), id }, made)),
+            Ok(Ok((id, made))) => Ok((Self { shared, thread: Some(thread), id }, made)),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(WorkerError::Died { worker }),
         }
@@ -96,9 +103,15 @@ impl WorkerThread {
 
     /// Has it poll now if it sleeps.
     pub(super) fn wake(&self) {
+        self.shared.wakes_at.store(0, Ordering::Relaxed);
         if let Some(thread) = &self.thread {
             thread.thread().unpark();
         }
+    }
+
+    /// Whether it sleeps on purpose, and was not asked to wake.
+    pub(super) fn is_resting(&self, now: Nanos) -> bool {
+        now.0 < self.shared.wakes_at.load(Ordering::Relaxed)
     }
 
     /// What the system says of the thread; `None` when it says nothing. Reads a file of the kernel's:
@@ -123,7 +136,7 @@ fn parse_sight(stat: &str) -> Option<ThreadSight> {
 
 impl Drop for WorkerThread {
     fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
+        self.shared.stop.store(true, Ordering::Relaxed);
         self.wake();
         if let Some(thread) = self.thread.take() {
             // A worker that panicked has said so on standard error.
@@ -175,9 +188,9 @@ fn set_up_this_thread(eal: Eal, options: &ThreadOptions) -> Result<RegisteredThr
 }
 
 fn run(
-    poll: &mut impl FnMut(holdfast_packet::Nanos) -> PollResult,
-    (policy, lease): (IdlePolicy, &LeaseCell),
-    stop: &AtomicBool,
+    poll: &mut impl FnMut(Nanos) -> PollResult,
+    policy: IdlePolicy,
+    Shared { stop, wakes_at }: &Shared,
     bell: &Bell,
 ) {
     let mut idle = Idle::new(policy, clock::now());
@@ -187,10 +200,14 @@ fn run(
         if result.events_pushed {
             bell.ring();
         }
-        match idle.after_poll(now, result.packets, lease.valid(now)) {
+        match idle.after_poll(now, result.packets, result.is_on_duty) {
             Pause::None => {}
             Pause::Relax => std::hint::spin_loop(),
-            Pause::Sleep(time) => thread::park_timeout(time),
+            Pause::Sleep(time) => {
+                let time_ns = u64::try_from(time.as_nanos()).unwrap_or(0);
+                wakes_at.store(now.plus_ns(time_ns).0, Ordering::Relaxed);
+                thread::park_timeout(time);
+            }
         }
     }
 }
@@ -229,7 +246,7 @@ mod tests {
 
     #[test]
     fn the_loop_polls_rings_and_stops() {
-        let stop = AtomicBool::new(false);
+        let shared = Shared::default();
         let wakes = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&wakes);
         let bell = Bell::new(Arc::new(move || {
@@ -238,11 +255,16 @@ mod tests {
         let mut polls = 0;
         let mut poll = |_| {
             polls += 1;
-            stop.store(polls == 500, Ordering::Relaxed);
-            PollResult { packets: 0, events_pushed: polls == 7 }
+            shared.stop.store(polls == 500, Ordering::Relaxed);
+            PollResult { packets: 0, events_pushed: polls == 7, is_on_duty: true }
         };
-        let (policy, lease) = (IdlePolicy::Adaptive { sleep_us: 1 }, LeaseCell::new());
-        run(&mut poll, (policy, &lease), &stop, &bell);
+        let before = clock::now();
+        run(&mut poll, IdlePolicy::Adaptive { sleep_us: 1 }, &shared, &bell);
+        let wakes_at = Nanos(shared.wakes_at.load(Ordering::Relaxed));
+        assert!(
+            before < wakes_at && wakes_at <= clock::now(),
+            "its last sleep was told, and is over"
+        );
         assert_eq!((polls, wakes.load(Ordering::Relaxed)), (500, 1));
     }
 }

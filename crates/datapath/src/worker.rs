@@ -101,6 +101,8 @@ pub struct PollResult {
     pub packets: usize,
     /// The controller should look at its event ring.
     pub events_pushed: bool,
+    /// Traffic may come any moment and is wanted: there is a lease, or a handover goes on.
+    pub is_on_duty: bool,
 }
 
 /// Moves packets between two ports: ESP to clear and clear to ESP.
@@ -229,7 +231,8 @@ impl<P: Port> Worker<P> {
             Context { now, lease: state, voice: state, tables, counters }
         };
         nodes.begin(now);
-        let mut packets = nodes.take_commands(judge, commands);
+        let is_commanded = !commands.is_empty() || nodes.sad.is_clearing();
+        let mut packets = if is_commanded { nodes.take_commands(judge, commands) } else { 0 };
         let mut context = judge();
         nodes.take_stance(&mut context);
         nodes.give_up_reassembly(&context);
@@ -237,13 +240,17 @@ impl<P: Port> Worker<P> {
         packets += nodes.receive(&context, Side::Outside);
         packets += nodes.receive(&context, Side::Inside);
         packets += nodes.receive_local(&context);
-        packets += nodes.take_over(&context);
+        if !nodes.handoff.is_empty() {
+            packets += nodes.take_over(&context);
+        }
         packets += usize::from(nodes.handover.is_busy());
         nodes.send_handed_off(&context);
         nodes.io.flush();
         counters.add(Metric::Polls, 1);
         counters.add(Metric::BusyPolls, u64::from(packets > 0));
-        PollResult { packets, events_pushed: nodes.events.pushed() }
+        let is_on_duty =
+            context.lease == LeaseState::Valid || nodes.handover.stance != Stance::Serving;
+        PollResult { packets, events_pushed: nodes.events.pushed(), is_on_duty }
     }
 
     /// This worker's number.
@@ -303,6 +310,7 @@ impl<P: Port> Nodes<P> {
 
     /// Each command is judged by the lease as it is once the command has been taken: an announcement
     /// pushed after the lease was won must not meet the silence from before.
+    #[inline(never)]
     fn take_commands<'a>(
         &mut self,
         judge: impl Fn() -> Context<'a>,
@@ -495,6 +503,7 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Treats what other workers handed over.
+    #[inline(never)]
     fn take_over(&mut self, context: &Context<'_>) -> usize {
         let mut bursts = Side::ALL.map(|_| ArrayVec::new());
         let mut taken = 0;

@@ -231,6 +231,24 @@ fn kept_frames_are_treated_in_order_once_this_member_owns() {
 }
 
 #[test]
+fn a_worker_is_on_duty_with_a_lease_and_in_a_handover() {
+    let mut bench = Bench::new();
+    assert!(bench.poll().is_on_duty);
+    bench.lease.set(Nanos::ZERO);
+    assert!(!bench.poll().is_on_duty);
+    for command in [
+        WorkerCommand::Hold { until: bench.now.plus_ms(50) },
+        WorkerCommand::Forward { to: OTHER, until: bench.now.plus_ms(100) },
+    ] {
+        bench.command(command);
+        assert!(bench.poll().is_on_duty);
+        bench.now = bench.now.plus_ms(50);
+        poll_some(&mut bench);
+        assert!(!bench.poll().is_on_duty, "its time is over");
+    }
+}
+
+#[test]
 fn kept_frames_are_bounded_in_number_and_time() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
