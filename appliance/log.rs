@@ -42,8 +42,8 @@ const SPARE: usize = 64;
 const LAST_LINES: Duration = Duration::from_secs(1);
 /// How long a panic waits for whoever reads the log: the process is to end, so that another member sees it.
 const LAST_LINES_OF_A_PANIC: Duration = Duration::from_millis(50);
-/// Pause between two looks whether the last lines have left.
-const LOOK_PAUSE: Duration = Duration::from_millis(1);
+/// Pause between two looks whether the last lines have left. After a panic it counts towards the outage.
+const LOOK_PAUSE: Duration = Duration::from_micros(100);
 
 /// The log of the process. At its end the last lines get a moment to leave.
 #[derive(Debug)]
