@@ -23,6 +23,9 @@ pub const PROGRAMS_VARIABLE: &str = "HOLDFAST_PROGRAMS";
 /// How `holdfast status` exits when it answered and something is wrong, such as a dead member.
 pub(crate) const EXIT_DEGRADED: i32 = 3;
 
+/// A killed daemon has given back its sockets and memory long before.
+const ENDING_LIMIT: Duration = Duration::from_secs(10);
+
 /// The product's programs.
 #[derive(Debug, Clone)]
 pub struct Programs {
@@ -388,6 +391,19 @@ impl Cluster {
         let at = Wall::now();
         process.signal(signal);
         Ok(at)
+    }
+
+    /// Has a command of the shell end member `number`, whose process id it gets as `$1`. Tells when it was given.
+    ///
+    /// # Errors
+    /// When the member does not run, the command fails, or the member outlives it by `ENDING_LIMIT`.
+    pub fn end_by(&mut self, number: u8, command: &str) -> Result<Wall, BedError> {
+        let id = self.process_id(number).ok_or_else(|| no_member(number))?;
+        let at = Wall::now();
+        finish(command, Command::new("sh").args(["-c", command, "sh", &id.to_string()]), None)?;
+        wait_until("the end of the member", ENDING_LIMIT, || {
+            Ok(self.process_id(number).is_none().then_some(at))
+        })
     }
 
     /// The process id of member `number`, while it runs.

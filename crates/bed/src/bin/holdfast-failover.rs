@@ -33,6 +33,9 @@ struct Arguments {
     /// After each kill makes one with a guardian beside every member.
     #[arg(long)]
     guardians: bool,
+    /// Ends the owner by this command of the shell, which gets its process id as $1, instead of by SIGKILL.
+    #[arg(long, value_name = "COMMAND")]
+    by: Option<String>,
     /// Measures keepalived and strongSwan in between.
     #[arg(long)]
     rivals: bool,
@@ -88,6 +91,7 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
         handovers: arguments.handovers,
         sas: arguments.sas.clone(),
         guardians: arguments.guardians,
+        by: arguments.by.clone(),
         rivals: arguments.rivals,
         keep: arguments.keep.clone(),
     };

@@ -129,11 +129,14 @@ impl Holdfast {
     }
 
     /// Kills the owner, waits for the recovery, brings the killed member back. Every member has a guardian
-    /// or none has.
-    pub(crate) fn kill_owner(&mut self, guarded: bool) -> Result<f64, BedError> {
+    /// or none has. `by` is a command of the shell that does it in place of SIGKILL.
+    pub(crate) fn kill_owner(&mut self, guarded: bool, by: Option<&str>) -> Result<f64, BedError> {
         self.cluster.set_guardians(&self.bed, guarded, SETTLE_LIMIT)?;
         let owner = self.calm_down()?;
-        let at = self.cluster.kill(owner)?;
+        let at = match by {
+            None => self.cluster.kill(owner)?,
+            Some(command) => self.cluster.end_by(owner, command)?,
+        };
         let measured = recover(self.prober()?, at)?;
         self.cluster.bury(owner)?;
         let end = self.end_window(at)?;

@@ -61,6 +61,8 @@ pub struct FailoverOptions {
     pub sas: Vec<u32>,
     /// Whether each kill is followed by one with a guardian beside every member.
     pub guardians: bool,
+    /// A command of the shell that ends the owner, whose process id it gets as `$1`; `None` for SIGKILL.
+    pub by: Option<String>,
     /// Whether the rivals are measured beside.
     pub rivals: bool,
     /// Where captures and logs are kept, if they are.
@@ -123,7 +125,7 @@ fn perform_brisk(
     progress: &mut dyn Progress,
 ) -> Result<(), BedError> {
     for round in 0..options.brisk_kills {
-        let outage_ms = holdfast.kill_owner(false)?;
+        let outage_ms = holdfast.kill_owner(false, options.by.as_deref())?;
         progress.tell(&format!("     1 SA, brisk  kill {:>3}: {outage_ms:8.1} ms", round + 1));
     }
     Ok(())
@@ -172,10 +174,10 @@ fn perform_with(
     holdfast.grow_to(sas)?;
     let part = |count: usize| if sas >= MANY_SAS { (count / 10).max(FEWEST) } else { count };
     for round in 0..part(options.kills) {
-        let outage_ms = holdfast.kill_owner(false)?;
+        let outage_ms = holdfast.kill_owner(false, options.by.as_deref())?;
         progress.tell(&format!("{sas:>6} SAs  kill {:>3}: {outage_ms:8.1} ms", round + 1));
         if options.guardians {
-            let outage_ms = holdfast.kill_owner(true)?;
+            let outage_ms = holdfast.kill_owner(true, options.by.as_deref())?;
             progress.tell(&format!("             with guardians: {outage_ms:8.1} ms"));
         }
         rivals.measure(round, results, progress)?;
