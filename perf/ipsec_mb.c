@@ -2,7 +2,8 @@
  * nanoseconds, one figure a burst of 64 packets. AES-GCM is called directly, one packet after the other; ChaCha20-Poly1305 and
  * AES-CBC with HMAC go burst by burst, by the calls that are fastest here. DIRECTION is "encrypt", "decrypt", or "bound", which
  * answers with what the processor takes for one round of AES and for one carry-less product of 512 bits, in picoseconds; without
- * VAES for such vectors that is two of 256 bits, or four of 128. */
+ * VAES for such vectors that is two of 256 bits, or four of 128. With HOLDFAST_WITHOUT_VAES set the library takes its
+ * code for AVX2, whose AES has one block in an instruction. */
 #include <immintrin.h>
 #include <intel-ipsec-mb.h>
 #include <stdint.h>
@@ -325,7 +326,10 @@ int main(void)
         if (!manager)
                 return 1;
         IMB_ARCH arch;
-        init_mb_mgr_auto(manager, &arch);
+        if (getenv("HOLDFAST_WITHOUT_VAES"))
+                init_mb_mgr_avx2(manager);
+        else
+                init_mb_mgr_auto(manager, &arch);
         keys = aligned_alloc(64, sizeof *keys * SAS_MAX);
         sas_of_bursts = aligned_alloc(64, sizeof *sas_of_bursts * SAS_MAX);
         images = calloc(SAS_MAX, ROOM);

@@ -5,7 +5,7 @@ use crate::support::clock::Tsc;
 use crate::support::frames::{Frames, INSIDE_MAC, Load, OUTSIDE_MAC};
 use crate::support::report;
 use crate::support::setup::{self, Direction};
-use holdfast_crypto::{AeadBurst, OpenJob, SealJob};
+use holdfast_crypto::{AeadBurst, ComposedPacket, OpenJob, SealJob};
 use holdfast_datapath::{CaptureFilter, CaptureReader, Controls, Worker, WorkerCommand, tap};
 use holdfast_packet::{Nanos, Side};
 use std::time::Instant;
@@ -31,6 +31,16 @@ impl AeadBurst for NoAead {
     fn open(&self, jobs: &mut [OpenJob<'_>]) {
         for job in jobs {
             job.ok = true;
+        }
+    }
+
+    fn seal_composed(&self, packets: &mut [ComposedPacket<'_>]) {
+        self.open_composed(packets);
+    }
+
+    fn open_composed(&self, packets: &mut [ComposedPacket<'_>]) {
+        for packet in packets {
+            packet.ok = true;
         }
     }
 

@@ -1,6 +1,6 @@
 //! The whole worker graph over in-memory frames: from parsing the Ethernet header to handing over
 //! for transmission, no NIC. `cargo bench -p holdfast-datapath --bench graph -- [--json FILE] [--runs N] [--turns N] [--quick]
-//! [--scale | --bursts | --capture | --handing | --networks | --vpp BUILD]`.
+//! [--scale | --bursts | --capture | --ciphers | --handing | --networks | --vpp BUILD]`.
 //!
 //! The graph is saturated: every frame is full. Buffers are filled outside of the time that
 //! counts, 256 at a time, so they are in the second level cache, as in the comparison. A *run* is the
@@ -13,6 +13,7 @@
 mod bench;
 mod bursts;
 mod capture;
+mod ciphers;
 mod handing;
 mod networks;
 mod port;
@@ -57,6 +58,8 @@ struct Options {
     capture: bool,
     /// What packets cost that come in short bursts, instead of the table.
     bursts: bool,
+    /// The graph's own share with each kind of cipher, instead of the table.
+    ciphers: bool,
     /// What it costs to hand a packet on to another worker, instead of the table.
     handing: bool,
     /// What a policy for a network costs, instead of the table.
@@ -75,6 +78,7 @@ impl Options {
             scale: false,
             capture: false,
             bursts: false,
+            ciphers: false,
             handing: false,
             networks: false,
             only: Vec::new(),
@@ -88,6 +92,7 @@ impl Options {
                 "--scale" => options.scale = true,
                 "--capture" => options.capture = true,
                 "--bursts" => options.bursts = true,
+                "--ciphers" => options.ciphers = true,
                 "--handing" => options.handing = true,
                 "--networks" => options.networks = true,
                 "--quick" => options.quick = true,
@@ -131,6 +136,9 @@ fn main() {
     }
     if options.bursts {
         return bursts::run(&options, tsc);
+    }
+    if options.ciphers {
+        return ciphers::run(&options, tsc);
     }
     if options.handing {
         return handing::run(&options, tsc);

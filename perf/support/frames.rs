@@ -308,9 +308,8 @@ impl Frames {
                 (Tunnel::CarriesV6, true) => sender.seal_v6(&mut buf).map(drop),
                 (Tunnel::CarriesV6, false) => sender.begin::<FlowKeyV6, _>(&mut buf).map(drop),
                 (Tunnel::Transport, true) => sender.seal_transport(&mut buf).map(drop),
-                (Tunnel::Transport, false) => sender.begin::<FlowKey, _>(&mut buf).map(drop),
                 (_, true) => sender.seal(&mut buf).map(drop),
-                (_, false) => sender.begin_seal(&mut buf).map(drop),
+                (_, false) => sender.begin::<FlowKey, _>(&mut buf).map(drop),
             };
             begun.expect("the range is large");
             frame::ethernet_frame(OUTSIDE_MAC, OTHER_MAC, &load.outer(sa, buf.bytes()))
