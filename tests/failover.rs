@@ -217,7 +217,14 @@ fn a_guardian_proves_every_sudden_death_and_no_other() {
         let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
         // Whoever has just started votes for nobody for as long as a lease lasts, whatever is proved.
         let_pass(AFTER_START).expect("nothing interrupts");
-        let at = scene.cluster.signal(before, signal).expect("the owner runs");
+        let at = Wall::now();
+        // Until it has ended by that, not by being buried: the standard library's handler returns from the first
+        // SIGSEGV, for the fault to come again.
+        wait_until("the owner's end", PATIENCE, || {
+            scene.cluster.signal(before, signal)?;
+            Ok(scene.cluster.process_id(before).is_none().then_some(()))
+        })
+        .expect("the signal ends it");
         scene.cluster.bury(before).expect("it is gone");
         let next = scene.wait_for_another(before);
         println!("{signal:?}: member {next} owns {:.1} ms later", Wall::now().ms_since(at));
