@@ -19,6 +19,8 @@ const WORKERS: u32 = 2;
 /// Packets of a round at each worker: many, so that it hardly counts who is there first, and as many as may wait.
 const PACKETS_PER_ROUND: usize = 1_024;
 const ROUNDS_PER_RUN: usize = 60;
+/// So many that it hardly counts when each thread begins.
+const CROSSINGS: usize = 500_000;
 
 /// Where packets arrive.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,8 +60,39 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
             }
             let [least, median] = [0, 1].map(|at| 2.0 * (blind[at] - right[at]));
             println!("handing a packet on: {least:.0} / {median:.0} cycles");
+            println!("a cache line to the other processor: {:.0} cycles", crossing(tsc));
         }
     }
+}
+
+/// Binds this thread to the processor of a worker.
+fn go_to(number: u32) {
+    let mut cpus = CpuSet::new();
+    cpus.set(number as usize);
+    sched_setaffinity(None, &cpus).expect("the processor is ours");
+}
+
+/// Cycles that a line which one processor wrote takes to the other. In a virtual machine that changes with where its
+/// host puts them.
+fn crossing(tsc: Tsc) -> f64 {
+    let ball = &AtomicUsize::new(0);
+    let play = move |number: u32| {
+        go_to(number);
+        let start = Instant::now();
+        for own in (number as usize..CROSSINGS).step_by(WORKERS as usize) {
+            while ball.load(Ordering::Acquire) != own {
+                std::hint::spin_loop();
+            }
+            ball.store(own + 1, Ordering::Release);
+        }
+        start.elapsed()
+    };
+    let both = thread::scope(|scope| {
+        [0, 1]
+            .map(|number| scope.spawn(move || play(number)))
+            .map(|it| it.join().expect("it has played"))
+    });
+    tsc.cycles(both[0].min(both[1])) / CROSSINGS as f64
 }
 
 /// Cycles a packet of each run, the mean of both workers.
@@ -74,9 +107,7 @@ fn both(
     let each: Vec<Vec<f64>> = thread::scope(|scope| {
         let start = |(number, handoff)| {
             scope.spawn(move || {
-                let mut cpus = CpuSet::new();
-                cpus.set(number as usize);
-                sched_setaffinity(None, &cpus).expect("the processor is ours");
+                go_to(number);
                 let mut half = Half::new(direction, load, (number, handoff), spread, options.runs);
                 (0..options.runs).map(|_| half.run(gate, tsc)).collect()
             })
