@@ -70,7 +70,7 @@ impl Idle {
         }
         let (short_ns, quiet_ns) = (u64::from(sleep_us) * 1_000, now.since(self.last_packet));
         Pause::Sleep(Duration::from_nanos(if !is_on_duty {
-            // Half as long as nothing came: so a stray broadcast costs a dozen wake-ups, not hundreds.
+            // Half as long as nothing came: so a stray broadcast costs twenty wake-ups, not hundreds.
             (quiet_ns / 2).min(OFF_DUTY_SLEEP_MS_MAX * 1_000_000).max(short_ns)
         } else if quiet_ns >= OUT_OF_BUSINESS_MS * 1_000_000 {
             short_ns * OUT_OF_BUSINESS_FACTOR

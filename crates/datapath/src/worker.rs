@@ -250,6 +250,9 @@ impl<P: Port> Worker<P> {
         counters.add(Metric::BusyPolls, u64::from(packets > 0));
         let is_on_duty =
             context.lease == LeaseState::Valid || nodes.handover.stance != Stance::Serving;
+        if !is_on_duty {
+            nodes.events.rest();
+        }
         PollResult { packets, events_pushed: nodes.events.pushed(), is_on_duty }
     }
 

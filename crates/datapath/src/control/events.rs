@@ -81,6 +81,12 @@ impl EventSink {
         }
     }
 
+    /// Ends a poll after which no traffic is wanted: however long the worker sleeps, none piles up.
+    #[inline]
+    pub(crate) const fn rest(&mut self) {
+        self.polled = Nanos::ZERO;
+    }
+
     /// True when an event went out since [`EventSink::begin`].
     pub(crate) fn pushed(&self) -> bool {
         self.pushed

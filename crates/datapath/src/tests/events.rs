@@ -3,7 +3,7 @@
 use super::bench::*;
 use crate::{DropReason, Metric, Retired, WorkerCommand, WorkerEvent};
 use holdfast_ipsec::{Encapsulation, OutboundSa, Selectors, SequenceRange, Spd, TrafficSelector};
-use holdfast_packet::{Side, ethernet, frame, ipv4, udp};
+use holdfast_packet::{Nanos, Side, ethernet, frame, ipv4, udp};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -151,6 +151,11 @@ fn rate_asked_after(bursts_replayed: u64) -> u64 {
     }
     assert_eq!(bench.dropped(DropReason::Ambiguous), 60 * bursts_replayed);
     bench.peer.jump_to(51);
+    rate_asked_by_three(&mut bench)
+}
+
+/// Rate of the question about a horizon that the next three packets raise.
+fn rate_asked_by_three(bench: &mut Bench) -> u64 {
     let fresh: Vec<Vec<u8>> = (0..3).map(|_| bench.peer.seal(&request(1))).collect();
     assert_eq!(bench.inbound(&fresh).len(), 3);
     let rate = bench.events().iter().find_map(|event| match event {
@@ -163,6 +168,24 @@ fn rate_asked_after(bursts_replayed: u64) -> u64 {
 #[test]
 fn replays_into_the_ambiguous_zone_do_not_count_as_the_peers_rate() {
     assert_eq!(rate_asked_after(0), rate_asked_after(10));
+}
+
+/// Rate of the question that three packets raise, so long after a poll with or without a lease.
+fn rate_asked_behind_pause(pause_ms: u64, had_lease: bool) -> u64 {
+    let mut bench = Bench::new();
+    install_horizon(&mut bench, 0, 4);
+    bench.lease.set(if had_lease { Nanos::MAX } else { Nanos::ZERO });
+    bench.poll();
+    bench.now = bench.now.plus_ms(pause_ms);
+    bench.lease.set(Nanos::MAX);
+    rate_asked_by_three(&mut bench)
+}
+
+#[test]
+fn the_sleep_of_a_standby_does_not_make_its_first_packets_look_slow() {
+    let at_once = rate_asked_behind_pause(0, true);
+    assert!(rate_asked_behind_pause(20, true) <= at_once / 4, "an owner's had piled up");
+    assert_eq!(rate_asked_behind_pause(20, false), at_once);
 }
 
 #[test]
