@@ -73,12 +73,13 @@ pub use prf::PrfAlgorithm;
 pub use secret::SecretBytes;
 
 /// Asks for the first so many cache lines of a value that will be needed soon, and waits for none: so the
-/// misses of many packets overlap, which ordinary reads do only as far as the processor looks ahead. Here
-/// because it takes one of the instructions that only this crate may use.
+/// misses of many packets overlap, which ordinary reads do only as far as the processor looks ahead. They come
+/// into the second level cache, which waits for several times as many at once as the first. Here because it takes one
+/// of the instructions that only this crate may use.
 #[inline(always)]
 pub fn prefetch<T>(value: &T, lines: usize) {
     #[cfg(target_arch = "x86_64")]
-    simd::ask_for(value, lines);
+    simd::ask_for_later(value, lines);
     #[cfg(not(target_arch = "x86_64"))]
     let _ = (value, lines);
 }

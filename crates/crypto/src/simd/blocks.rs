@@ -65,7 +65,7 @@ pub(super) fn approach(line: &[u8; 16]) {
 
 /// Asks for the first lines of a value.
 #[inline(always)]
-pub(crate) fn ask_for<T>(value: &T, lines: usize) {
+pub(super) fn ask_for<T>(value: &T, lines: usize) {
     let first = std::ptr::from_ref(value).cast::<i8>();
     for line in 0..lines {
         // SAFETY: every x86-64 processor has SSE, and asking for a line changes nothing, wherever it is.
@@ -85,7 +85,7 @@ pub(crate) fn ask_to_write(line: *const u8) {
 /// Asks for the first lines of a value that will be needed some time later: into the second level, as
 /// [`approach`] does.
 #[inline(always)]
-pub(super) fn ask_for_later<T>(value: &T, lines: usize) {
+pub(crate) fn ask_for_later<T>(value: &T, lines: usize) {
     let first = std::ptr::from_ref(value).cast::<i8>();
     for line in 0..lines {
         // SAFETY: as in `ask_for`.
