@@ -14,6 +14,7 @@ use std::ops::Range;
 use holdfast_crypto::{AeadBurst, AeadKey, Engine, OpenJob};
 use holdfast_packet::{Flow, FlowKey, IpFlow};
 
+use crate::care::Care;
 use crate::esp::{self, Aad, ESP_HEADER_LEN, Fields, NEXT_HEADER_NONE, TRAILER_LEN};
 use crate::parameters::SALT_LEN;
 use crate::selector::{PairOfPrefixes, PairOfSelectors};
@@ -40,8 +41,7 @@ pub struct InboundSa {
     window: ReplayWindow,
     width: Width,
     mode: Mode,
-    /// See [`is_usual`](Self::is_usual).
-    is_usual: bool,
+    care: Care,
     /// Whether `pair_v6` says anything.
     v6: PairV6,
     packets: u64,
@@ -105,7 +105,7 @@ impl InboundSa {
             if shares { (Selectors::default(), Some(selectors.into())) } else { (selectors, None) };
         let (pair, pair_v6) = (PairOfSelectors::of(&selectors), PairOfPrefixes::of(&selectors));
         Self {
-            is_usual: !parameters.mode.is_transport() && key.composed().is_none(),
+            care: Care::of(&key, parameters.mode, false),
             v6: match (&pair, &pair_v6) {
                 (_, None) => PairV6::Missing,
                 (None, Some(_)) => PairV6::Alone,
@@ -139,29 +139,29 @@ impl InboundSa {
     #[must_use]
     #[inline]
     pub const fn is_usual(&self) -> bool {
-        self.is_usual
+        matches!(self.care, Care::Usual)
     }
 
     /// Whether separate integrity is all that is not [usual](Self::is_usual) about it.
     #[must_use]
+    #[inline]
     pub fn is_only_composed(&self) -> bool {
-        self.has_separate_integrity() && !self.is_transport() && self.limiter.is_none()
+        self.care == Care::Composed
     }
 
     /// Whether transport mode is all that is not [usual](Self::is_usual) about it, without a NAT in between.
     #[must_use]
+    #[inline]
     pub fn is_only_transport(&self) -> bool {
-        self.mode == Mode::Transport { checksum_change: 0 }
+        self.care == Care::Transport
+            && self.mode == Mode::Transport { checksum_change: 0 }
             && self.encapsulation == Encapsulation::Esp
-            && !self.has_separate_integrity()
-            && self.limiter.is_none()
     }
 
     /// Limits what the peer may send, from nothing used on.
     pub fn limit(&mut self, limits: Limits) {
         self.limiter = (!limits.are_none()).then(|| Box::new(Limiter::new(limits)));
-        self.is_usual =
-            self.limiter.is_none() && !self.is_transport() && !self.has_separate_integrity();
+        self.care = Care::of(&self.key, self.mode, self.limiter.is_some());
     }
 
     /// What limits the peer, if anything does.

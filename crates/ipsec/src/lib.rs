@@ -36,6 +36,7 @@
 //! * no function panics, whatever octets it is given.
 #![forbid(unsafe_code)]
 
+mod care;
 mod drop_reason;
 mod error;
 mod esp;

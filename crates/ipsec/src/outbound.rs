@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use holdfast_crypto::{AeadBurst, AeadKey, Engine, SealJob};
 use holdfast_packet::{FlowKey, IpFlow, PacketBuf};
 
+use crate::care::Care;
 use crate::esp::{
     self, ALIGNMENT, Aad, ESP_HEADER_LEN, ICV_LEN, NEXT_HEADER_IPV4, NEXT_HEADER_IPV6, TRAILER_LEN,
     padding_len,
@@ -34,8 +35,7 @@ pub struct OutboundSa {
     salt: [u8; SALT_LEN],
     width: Width,
     mode: Mode,
-    /// See [`is_usual`](Self::is_usual).
-    is_usual: bool,
+    care: Care,
     key: AeadKey,
     // What hardly a packet touches.
     encapsulation: Encapsulation,
@@ -64,7 +64,7 @@ impl OutboundSa {
         let width = Width::from_esn(parameters.esn);
         range.limit(width);
         Self {
-            is_usual: !parameters.mode.is_transport() && key.composed().is_none(),
+            care: Care::of(&key, parameters.mode, false),
             limiter: None,
             range,
             packets: 0,
@@ -84,26 +84,27 @@ impl OutboundSa {
     #[must_use]
     #[inline]
     pub const fn is_usual(&self) -> bool {
-        self.is_usual
+        matches!(self.care, Care::Usual)
     }
 
     /// Whether separate integrity is all that is not [usual](Self::is_usual) about it.
     #[must_use]
+    #[inline]
     pub fn is_only_composed(&self) -> bool {
-        self.has_separate_integrity() && !self.is_transport() && self.limiter.is_none()
+        self.care == Care::Composed
     }
 
     /// Whether transport mode is all that is not [usual](Self::is_usual) about it.
     #[must_use]
+    #[inline]
     pub fn is_only_transport(&self) -> bool {
-        self.is_transport() && !self.has_separate_integrity() && self.limiter.is_none()
+        self.care == Care::Transport
     }
 
     /// Limits what is sent to the peer, from nothing used on.
     pub fn limit(&mut self, limits: Limits) {
         self.limiter = (!limits.are_none()).then(|| Box::new(Limiter::new(limits)));
-        self.is_usual =
-            self.limiter.is_none() && !self.is_transport() && !self.has_separate_integrity();
+        self.care = Care::of(&self.key, self.mode, self.limiter.is_some());
     }
 
     /// What limits the way to the peer, if anything does.

@@ -2,20 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use super::Policy;
 use super::address::Address;
 
 /// Policies by address. The newest for an address, which takes nearly every packet, is found at the
 /// first place or next to it: open addressing with linear probing, at most half full.
+///
+/// A clone shares the policies until either changes. The pointers are in here, not in front of it: so a table knows
+/// where a slot is without waiting for memory.
 #[derive(Clone, Debug)]
 pub(super) struct Shard<A: Address, T> {
     /// A power of two of them, or none.
-    slots: Vec<Option<Entry<A, T>>>,
+    slots: Arc<[Option<Entry<A, T>>]>,
     len: usize,
-    /// The other policies for an address that has several, newest first.
-    older: BTreeMap<A, Vec<Policy<A, T>>>,
+    /// The other policies for an address that has several, newest first, once there were any.
+    older: Option<Arc<Older<A, T>>>,
 }
+
+type Older<A, T> = BTreeMap<A, Vec<Policy<A, T>>>;
 
 /// In one cache line for IPv4 and in two for IPv6, when what it protects with is no larger than eight octets.
 #[derive(Clone, Debug)]
@@ -30,8 +36,8 @@ const _: () = assert!(size_of::<Option<Entry<Ipv4Addr, u64>>>() == 64);
 const _: () = assert!(size_of::<Option<Entry<Ipv6Addr, u64>>>() == 128);
 
 impl<A: Address, T> Shard<A, T> {
-    pub(super) const fn new() -> Self {
-        Self { slots: Vec::new(), len: 0, older: BTreeMap::new() }
+    pub(super) fn new() -> Self {
+        Self { slots: Arc::new([]), len: 0, older: None }
     }
 
     /// The newest policy for an address that takes the flow.
@@ -44,7 +50,7 @@ impl<A: Address, T> Shard<A, T> {
         if !entry.has_older {
             return None;
         }
-        self.older.get(&address)?.iter().find(|policy| policy.takes(flow))
+        self.older.as_ref()?.get(&address)?.iter().find(|policy| policy.takes(flow))
     }
 
     #[inline]
@@ -58,63 +64,9 @@ impl<A: Address, T> Shard<A, T> {
         self.slots.iter().flatten().map(|entry| entry.address)
     }
 
-    /// Takes all policies for an address out, newest first.
-    pub(super) fn take(&mut self, address: A) -> Vec<Policy<A, T>> {
-        let Some(newest) = self.remove(address) else { return Vec::new() };
-        let mut policies = vec![newest];
-        policies.extend(self.older.remove(&address).unwrap_or_default());
-        policies
-    }
-
-    /// Puts the policies for an address, newest first, where there are none for it.
-    pub(super) fn put(&mut self, address: A, policies: Vec<Policy<A, T>>) {
-        let mut policies = policies.into_iter();
-        let Some(newest) = policies.next() else { return };
-        let older: Vec<Policy<A, T>> = policies.collect();
-        let has_older = !older.is_empty();
-        if has_older {
-            self.older.insert(address, older);
-        }
-        if self.len >= self.slots.len() / 2 {
-            self.grow();
-        }
-        self.place(Entry { address, has_older, newest });
-    }
-
-    fn grow(&mut self) {
-        let size = (self.slots.len() * 2).max(4);
-        let old = std::mem::replace(&mut self.slots, (0..size).map(|_| None).collect());
-        self.len = 0;
-        old.into_iter().flatten().for_each(|entry| self.place(entry));
-    }
-
-    /// There is a free slot, and the address is in none.
-    fn place(&mut self, entry: Entry<A, T>) {
-        if let Err(at) = self.find(entry.address)
-            && let Some(slot) = self.slots.get_mut(at)
-        {
-            *slot = Some(entry);
-            self.len += 1;
-        }
-    }
-
-    /// Closes the gap, so that there are no tombstones.
-    fn remove(&mut self, address: A) -> Option<Policy<A, T>> {
-        let mut gap = self.find(address).ok()?;
-        let removed = self.slots.get_mut(gap)?.take()?;
-        self.len -= 1;
-        let mask = self.slots.len().wrapping_sub(1);
-        let mut at = gap.wrapping_add(1) & mask;
-        while let Some(Some(entry)) = self.slots.get(at) {
-            let home = self.home(entry.address);
-            // An entry may move back into the gap when its home does not lie behind the gap.
-            if at.wrapping_sub(home) & mask >= at.wrapping_sub(gap) & mask {
-                self.slots.swap(gap, at);
-                gap = at;
-            }
-            at = at.wrapping_add(1) & mask;
-        }
-        Some(removed.newest)
+    #[cfg(test)]
+    pub(super) fn is_shared_with(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.slots, &other.slots)
     }
 
     /// The slot of an address, or the free slot where it would go; behind the last when there is none.
@@ -137,13 +89,75 @@ impl<A: Address, T> Shard<A, T> {
     }
 }
 
+impl<A: Address, T: Clone> Shard<A, T> {
+    /// Takes all policies for an address out, newest first.
+    pub(super) fn take(&mut self, address: A) -> Vec<Policy<A, T>> {
+        let Some(entry) = self.remove(address) else { return Vec::new() };
+        let mut policies = vec![entry.newest];
+        if let Some(older) = self.older.as_mut().filter(|_| entry.has_older) {
+            policies.extend(Arc::make_mut(older).remove(&address).unwrap_or_default());
+        }
+        policies
+    }
+
+    /// Puts the policies for an address, newest first, where there are none for it.
+    pub(super) fn put(&mut self, address: A, policies: Vec<Policy<A, T>>) {
+        let mut policies = policies.into_iter();
+        let Some(newest) = policies.next() else { return };
+        let older: Vec<Policy<A, T>> = policies.collect();
+        let has_older = !older.is_empty();
+        if has_older {
+            Arc::make_mut(self.older.get_or_insert_default()).insert(address, older);
+        }
+        if self.len >= self.slots.len() / 2 {
+            self.grow();
+        }
+        self.place(Entry { address, has_older, newest });
+    }
+
+    fn grow(&mut self) {
+        let size = (self.slots.len() * 2).max(4);
+        let old = std::mem::replace(&mut self.slots, (0..size).map(|_| None).collect());
+        self.len = 0;
+        old.iter().flatten().for_each(|entry| self.place(entry.clone()));
+    }
+
+    /// There is a free slot, and the address is in none.
+    fn place(&mut self, entry: Entry<A, T>) {
+        if let Err(at) = self.find(entry.address)
+            && let Some(slot) = Arc::make_mut(&mut self.slots).get_mut(at)
+        {
+            *slot = Some(entry);
+            self.len += 1;
+        }
+    }
+
+    /// Closes the gap, so that there are no tombstones.
+    fn remove(&mut self, address: A) -> Option<Entry<A, T>> {
+        let mut gap = self.find(address).ok()?;
+        let removed = Arc::make_mut(&mut self.slots).get_mut(gap)?.take()?;
+        self.len -= 1;
+        let mask = self.slots.len().wrapping_sub(1);
+        let mut at = gap.wrapping_add(1) & mask;
+        while let Some(Some(entry)) = self.slots.get(at) {
+            let home = self.home(entry.address);
+            // An entry may move back into the gap when its home does not lie behind the gap.
+            if at.wrapping_sub(home) & mask >= at.wrapping_sub(gap) & mask {
+                Arc::make_mut(&mut self.slots).swap(gap, at);
+                gap = at;
+            }
+            at = at.wrapping_add(1) & mask;
+        }
+        Some(removed)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{Selectors, TrafficSelector};
     use holdfast_packet::FlowKey;
     use proptest::prelude::*;
-    use std::sync::Arc;
 
     fn policy(address: Ipv4Addr, age: u64) -> Policy<Ipv4Addr, u64> {
         let selectors = Selectors {

@@ -1,7 +1,5 @@
 //! Policies by address, in shards.
 
-use std::sync::Arc;
-
 use super::Policy;
 use super::address::Address;
 use super::shard::Shard;
@@ -15,7 +13,7 @@ const SHARDS: usize = 1_024;
 #[derive(Clone, Debug)]
 pub(super) struct Table<A: Address, T> {
     /// Empty until the first policy, else [`SHARDS`].
-    shards: Vec<Arc<Shard<A, T>>>,
+    shards: Vec<Shard<A, T>>,
     /// How many addresses have policies.
     len: usize,
 }
@@ -53,10 +51,9 @@ impl<A: Address, T: Clone> Table<A, T> {
     pub(super) fn change(&mut self, address: A, change: impl FnOnce(&mut Vec<Policy<A, T>>)) {
         if self.shards.is_empty() {
             // One empty shard, until its first change.
-            self.shards = std::iter::repeat_n(Arc::new(Shard::new()), SHARDS).collect();
+            self.shards = std::iter::repeat_n(Shard::new(), SHARDS).collect();
         }
         if let Some(shard) = self.shards.get_mut(address.shard() % SHARDS) {
-            let shard = Arc::make_mut(shard);
             let mut policies = shard.take(address);
             self.len -= usize::from(!policies.is_empty());
             change(&mut policies);
@@ -71,6 +68,7 @@ mod tests {
     use super::*;
     use crate::Selectors;
     use std::net::Ipv4Addr;
+    use std::sync::Arc;
 
     #[test]
     fn a_change_copies_one_shard_of_a_table_published() {
@@ -84,6 +82,6 @@ mod tests {
         table.change([10, 0, 7, 0].into(), Vec::clear);
         assert_eq!((table.len, published.len), (4_999, 5_000));
         let pairs = table.shards.iter().zip(&published.shards);
-        assert_eq!(pairs.filter(|(own, other)| !Arc::ptr_eq(own, other)).count(), 1);
+        assert_eq!(pairs.filter(|(own, other)| !own.is_shared_with(other)).count(), 1);
     }
 }
