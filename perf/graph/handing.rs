@@ -1,5 +1,9 @@
-//! What it costs when packets meet the wrong worker: two workers side by side, with each packet at the worker of its SA,
-//! and with half of them at the other one, who hands them on.
+//! What it costs when packets meet the wrong worker: two workers, with each packet at the worker of its SA, and with half
+//! of them at the other one, who hands them on.
+//!
+//! The two take turns round by round, and only polls that find packets count: else a worker that waits for a slower
+//! one, or a machine whose speed changes, would pass for a cost. With both workers on one processor no cache line
+//! crosses, which leaves their work.
 
 use crate::bench::POLL_US;
 use crate::port::{LoopPort, PooledBuf};
@@ -8,19 +12,20 @@ use crate::support::frames::{Frames, INSIDE_MAC, Load, OUTSIDE_MAC, Size};
 use crate::support::report;
 use crate::support::setup::{self, Direction};
 use crate::{Options, implementations};
-use holdfast_datapath::{Controls, Handoff, Worker};
-use holdfast_packet::{Nanos, Side};
+use holdfast_datapath::{Controls, Handoff, Worker, WorkerParts};
+use holdfast_packet::{BURST, Nanos, Side};
 use rustix::thread::{CpuSet, sched_setaffinity};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const WORKERS: u32 = 2;
-/// Packets of a round at each worker: many, so that it hardly counts who is there first, and as many as may wait.
-const PACKETS_PER_ROUND: usize = 1_024;
-const ROUNDS_PER_RUN: usize = 60;
-/// So many that it hardly counts when each thread begins.
-const CROSSINGS: usize = 500_000;
+/// Packets of a round at each worker.
+const PACKETS_PER_ROUND: usize = 512;
+const ROUNDS_PER_RUN: usize = 30;
+/// So many that neighbours in a burst never have one SA, wherever they arrive: such packets cost less.
+const FEW_SAS: u32 = 8;
 
 /// Where packets arrive.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,168 +46,219 @@ impl Spread {
     }
 }
 
+/// Cycles a packet: at the right worker, spread blindly, and for fetching its buffer from the other processor.
+type Cycles = [f64; 3];
+
 pub(crate) fn run(options: &Options, tsc: Tsc) {
+    println!("cycles, least / median of the runs");
     for direction in [Direction::Encrypt, Direction::Decrypt] {
-        for sas in [4, 1_000] {
+        for sas in [FEW_SAS, 1_000] {
             let load = Load { workers: WORKERS, ..Load::usual(Size::Octets(64), sas) };
-            let mut runs = [Vec::new(), Vec::new()];
-            for _ in 0..options.turns {
-                for (runs, spread) in runs.iter_mut().zip([Spread::Right, Spread::Blind]) {
-                    runs.extend(both(direction, &load, spread, options, tsc));
-                }
+            if !options.wants(&direction.row(&load)) {
+                continue;
             }
-            let [right, blind] = runs.map(report::spread);
-            for (name, [least, median, _]) in
-                [("each at its worker", right), ("half handed on", blind)]
-            {
-                let direction = direction.name();
-                println!("{direction} {sas} SAs, {name}: {least:.0} / {median:.0} cycles a packet");
-            }
-            let [least, median] = [0, 1].map(|at| 2.0 * (blind[at] - right[at]));
-            println!("handing a packet on: {least:.0} / {median:.0} cycles");
-            println!("a cache line to the other processor: {:.0} cycles", crossing(tsc));
+            let [alone, apart] = [1, WORKERS].map(|processors| {
+                let turn = |_| measure(direction, &load, processors, options.runs, tsc);
+                (0..options.turns).flat_map(turn).collect::<Vec<Cycles>>()
+            });
+            let of = |runs: &[Cycles], figure: fn(&Cycles) -> f64| {
+                let [least, median, _] = report::spread(runs.iter().map(figure).collect());
+                format!("{least:.0} / {median:.0}")
+            };
+            let handing = |[right, blind, _]: &Cycles| 2.0 * (blind - right);
+            println!(
+                "{} {sas} SAs: a packet {}, handing it on {}; on one processor {}; its buffer's crossing alone {}",
+                direction.name(),
+                of(&apart, |[right, ..]| *right),
+                of(&apart, handing),
+                of(&alone, handing),
+                of(&apart, |[.., crossing]| *crossing),
+            );
         }
     }
 }
 
-/// Binds this thread to the processor of a worker.
-fn go_to(number: u32) {
-    let mut cpus = CpuSet::new();
-    cpus.set(number as usize);
-    sched_setaffinity(None, &cpus).expect("the processor is ours");
-}
-
-/// Cycles that a line which one processor wrote takes to the other. In a virtual machine that changes with where its
-/// host puts them.
-fn crossing(tsc: Tsc) -> f64 {
-    let ball = &AtomicUsize::new(0);
-    let play = move |number: u32| {
-        go_to(number);
-        let start = Instant::now();
-        for own in (number as usize..CROSSINGS).step_by(WORKERS as usize) {
-            while ball.load(Ordering::Acquire) != own {
-                std::hint::spin_loop();
-            }
-            ball.store(own + 1, Ordering::Release);
-        }
-        start.elapsed()
-    };
-    let both = thread::scope(|scope| {
-        [0, 1]
-            .map(|number| scope.spawn(move || play(number)))
-            .map(|it| it.join().expect("it has played"))
-    });
-    tsc.cycles(both[0].min(both[1])) / CROSSINGS as f64
-}
-
-/// Cycles a packet of each run, the mean of both workers.
-fn both(
+/// Each run with the workers on so many processors: the mean of these.
+fn measure(
     direction: Direction,
     load: &Load,
-    spread: Spread,
-    options: &Options,
+    processors: u32,
+    runs: usize,
     tsc: Tsc,
-) -> Vec<f64> {
-    let gate = &AtomicUsize::new(0);
-    let each: Vec<Vec<f64>> = thread::scope(|scope| {
-        let start = |(number, handoff)| {
+) -> Vec<Cycles> {
+    let meeting = &Meeting { processors: processors as usize, ..Meeting::default() };
+    let frames = &match direction {
+        Direction::Encrypt => Frames::plain(&Load { flows: load.sas.max(1_000), ..*load }),
+        Direction::Decrypt => {
+            let rounds = 2 * runs * (ROUNDS_PER_RUN + 1);
+            Frames::esp(load, rounds * PACKETS_PER_ROUND * WORKERS as usize, true)
+        }
+    };
+    let mut mesh = Handoff::mesh(WORKERS).into_iter();
+    let each: Vec<Vec<Cycles>> = thread::scope(|scope| {
+        let start = |number| {
+            let places: Vec<_> = mesh.by_ref().take((WORKERS / processors) as usize).collect();
             scope.spawn(move || {
-                go_to(number);
-                let mut half = Half::new(direction, load, (number, handoff), spread, options.runs);
-                (0..options.runs).map(|_| half.run(gate, tsc)).collect()
+                let mut cpus = CpuSet::new();
+                cpus.set(number);
+                sched_setaffinity(None, &cpus).expect("the processor is ours");
+                let halves = places.into_iter().map(|place| Half::new(direction, load, place));
+                let crossing = (0..PACKETS_PER_ROUND).map(|_| PooledBuf::empty()).collect();
+                let mut processor =
+                    Processor { number, halves: halves.collect(), crossing, meeting, frames };
+                (0..runs).map(|_| processor.run(tsc)).collect()
             })
         };
-        let threads: Vec<_> = (0..).zip(Handoff::mesh(WORKERS)).map(start).collect();
+        let threads: Vec<_> = (0..meeting.processors).map(start).collect();
         threads.into_iter().map(|thread| thread.join().expect("it has worked")).collect()
     });
-    let runs = (0..options.runs).map(|run| each.iter().map(|runs| runs[run]).sum::<f64>());
-    runs.map(|sum| sum / f64::from(WORKERS)).collect()
+    let mean = |run: usize, at: usize| {
+        each.iter().map(|runs| runs[run][at]).sum::<f64>() / f64::from(processors)
+    };
+    (0..runs).map(|run| [0, 1, 2].map(|at| mean(run, at))).collect()
 }
 
-/// One of the workers, with the frames that come to its port.
+/// What the processors have in common.
+#[derive(Default)]
+struct Meeting {
+    processors: usize,
+    arrivals: AtomicUsize,
+    /// Buffers that each has written to, for the other one.
+    buffers: [Mutex<Vec<PooledBuf>>; WORKERS as usize],
+}
+
+impl Meeting {
+    /// Waits for all without giving up the processor.
+    fn meet(&self) {
+        let turn = self.arrivals.fetch_add(1, Ordering::AcqRel) / self.processors;
+        while self.arrivals.load(Ordering::Acquire) < (turn + 1) * self.processors {
+            std::hint::spin_loop();
+        }
+    }
+}
+
+/// One processor with its workers.
+struct Processor<'a> {
+    number: usize,
+    halves: Vec<Half>,
+    /// Buffers that only cross: the workers' own would leave lines at the other processor.
+    crossing: Vec<PooledBuf>,
+    meeting: &'a Meeting,
+    frames: &'a Frames,
+}
+
+impl Processor<'_> {
+    /// The median rounds of a run, of which one more warms up.
+    fn run(&mut self, tsc: Tsc) -> Cycles {
+        let round = |_| [self.round(Spread::Right), self.round(Spread::Blind), self.crossing()];
+        let rounds: Vec<_> = (0..=ROUNDS_PER_RUN).map(round).skip(1).collect();
+        let packets = (PACKETS_PER_ROUND * self.halves.len()) as f64;
+        let cycles = |at: usize| rounds.iter().map(|it| tsc.cycles(it[at]) / packets).collect();
+        [0, 1, 2].map(|at| report::spread(cycles(at))[1])
+    }
+
+    fn round(&mut self, spread: Spread) -> Duration {
+        self.halves.iter_mut().for_each(|half| half.fill(self.frames, spread));
+        self.meeting.meet();
+        let start = Instant::now();
+        let (mut busy, mut last) = (Duration::ZERO, start);
+        while !self.halves.iter().all(Half::is_done) {
+            for half in &mut self.halves {
+                let has_found = half.poll();
+                let now = Instant::now();
+                busy += if has_found { now - last } else { Duration::ZERO };
+                last = now;
+                assert!((now - start).as_secs() < 10, "lost: {:?}", half.worker.counters());
+            }
+        }
+        self.meeting.meet();
+        self.halves.iter_mut().for_each(Half::collect);
+        busy
+    }
+
+    /// How much longer it takes to write to buffers that the other processor has than to those of this one, with nothing
+    /// else to do and a burst's lines all asked for at once.
+    fn crossing(&mut self) -> Duration {
+        let Meeting { processors, buffers, .. } = self.meeting;
+        let place = |number: usize| buffers[number % processors].lock().expect("nobody panics");
+        let pool = &mut self.crossing;
+        touch(pool);
+        let own = touch(pool);
+        std::mem::swap(&mut *place(self.number), pool);
+        self.meeting.meet();
+        std::mem::swap(&mut *place(self.number + 1), pool);
+        let others = touch(pool);
+        self.meeting.meet();
+        others.saturating_sub(own)
+    }
+}
+
+/// Writes to the lines that a short packet has: its descriptor, and three of its octets.
+fn touch(buffers: &mut [PooledBuf]) -> Duration {
+    let start = Instant::now();
+    for burst in buffers.chunks_mut(BURST) {
+        burst.iter().for_each(PooledBuf::approach_all);
+        burst.iter_mut().for_each(PooledBuf::touch);
+    }
+    start.elapsed()
+}
+
+/// One of the workers.
 struct Half {
     worker: Worker<LoopPort>,
     controls: Controls,
     direction: Direction,
-    frames: Frames,
-    /// Which of them are its own, and the next.
-    own: Vec<usize>,
+    sas: u32,
+    /// The first frame of the next round.
     next: usize,
+    /// What it will have counted at the end of this one.
+    wanted: u64,
     now: Nanos,
     pool: Vec<PooledBuf>,
 }
 
 impl Half {
-    fn new(
-        direction: Direction,
-        load: &Load,
-        (number, handoff): (u32, Handoff<PooledBuf>),
-        spread: Spread,
-        runs: usize,
-    ) -> Self {
-        let aead = implementations().remove(0);
-        // The first round warms it up.
-        let rounds = runs * ROUNDS_PER_RUN + runs;
-        let frames = match direction {
-            Direction::Encrypt => Frames::plain(load),
-            Direction::Decrypt => {
-                Frames::esp(load, (rounds + 1) * PACKETS_PER_ROUND * WORKERS as usize, true)
-            }
-        };
-        let own = (0..frames.len()).filter(|n| spread.port(*n as u32 % load.sas) == number);
-        let own = own.collect();
+    fn new(direction: Direction, load: &Load, handoff: Handoff<PooledBuf>) -> Self {
         let (outside, inside) = (LoopPort::new(OUTSIDE_MAC), LoopPort::new(INSIDE_MAC));
-        let (parts, controls) = setup::parts(outside, inside, load, aead);
-        let worker = Worker::new(holdfast_datapath::WorkerParts { handoff, ..parts });
-        let (now, pool) = (Nanos::from_secs(1), Vec::new());
-        let mut half = Self { worker, controls, direction, frames, own, next: 0, now, pool };
+        let (parts, controls) = setup::parts(outside, inside, load, implementations().remove(0));
+        let (number, now) = (handoff.own(), Nanos::from_secs(1));
+        let mut worker = Worker::new(WorkerParts { handoff, ..parts });
         for sa in (0..load.sas).filter(|sa| sa % WORKERS == number) {
-            let command = direction.installation(load, sa);
-            half.controls.commands.push(command).expect("the ring has room");
-            half.worker.poll(half.now);
+            controls.commands.push(direction.installation(load, sa)).expect("the ring has room");
+            worker.poll(now);
         }
-        half
+        let sas = load.sas;
+        Self { worker, controls, direction, sas, next: 0, wanted: 0, now, pool: Vec::new() }
     }
 
-    /// Cycles a packet: the median round of a run, of which one more warms up.
-    fn run(&mut self, gate: &AtomicUsize, tsc: Tsc) -> f64 {
-        let mut rounds: Vec<f64> = (0..=ROUNDS_PER_RUN).map(|_| self.round(gate, tsc)).collect();
-        rounds.remove(0);
-        rounds.sort_by(f64::total_cmp);
-        rounds[ROUNDS_PER_RUN / 2]
+    /// Puts its share of a round's frames into its port.
+    fn fill(&mut self, frames: &Frames, spread: Spread) {
+        let (first, number) = (self.next, self.worker.id());
+        self.next += PACKETS_PER_ROUND * WORKERS as usize;
+        self.wanted += PACKETS_PER_ROUND as u64;
+        let port = self.worker.port_mut(self.direction.from());
+        for n in (first..self.next).map(|n| n % frames.len()) {
+            if spread.port(n as u32 % self.sas) == number {
+                port.put(frames.get(n), &mut self.pool);
+            }
+        }
+        port.ready();
     }
 
-    fn round(&mut self, gate: &AtomicUsize, tsc: Tsc) -> f64 {
-        let (from, metric) = (self.direction.from(), self.direction.metric());
-        for _ in 0..PACKETS_PER_ROUND {
-            let frame = self.frames.get(self.own[self.next]);
-            self.next = (self.next + 1) % self.own.len();
-            self.worker.port_mut(from).put(frame, &mut self.pool);
-        }
-        self.worker.port_mut(from).ready();
-        let wanted = self.worker.counters().metric(metric) + PACKETS_PER_ROUND as u64;
-        meet(gate);
-        let start = Instant::now();
-        while self.worker.counters().metric(metric) < wanted {
-            self.now = self.now.plus_us(POLL_US);
-            self.worker.poll(self.now);
-            assert!(start.elapsed().as_secs() < 10, "lost: {:?}", self.worker.counters());
-        }
-        let elapsed = start.elapsed();
-        meet(gate);
+    /// Whether there were packets.
+    fn poll(&mut self) -> bool {
+        self.now = self.now.plus_us(POLL_US);
+        self.worker.poll(self.now).packets > 0
+    }
+
+    fn is_done(&self) -> bool {
+        self.worker.counters().metric(self.direction.metric()) >= self.wanted
+    }
+
+    fn collect(&mut self) {
         for side in Side::ALL {
             self.worker.port_mut(side).take_sent(&mut self.pool);
         }
         while self.controls.events.pop().is_some() {}
-        tsc.cycles(elapsed) / PACKETS_PER_ROUND as f64
-    }
-}
-
-/// Waits for the other one without giving up the processor.
-fn meet(gate: &AtomicUsize) {
-    let workers = WORKERS as usize;
-    let turn = gate.fetch_add(1, Ordering::AcqRel) / workers;
-    while gate.load(Ordering::Acquire) < (turn + 1) * workers {
-        std::hint::spin_loop();
     }
 }

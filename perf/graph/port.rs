@@ -7,6 +7,8 @@ use holdfast_packet::{ArrayVec, BURST, MacAddr, NoRoom, PacketBuf, Port};
 const HEADROOM: usize = 128;
 /// Room in all, as an mbuf of the usual size has it.
 const ROOM: usize = 2048 + HEADROOM;
+/// Where the cache lines begin that 64 octets in ESP take.
+const SHORT_LINES: [usize; 3] = [HEADROOM, HEADROOM + 64, HEADROOM + 128];
 
 /// A buffer laid out like an mbuf: what describes the packet lies in memory beside its bytes, and
 /// a burst is a row of pointers.
@@ -22,7 +24,7 @@ struct Block {
 }
 
 impl PooledBuf {
-    fn empty() -> Self {
+    pub(crate) fn empty() -> Self {
         Self(Box::new(Block { start: HEADROOM, end: HEADROOM, _pad: [0; 48], room: [0; ROOM] }))
     }
 
@@ -32,6 +34,21 @@ impl PooledBuf {
         block.start = HEADROOM;
         block.end = HEADROOM + frame.len();
         block.room[block.start..block.end].copy_from_slice(frame);
+    }
+
+    /// Asks for the lines that [`touch`](Self::touch) writes to.
+    pub(crate) fn approach_all(&self) {
+        self.approach();
+        for line in SHORT_LINES {
+            holdfast_crypto::prefetch_to_write(&self.0.room[line], 0);
+        }
+    }
+
+    /// Writes to what describes it, and to the lines of a short frame with ESP.
+    pub(crate) fn touch(&mut self) {
+        let block = &mut *self.0;
+        (block.start, block.end) = (HEADROOM, HEADROOM);
+        SHORT_LINES.into_iter().for_each(|line| block.room[line] = 0);
     }
 }
 
