@@ -3,6 +3,7 @@
 //! ```text
 //!   outside --> inbound --> distribute --> io        from peers to targets, and elsewhere inside
 //!   inside  --> outbound ----------------> io        from targets to peers
+//!      |---- handing: to the worker that has the SA
 //!      '---- classify, answer: answered here, or for the controller
 //! ```
 
@@ -16,6 +17,7 @@ pub(crate) mod distribute;
 pub(crate) mod elsewhere;
 pub(crate) mod fragments;
 pub(crate) mod general;
+pub(crate) mod handing;
 pub(crate) mod hops;
 pub(crate) mod inbound;
 pub(crate) mod inbound_v6;

@@ -3,7 +3,7 @@
 use crate::control::command::{Retired, WorkerCommand, WorkerEvent};
 use crate::control::counters::{Counters, Metric};
 use crate::control::events::EventSink;
-use crate::control::handoff::{Bundle, Handoff, Sent};
+use crate::control::handoff::Handoff;
 use crate::control::handover::{Handover, Stance};
 use crate::control::lease::{LeaseCell, LeaseState};
 use crate::control::mutation::{Mutation, mutated};
@@ -22,8 +22,8 @@ use arrayvec::ArrayVec;
 use holdfast_crypto::AeadBurst;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::{
-    BURST, MacAddr, Nanos, PackedFlow, PackedFlowV6, PacketBuf, Port, Side, arp, ethernet, ipv4,
-    ipv6, mld, ndp,
+    BURST, MacAddr, Nanos, PackedFlow, PackedFlowV6, Port, Side, arp, ethernet, ipv4, ipv6, mld,
+    ndp,
 };
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -31,11 +31,6 @@ use std::sync::Arc;
 
 /// Commands taken in one poll, so that a mass installation does not stop the packets.
 pub const COMMANDS_PER_POLL: usize = 64;
-
-/// Packets taken over from other workers in one poll, or a bundle more: as many as the ports (outside, inside, and that
-/// to the target on this host) bring to a worker. So if all of them poll equally often, an inbox does not fill for being
-/// looked at too little.
-const PACKETS_TAKEN_OVER_PER_POLL: usize = 3 * BURST;
 
 /// For so many flows there is room for one over IPv6, whose keys are larger: 2^16, about 3 MiB.
 const FLOWS_PER_FLOW_V6: usize = 4;
@@ -504,60 +499,6 @@ impl<P: Port> Nodes<P> {
             Side::Inside => self.inside(context, burst, origin),
         }
     }
-
-    /// Treats what other workers handed over.
-    #[inline(never)]
-    fn take_over(&mut self, context: &Context<'_>) -> usize {
-        let mut bursts = Side::ALL.map(|_| ArrayVec::new());
-        let mut taken = 0;
-        while taken < PACKETS_TAKEN_OVER_PER_POLL {
-            let Some(Bundle { side, packets }) = self.handoff.take() else { break };
-            taken += packets.len();
-            approach(&packets);
-            let Some(burst) = bursts.get_mut(side.index()) else { break };
-            if burst.remaining_capacity() < packets.len() {
-                self.dispatch(context, side, burst, Origin::OtherWorker);
-            }
-            burst.extend(packets);
-        }
-        if taken > 0 {
-            context.counters.add(Metric::HandoffsReceived, taken as u64);
-            for (side, burst) in Side::ALL.into_iter().zip(&mut bursts) {
-                self.dispatch(context, side, burst, Origin::OtherWorker);
-            }
-        }
-        taken
-    }
-
-    /// Gives a packet to the worker that keeps its SA, with others of this poll.
-    pub(crate) fn hand_off(&mut self, context: &Context<'_>, worker: u32, side: Side, buf: P::Buf) {
-        let sent = self.handoff.give(worker, side, buf);
-        count_sent(context, sent);
-    }
-
-    /// Sends other workers what was kept for them.
-    #[inline]
-    pub(crate) fn send_handed_off(&mut self, context: &Context<'_>) {
-        if self.handoff.has_outgoing() {
-            count_sent(context, self.handoff.flush());
-        }
-    }
-}
-
-/// Asks for packets that another processor has: first for what describes each, then for its first octets.
-fn approach<B: PacketBuf>(packets: &[B]) {
-    packets.iter().for_each(PacketBuf::approach);
-    for first in packets.iter().filter_map(|packet| packet.bytes().first()) {
-        // Headers are put in front of them.
-        [-64, 0, 64]
-            .into_iter()
-            .for_each(|offset| holdfast_crypto::prefetch_to_write(first, offset));
-    }
-}
-
-fn count_sent(context: &Context<'_>, Sent { packets, refused }: Sent) {
-    context.counters.add(Metric::HandedOff, packets as u64);
-    (0..refused).for_each(|_| context.drop_packet(DropReason::HandoffFull));
 }
 
 /// Something that claims no address of the cluster: an ARP probe (RFC 5227, 2.1.1), or one from an address that this

@@ -8,7 +8,7 @@ use crate::control::tables::{SaRef, TargetEntry, Way};
 use crate::nodes::too_big::longest_over;
 use crate::state::flows::FlowInfo;
 use crate::state::placement::Arrival;
-use crate::worker::{Context, Nodes, Origin};
+use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::{Flow, PackedFlow, PackedFlowV6, Port, Side};
 use std::net::Ipv4Addr;
@@ -67,7 +67,7 @@ impl<P: Port> Nodes<P> {
                 self.v6.flows.peek(flow.packed().quick_hash(seed), &flow.packed(), now),
             ),
         };
-        let sa = sa.map(|named| self.nearest(context, *named, Origin::Port));
+        let sa = sa.map(|named| self.nearest(context, *named));
         let hash = tables.tunnel.spread.hash(flow, seed, &tables.identities);
         let arrival = || Arrival { flow: *flow, hash, opens: true };
         let (_, destination) = flow.addresses();

@@ -235,12 +235,8 @@ impl<P: Port> Nodes<P> {
         origin: Origin,
     ) {
         let Some(buf) = packet.take_frame() else { return };
-        if let Ok(spi) = Spi::new(number) {
-            let worker = spi.worker(self.spi_mask);
-            let is_others = worker != self.handoff.own() && worker < self.handoff.workers();
-            if is_others && origin == Origin::Port {
-                return self.hand_off(context, worker, Side::Outside, buf);
-            }
+        if let Some(worker) = self.other_worker_of(number).filter(|_| origin == Origin::Port) {
+            return self.hand_on_esp(context, worker, buf);
         }
         let source = source_of(buf.bytes());
         match Spi::new(number) {

@@ -113,10 +113,27 @@ impl<P: Port> Nodes<P> {
         origin: Origin,
     ) {
         let LeavingBurst { packets: leaving, flows } = burst;
-        let (mut named, mut places) = (Runs::new(), Runs::new());
+        let mut named = Runs::new();
         policies(context, flows, leaving, &mut named);
-        self.find_outbound(context, &named, leaving, origin, &mut places);
         flows.clear();
+        let is_others = |sa: SaRef| sa.worker != self.handoff.own();
+        if self.may_hand_on(origin) && named.keys().flatten().any(is_others) {
+            return self.share_out::<K>(context, &named, leaving);
+        }
+        self.protect::<K>(context, &named, leaving, origin);
+    }
+
+    /// Encrypts and sends packets by the SAs that are named for them, and leaves `leaving` empty.
+    #[inline]
+    pub(crate) fn protect<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        named: &Runs<Option<SaRef>>,
+        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        origin: Origin,
+    ) {
+        let mut places = Runs::new();
+        self.find_outbound(context, named, leaving, &mut places);
         // Algorithms with separate integrity are seldom, and their packets have lengths of their own; so are transport
         // mode, limits and tunnels over IPv6. A burst without any does not ask again.
         if self.touch_outbound(context, &places, leaving)
@@ -152,17 +169,6 @@ impl<P: Port> Nodes<P> {
         })
     }
 
-    /// The SA to use of those that may stand in for the one a policy names: this worker's own, unless another
-    /// worker has handed the packet over.
-    #[inline]
-    pub(crate) fn nearest(&self, context: &Context<'_>, named: SaRef, origin: Origin) -> SaRef {
-        let own = self.handoff.own();
-        match origin {
-            Origin::Port if named.worker != own => context.tables.siblings.nearest(named, own),
-            _ => named,
-        }
-    }
-
     /// Finds where the SA of each packet is, that its policy names.
     #[inline(never)]
     fn find_outbound(
@@ -170,16 +176,13 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         named: &Runs<Option<SaRef>>,
         leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
-        origin: Origin,
         places: &mut Places,
     ) {
         named.keys().flatten().for_each(|named| self.sad.approach_outbound(named.spi));
-        for (named, packets) in named.over(leaving) {
-            let sa = named.map(|named| self.nearest(context, named, origin));
-            let is_others =
-                origin == Origin::Port && sa.is_some_and(|sa| sa.worker != self.handoff.own());
-            let own = sa.filter(|_| !is_others);
-            let place = own.and_then(|sa| self.sad.find_outbound(sa.spi));
+        let own = self.handoff.own();
+        for (sa, packets) in named.over(leaving) {
+            let here = sa.filter(|sa| sa.worker == own);
+            let place = here.and_then(|sa| self.sad.find_outbound(sa.spi));
             places.extend(place, packets.len());
             if place.is_some() {
                 continue;
@@ -187,7 +190,6 @@ impl<P: Port> Nodes<P> {
             for buf in packets.iter_mut().filter_map(|packet| packet.buf.take()) {
                 match sa.filter(|sa| *sa != SaRef::MEMBER) {
                     None => self.without_policy(context, buf),
-                    Some(sa) if is_others => self.hand_off(context, sa.worker, Side::Inside, buf),
                     Some(SaRef { spi: id, .. }) => {
                         self.without_sa(context, Side::Inside, buf, Missing::Outbound { id });
                     }

@@ -1,7 +1,7 @@
 //! Node: sorts what came from outside.
 
 use crate::nodes::classify::{
-    FromOutside, esp_in_udp, from_outside, usual_esp, usual_to_common, usual_to_further,
+    EspAt, FromOutside, esp_in_udp, from_outside, usual_esp, usual_to_common, usual_to_further,
 };
 use crate::nodes::inbound::Arriving;
 use crate::nodes::io::finish_checksums;
@@ -18,30 +18,58 @@ impl<P: Port> Nodes<P> {
         burst: &mut ArrayVec<P::Buf, BURST>,
         origin: Origin,
     ) {
-        let mut esp: ArrayVec<Arriving<P::Buf>, BURST> = ArrayVec::new();
+        let mut esp = ArrayVec::new();
         let mut spis = Runs::new();
+        if self.may_hand_on(origin) {
+            self.sort_outside::<true>(context, burst, &mut spis, &mut esp);
+        } else {
+            self.sort_outside::<false>(context, burst, &mut spis, &mut esp);
+        }
+        if !esp.is_empty() {
+            self.inbound(context, &spis, &mut esp, origin);
+        }
+    }
+
+    /// Moves ESP from `burst` to `esp`; with `HANDS_ON`, what is usual and for another worker goes there at once.
+    #[inline(always)]
+    fn sort_outside<const HANDS_ON: bool>(
+        &mut self,
+        context: &Context<'_>,
+        burst: &mut ArrayVec<P::Buf, BURST>,
+        spis: &mut Runs<u32>,
+        esp: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+    ) {
         let own = Station::from(context.tables.outside_mac);
         for buf in burst.drain(..) {
             let frame = buf.bytes();
             let usual = usual_to_common(frame, own, context.tables, context.lease);
             let port = context.tables.nat_traversal_port;
             // Each arm adds its packet by itself, so that most are written where they stay at once.
-            if let Some((spi, at)) = usual.as_ref().and_then(usual_esp) {
-                spis.extend(spi, 1);
-                esp.push(Arriving::new(buf, at));
-            } else if let Some((spi, at)) =
-                usual.and_then(|packet| esp_in_udp(frame, &packet, port))
-            {
-                spis.extend(spi, 1);
-                esp.push(Arriving::new(buf, at));
+            if let Some(found) = usual.as_ref().and_then(usual_esp) {
+                self.add_esp::<HANDS_ON>(context, buf, found, spis, esp);
+            } else if let Some(found) = usual.and_then(|packet| esp_in_udp(frame, &packet, port)) {
+                self.add_esp::<HANDS_ON>(context, buf, found, spis, esp);
             } else if let Some((spi, packet)) = self.other_from_outside(context, buf) {
                 spis.extend(spi, 1);
                 esp.push(packet);
             }
         }
-        if !esp.is_empty() {
-            self.inbound(context, &spis, &mut esp, origin);
+    }
+
+    #[inline(always)]
+    fn add_esp<const HANDS_ON: bool>(
+        &mut self,
+        context: &Context<'_>,
+        buf: P::Buf,
+        (spi, at): (u32, EspAt),
+        spis: &mut Runs<u32>,
+        esp: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+    ) {
+        if HANDS_ON && let Some(worker) = self.other_worker_of(spi) {
+            return self.hand_on_esp(context, worker, buf);
         }
+        spis.extend(spi, 1);
+        esp.push(Arriving::new(buf, at));
     }
 
     /// Finishes what is no ESP, and gives back what is, with its SPI.

@@ -21,7 +21,7 @@ pub(super) const OWN: AddressesV6 = AddressesV6 {
 pub(super) const CLIENT: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x10);
 const TARGET: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0x11);
 
-fn parameters_v6(encapsulation: Encapsulation) -> ChildSaParameters {
+pub(super) fn parameters_v6(encapsulation: Encapsulation) -> ChildSaParameters {
     let select =
         |address, length| TrafficSelector::any_of(AddressRange::prefix_v6(address, length));
     let mut parameters = parameters(0, encapsulation);
@@ -60,11 +60,11 @@ fn request_v6(port: u16) -> Vec<u8> {
     frame::udp_packet_v6(CLIENT, port, OWN.service, 80, b"who is there?")
 }
 
-fn reply_v6(port: u16) -> Vec<u8> {
+pub(super) fn reply_v6(port: u16) -> Vec<u8> {
     frame::udp_packet_v6(OWN.service, 80, CLIENT, port, b"it is me")
 }
 
-fn after_a_hop(packet: &[u8]) -> Vec<u8> {
+pub(super) fn after_a_hop(packet: &[u8]) -> Vec<u8> {
     let mut packet = packet.to_vec();
     ipv6::decrement_hop_limit(&mut packet).unwrap();
     packet

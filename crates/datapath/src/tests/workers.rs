@@ -1,6 +1,7 @@
 //! Several workers: each SA lives on one, its packets find it from all.
 
 use super::bench::*;
+use super::ipv6 as v6;
 use crate::{DropReason, HANDOFF_RING, Handoff, Metric, SaRef, WorkerCommand, WorkerEvent};
 use holdfast_ipsec::Encapsulation;
 use holdfast_packet::{BURST, Flow, FlowKey, Side, esp, frame, ipv4};
@@ -23,9 +24,18 @@ fn two_workers() -> (Bench, Bench) {
     second.tables.spd.retain(|reference| reference.spi != pairs[1].inbound_spi);
     second.add_policy(&pairs[1], 1);
     second.peer = Peer::new(&pairs[1]);
-    first.poll();
-    second.poll();
+    publish_alike([&mut first, &mut second]);
     (first, second)
+}
+
+/// Gives both their tables as one generation, as a controller does.
+fn publish_alike(benches: [&mut Bench; 2]) {
+    let newest = benches.iter().map(|bench| bench.tables.generation).max().unwrap();
+    for bench in benches {
+        bench.tables.generation = newest;
+        bench.publish();
+        bench.poll();
+    }
 }
 
 fn second_client() -> Ipv4Addr {
@@ -78,6 +88,73 @@ fn replies_cross_to_the_worker_of_their_sa_in_order() {
     let opened: Vec<Vec<u8>> = sent.iter().map(|frame| second.peer.open(frame).unwrap()).collect();
     assert_eq!(opened[0], one_hop_on(&replies[0]));
     assert_eq!(order(opened.iter()), order(replies.iter()));
+}
+
+#[test]
+fn of_a_mixed_burst_each_worker_treats_its_own_in_order() {
+    let (mut first, mut second) = two_workers();
+    let host = |number: &[u8]| if number[0].is_multiple_of(3) { CLIENT } else { second_client() };
+    let replies = numbered(|port, data| frame::udp_packet(COMMON, 80, host(data), port, data));
+    let requests = numbered(|port, data| frame::udp_packet(host(data), port, COMMON, 80, data));
+    for (number, (request, reply)) in requests.iter().zip(&replies).enumerate() {
+        let peer = if number.is_multiple_of(3) { &mut first.peer } else { &mut second.peer };
+        let sealed = peer.seal(request);
+        first.receive(Side::Outside, &sealed);
+        first.receive(Side::Inside, &from_target(reply));
+    }
+    for (bench, is_first) in [(&mut first, true), (&mut second, false)] {
+        bench.poll();
+        let own = |all: &[Vec<u8>]| -> Vec<Vec<u8>> {
+            let own = all.iter().enumerate().filter(|(n, _)| n.is_multiple_of(3) == is_first);
+            own.map(|(_, packet)| one_hop_on(packet)).collect()
+        };
+        let delivered: Vec<_> = bench.sent(Side::Inside).iter().map(|it| packet_of(it)).collect();
+        assert_eq!(delivered, own(&requests));
+        let sent = bench.sent(Side::Outside);
+        let opened: Vec<_> = sent.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
+        assert_eq!(opened, own(&replies));
+    }
+}
+
+#[test]
+fn the_policy_of_a_reply_is_looked_up_again_only_in_other_tables() {
+    let (mut first, mut second) = two_workers();
+    let reply = [frame::udp_packet(COMMON, 80, second_client(), 5, b"hello")];
+    // No controller would: it shows who has looked.
+    second.tables.spd.retain(|_| false);
+    publish_alike([&mut first, &mut second]);
+    first.outbound(&reply);
+    second.poll();
+    assert_eq!(second.sent(Side::Outside).len(), 1);
+
+    first.outbound(&reply);
+    second.publish();
+    first.tables.spd.retain(|_| false);
+    first.add_policy(&parameters(1, Encapsulation::Esp), 1);
+    first.outbound(&reply);
+    second.poll();
+    assert_eq!((second.sent(Side::Outside).len(), second.dropped(DropReason::NoPolicy)), (1, 1));
+}
+
+#[test]
+fn replies_over_both_versions_of_ip_cross_side_by_side() {
+    let pair = v6::parameters_v6(Encapsulation::Esp);
+    let mut mesh = Handoff::mesh(2).into_iter().map(|handoff| Bench::bare(handoff, 64));
+    let (mut owner, mut other) = (mesh.next().unwrap(), mesh.next().unwrap());
+    owner.peer = Peer::new(&pair);
+    owner.install(&pair);
+    other.add_policy(&pair, 0);
+    (owner.tables.v6, other.tables.v6) = (Some(v6::OWN), Some(v6::OWN));
+    publish_alike([&mut owner, &mut other]);
+    // Bundles of two polls make one burst.
+    for port in [1, 2] {
+        assert!(other.outbound(&[v6::reply_v6(port), reply(port)]).is_empty());
+    }
+    owner.poll();
+    let sent = owner.sent(Side::Outside);
+    let opened: Vec<_> = sent.iter().map(|frame| owner.peer.open(frame).unwrap()).collect();
+    let over_v6 = [1, 2].map(|port| v6::after_a_hop(&v6::reply_v6(port)));
+    assert_eq!(opened, [[1, 2].map(|port| one_hop_on(&reply(port))), over_v6].concat());
 }
 
 #[test]
@@ -178,10 +255,11 @@ fn the_lease_is_checked_again_by_the_worker_that_takes_over() {
     let inner = frame::udp_packet(second_client(), 5, COMMON, 80, b"hello");
     let sealed = second.peer.seal(&inner);
     first.inbound(&[sealed]);
+    first.outbound(&[frame::udp_packet(COMMON, 80, second_client(), 5, b"hello")]);
     second.lease.set(second.now);
     second.poll();
-    assert!(second.sent(Side::Inside).is_empty());
-    assert_eq!(second.dropped(DropReason::LeaseExpired), 1);
+    assert!(Side::ALL.iter().all(|side| second.sent(*side).is_empty()));
+    assert_eq!(second.dropped(DropReason::LeaseExpired), 2);
 }
 
 #[test]
