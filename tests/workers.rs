@@ -179,13 +179,14 @@ fn serve_and_fall_silent() {
     set.stop();
 }
 
-/// Sends as many frames at once as a queue holds, to a worker that sleeps between its polls.
+/// Sends as many frames at once as a queue holds, to a worker that sleeps until one comes.
 fn take_a_burst_asleep(set: &mut WorkerSet) {
     const BURST: u64 = 500;
     let count = |set: &WorkerSet, metric| set.counters().map(|c| c.metric(metric)).sum::<u64>();
-    wait_for("a worker asleep", set, |set| {
+    // One that has to look at its ports does so 5000 times a second.
+    wait_for("an owner's worker that waits for its ports", set, |set| {
         let (polls, began) = (count(set, Metric::Polls), Instant::now());
-        while began.elapsed() < Duration::from_millis(5) {
+        while began.elapsed() < Duration::from_millis(200) {
             thread::yield_now();
         }
         count(set, Metric::Polls) - polls < 50

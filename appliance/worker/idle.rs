@@ -1,5 +1,6 @@
 //! What a worker does between polls that found nothing.
 
+use holdfast_datapath::PollResult;
 use holdfast_packet::Nanos;
 use std::time::Duration;
 
@@ -11,9 +12,10 @@ const OUT_OF_BUSINESS_MS: u64 = 20;
 /// How much longer such a worker sleeps. The first packet waits that long, no other; and what comes meanwhile has to
 /// fit into the port's queue.
 const OUT_OF_BUSINESS_FACTOR: u64 = 4;
-/// The longest sleep of a standby's worker, which the controller wakes when there is something for it to do. Only
-/// frames for the member's own address wait for it: BFD gives them 150 ms, a bond's LACP wants a poll within 100.
-const OFF_DUTY_SLEEP_MS_MAX: u64 = 20;
+/// The longest sleep of a worker that is woken when there is something for it to do: by its ports, or on a standby by the
+/// controller. There only frames for the member's own address wait: BFD gives them 150 ms, a bond's LACP wants a poll
+/// within 100.
+const SLEEP_MS_MAX: u64 = 20;
 
 /// The policy between polls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +43,20 @@ pub(super) enum Pause {
     Relax,
     /// Sleep.
     Sleep(Duration),
+    /// Sleep, unless a frame comes.
+    Watch(Duration),
+}
+
+/// Whether a worker can wait for its ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ports {
+    /// They have to be polled.
+    Mute,
+    /// They end a sleep when a frame comes.
+    Waking,
+    /// One has ended the last sleep. If the poll after that finds nothing, it may go on doing so, as one whose interface
+    /// was taken down does.
+    Woke,
 }
 
 /// Follows how busy a worker is.
@@ -56,9 +72,9 @@ impl Idle {
         Self { policy, empty_polls: 0, last_packet: now }
     }
 
-    /// What to do after a poll at `now` that moved `packets`.
-    pub(super) fn after_poll(&mut self, now: Nanos, packets: usize, is_on_duty: bool) -> Pause {
-        if packets > 0 {
+    /// What to do after a poll at `now`.
+    pub(super) fn after_poll(&mut self, now: Nanos, poll: PollResult, ports: Ports) -> Pause {
+        if poll.packets > 0 {
             self.empty_polls = 0;
             self.last_packet = now;
             return Pause::None;
@@ -69,9 +85,14 @@ impl Idle {
             return Pause::Relax;
         }
         let (short_ns, quiet_ns) = (u64::from(sleep_us) * 1_000, now.since(self.last_packet));
-        Pause::Sleep(Duration::from_nanos(if !is_on_duty {
-            // Half as long as nothing came: so a stray broadcast costs twenty wake-ups, not hundreds.
-            (quiet_ns / 2).min(OFF_DUTY_SLEEP_MS_MAX * 1_000_000).max(short_ns)
+        // Half as long as nothing came: so a stray broadcast costs twenty wake-ups, not hundreds.
+        let long_ns = (quiet_ns / 2).min(SLEEP_MS_MAX * 1_000_000).max(short_ns);
+        // Not in the short ones: under load a sender would pay for a wake-up with every frame.
+        if ports == Ports::Waking && long_ns > short_ns {
+            return Pause::Watch(Duration::from_nanos(long_ns));
+        }
+        Pause::Sleep(Duration::from_nanos(if !poll.is_on_duty {
+            long_ns
         } else if quiet_ns >= OUT_OF_BUSINESS_MS * 1_000_000 {
             short_ns * OUT_OF_BUSINESS_FACTOR
         } else {
@@ -86,10 +107,14 @@ mod tests {
 
     const ADAPTIVE: IdlePolicy = IdlePolicy::Adaptive { sleep_us: 50 };
 
+    const fn found(packets: usize, is_on_duty: bool) -> PollResult {
+        PollResult { packets, events_pushed: false, is_on_duty }
+    }
+
     fn sleep_us(pause: Pause) -> Option<u128> {
         match pause {
             Pause::Sleep(time) => Some(time.as_micros()),
-            Pause::None | Pause::Relax => None,
+            Pause::None | Pause::Relax | Pause::Watch(_) => None,
         }
     }
 
@@ -97,30 +122,60 @@ mod tests {
     fn busy_polling_never_sleeps() {
         let mut idle = Idle::new(IdlePolicy::BusyPoll, Nanos::ZERO);
         for second in 0..1_000 {
-            assert_eq!(idle.after_poll(Nanos::from_secs(second), 0, true), Pause::Relax);
+            assert_eq!(
+                idle.after_poll(Nanos::from_secs(second), found(0, true), Ports::Mute),
+                Pause::Relax
+            );
         }
     }
 
     #[test]
     fn sleep_begins_after_many_empty_polls_and_ends_with_a_packet() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
-        let first_sleep =
-            (1..1_000).find(|_| sleep_us(idle.after_poll(Nanos(1), 0, true)).is_some());
+        let first_sleep = (1..1_000)
+            .find(|_| sleep_us(idle.after_poll(Nanos(1), found(0, true), Ports::Mute)).is_some());
         assert_eq!(first_sleep, Some(EMPTY_POLLS_BEFORE_SLEEP));
-        assert_eq!(sleep_us(idle.after_poll(Nanos(2), 0, true)), Some(50), "and goes on");
-        assert_eq!(idle.after_poll(Nanos(3), 1, true), Pause::None);
-        assert_eq!(idle.after_poll(Nanos(4), 0, true), Pause::Relax);
+        assert_eq!(
+            sleep_us(idle.after_poll(Nanos(2), found(0, true), Ports::Mute)),
+            Some(50),
+            "and goes on"
+        );
+        assert_eq!(idle.after_poll(Nanos(3), found(1, true), Ports::Mute), Pause::None);
+        assert_eq!(idle.after_poll(Nanos(4), found(0, true), Ports::Mute), Pause::Relax);
     }
 
     #[test]
     fn an_owner_without_traffic_sleeps_a_little_longer() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {
-            idle.after_poll(Nanos::ZERO, 0, true);
+            idle.after_poll(Nanos::ZERO, found(0, true), Ports::Mute);
         }
-        assert_eq!(sleep_us(idle.after_poll(Nanos::from_ms(19), 0, true)), Some(50));
-        assert_eq!(sleep_us(idle.after_poll(Nanos::from_ms(20), 0, true)), Some(200));
-        assert_eq!(sleep_us(idle.after_poll(Nanos::from_secs(60), 0, true)), Some(200));
+        assert_eq!(
+            sleep_us(idle.after_poll(Nanos::from_ms(19), found(0, true), Ports::Mute)),
+            Some(50)
+        );
+        assert_eq!(
+            sleep_us(idle.after_poll(Nanos::from_ms(20), found(0, true), Ports::Mute)),
+            Some(200)
+        );
+        assert_eq!(
+            sleep_us(idle.after_poll(Nanos::from_secs(60), found(0, true), Ports::Mute)),
+            Some(200)
+        );
+    }
+
+    #[test]
+    fn an_owner_sleeps_long_only_while_its_ports_can_be_trusted_to_wake_it() {
+        let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
+        let mut pause = |us, ports| idle.after_poll(Nanos::ZERO.plus_us(us), found(0, true), ports);
+        for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {
+            pause(0, Ports::Waking);
+        }
+        let us = Duration::from_micros;
+        assert_eq!(pause(100, Ports::Waking), Pause::Sleep(us(50)));
+        assert_eq!(pause(1_000, Ports::Waking), Pause::Watch(us(500)));
+        assert_eq!(pause(60_000_000, Ports::Waking), Pause::Watch(us(20_000)));
+        assert_eq!(pause(60_000_000, Ports::Woke), Pause::Sleep(us(200)));
     }
 
     #[test]
@@ -132,7 +187,9 @@ mod tests {
             if has_frame {
                 next_frame = next_frame.plus_ms(100);
             }
-            if let Some(us) = sleep_us(idle.after_poll(now, usize::from(has_frame), false)) {
+            if let Some(us) =
+                sleep_us(idle.after_poll(now, found(usize::from(has_frame), false), Ports::Mute))
+            {
                 sleeps_us.push(us);
                 now = now.plus_us(u64::try_from(us).unwrap());
             }

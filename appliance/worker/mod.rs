@@ -8,7 +8,7 @@
 //!   controller thread                                     worker thread N
 //!   WorkerSet::send     ── command ring ──────────────>  ┌─> clock::now
 //!   WorkerSet::receive  <─ event ring ─────────────────  │   Worker::poll(now)
-//!   wake()              <─ Bell, when events are new ──  │   idle? sleep a moment
+//!   wake()              <─ Bell, when events are new ──  │   idle? sleep
 //!   TablesPublisher, LeaseCell, Counters  ── shared ──>  └── stop?
 //!   WorkerSet::look     <─ ring ── lookout thread: asks the ports for link and losses
 //!
@@ -29,6 +29,7 @@ mod idle;
 mod lookout;
 mod losses;
 mod ports;
+mod sleep;
 mod supplies;
 mod thread;
 
@@ -49,7 +50,7 @@ use ports::Ports;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
-use supplies::{Ends, Supplies, polling};
+use supplies::{Ends, Supplies};
 use thread::{Bell, ThreadOptions, WorkerThread};
 
 /// What the workers are started with.
@@ -160,6 +161,8 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
     let stations = [outside.mac, inside.as_ref().map_or(outside.mac, |inside| inside.mac)];
     let inside_port = usize::from(inside.is_some());
     let ports = [Some(outside), inside, local.map(|(port, _)| port)];
+    // Of several workers one may get packets from another, which no port tells of.
+    let mut sockets = if count == 1 { ports::sockets(&ports) } else { Vec::new() };
     let lookout = Lookout::start(ports, Arc::clone(&plan.wake)).map_err(WorkerError::Thread)?;
     let mut set = WorkerSet { stations, inside_port, lookout: Some(lookout), ..WorkerSet::none() };
     let vlans = [plan.outside.vlan, plan.inside.vlan];
@@ -181,14 +184,15 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
             cpu: plan.dpdk.cpus.get(number as usize).copied(),
             idle: idle_policy(plan.dpdk.idle),
             locks: plan.locks,
+            ports: std::mem::take(&mut sockets),
         };
         let (thread, ends) = match queues {
             (outside, Some(inside)) if is_plain => {
-                let build = move || polling(supplies.on_ports(outside, inside));
+                let build = move || supplies.on_ports(outside, inside);
                 WorkerThread::start(eal, options, Arc::clone(&bell), build)
             }
             (outside, inside) => {
-                let build = move || polling(supplies.on_trunks(outside, inside, vlans));
+                let build = move || supplies.on_trunks(outside, inside, vlans);
                 WorkerThread::start(eal, options, Arc::clone(&bell), build)
             }
         }?;

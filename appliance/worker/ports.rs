@@ -6,12 +6,13 @@ use crate::config;
 use crate::os::interface_mtu;
 use holdfast_dpdk_wrap::{
     Device, DpdkError, Eal, EalConfig, Hugepages, Mempool, MempoolOptions, Port, PortOptions,
-    PortStatistics, QueuePair, Started, Steering, Stopped,
+    PortStatistics, QueuePair, Started, Steering, Stopped, packet_sockets,
 };
 use holdfast_packet::{BURST, MacAddr, Port as _};
 use std::fs;
 use std::io;
 use std::iter;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 
 /// Names the folder DPDK makes under its run directory; members on one host share it, it is empty.
@@ -84,6 +85,12 @@ impl Ask for OpenPort {
     fn statistics(&self) -> PortStatistics {
         self.handle.statistics().unwrap_or_default()
     }
+}
+
+/// What is readable while a frame waits at one of these ports, of one queue each; nothing unless all have such.
+pub(super) fn sockets(ports: &[Option<OpenPort>]) -> Vec<OwnedFd> {
+    let handles: Vec<_> = ports.iter().flatten().map(|port| &port.handle).collect();
+    packet_sockets(&handles).unwrap_or_default()
 }
 
 /// The carrier as sysfs tells it, at once (the operational state follows up to a second later). It

@@ -1,6 +1,7 @@
 //! What a worker is made of, put together in the worker's own thread: memory is on the NUMA node of the CPU that
 //! writes to it first.
 
+use super::thread::Polled;
 use holdfast_crypto::Engine;
 use holdfast_datapath::{
     COMMAND_RING, Counters, EVENT_RING, Handoff, LeaseCell, PollResult, RingReceiver, RingSender,
@@ -29,11 +30,15 @@ pub(super) struct Supplies {
     pub(super) flows: usize,
 }
 
-/// A worker as what its thread calls.
-pub(super) fn polling<P: Port>(
-    (mut worker, ends): (Worker<P>, Ends),
-) -> (impl FnMut(Nanos) -> PollResult, Ends) {
-    (move |now| worker.poll(now), ends)
+impl<P: Port> Polled for Worker<P> {
+    #[inline]
+    fn poll(&mut self, now: Nanos) -> PollResult {
+        Self::poll(self, now)
+    }
+
+    fn watched_until(&mut self, time: Nanos) {
+        Self::watched_until(self, time);
+    }
 }
 
 impl Supplies {

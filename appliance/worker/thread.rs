@@ -1,7 +1,8 @@
 //! One worker thread: the loop around a poll.
 
 use super::WorkerError;
-use super::idle::{Idle, IdlePolicy, Pause};
+use super::idle::{Idle, IdlePolicy, Pause, Ports};
+use super::sleep::Sleep;
 use crate::clock;
 use crate::guardian::locks::LifeLocks;
 use holdfast_datapath::PollResult;
@@ -11,14 +12,16 @@ use holdfast_packet::Nanos;
 use rustix::thread::{CpuSet, Pid, gettid, sched_setaffinity, set_current_timer_slack};
 use std::fmt;
 use std::fs;
+use std::mem::replace;
 use std::num::NonZeroU64;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 
 /// How a thread is set up.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct ThreadOptions {
     /// The worker's number.
     pub(super) worker: u32,
@@ -26,6 +29,15 @@ pub(super) struct ThreadOptions {
     pub(super) cpu: Option<usize>,
     pub(super) idle: IdlePolicy,
     pub(super) locks: Option<&'static LifeLocks>,
+    /// What is readable while a frame waits for it, at each of its ports; none where they have to be polled.
+    pub(super) ports: Vec<OwnedFd>,
+}
+
+/// What a thread polls.
+pub(super) trait Polled {
+    fn poll(&mut self, now: Nanos) -> PollResult;
+    /// A frame that came since the last poll and before this time would have been treated at once.
+    fn watched_until(&mut self, time: Nanos);
 }
 
 /// A running worker thread. Stopped and joined when dropped.
@@ -37,11 +49,19 @@ pub(super) struct WorkerThread {
 }
 
 /// What a thread and the controller tell each other.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Shared {
     stop: AtomicBool,
     /// When its sleep ends, in nanoseconds: until then it is not stuck for not polling.
     wakes_at: AtomicU64,
+    sleep: Sleep,
+}
+
+impl Shared {
+    fn new(ports: Vec<OwnedFd>) -> std::io::Result<Self> {
+        let sleep = Sleep::new(ports)?;
+        Ok(Self { stop: AtomicBool::new(false), wakes_at: AtomicU64::new(0), sleep })
+    }
 }
 
 /// Wakes the controller, once until it has looked.
@@ -63,15 +83,16 @@ impl WorkerThread {
     /// See [`WorkerError`]; the thread has ended then.
     pub(super) fn start<P, C>(
         eal: Eal,
-        options: ThreadOptions,
+        mut options: ThreadOptions,
         bell: Arc<Bell>,
         build: impl FnOnce() -> (P, C) + Send + 'static,
     ) -> Result<(Self, C), WorkerError>
     where
-        P: FnMut(Nanos) -> PollResult,
+        P: Polled,
         C: Send + 'static,
     {
-        let shared = Arc::new(Shared::default());
+        let shared = Shared::new(std::mem::take(&mut options.ports));
+        let shared = Arc::new(shared.map_err(WorkerError::Thread)?);
         let (report, set_up) = mpsc::channel();
         let of_thread = Arc::clone(&shared);
         let worker = options.worker;
@@ -83,11 +104,11 @@ impl WorkerThread {
                     return;
                 }
             };
-            let (mut poll, for_controller) = build();
+            let (mut polled, for_controller) = build();
             let _ = report.send(Ok((gettid(), for_controller)));
-            run(&mut poll, options.idle, &of_thread, &bell);
+            run(&mut polled, options.idle, &of_thread, &bell);
             // Buffers go back while the thread still has its cache.
-            drop(poll);
+            drop(polled);
             drop(identity);
         };
         let thread = thread::Builder::new()
@@ -104,9 +125,7 @@ impl WorkerThread {
     /// Has it poll now if it sleeps.
     pub(super) fn wake(&self) {
         self.shared.wakes_at.store(0, Ordering::Relaxed);
-        if let Some(thread) = &self.thread {
-            thread.thread().unpark();
-        }
+        self.shared.sleep.end();
     }
 
     /// Whether it sleeps on purpose, and was not asked to wake.
@@ -188,26 +207,37 @@ fn set_up_this_thread(eal: Eal, options: &ThreadOptions) -> Result<RegisteredThr
 }
 
 fn run(
-    poll: &mut impl FnMut(Nanos) -> PollResult,
+    worker: &mut impl Polled,
     policy: IdlePolicy,
-    Shared { stop, wakes_at }: &Shared,
+    Shared { stop, wakes_at, sleep }: &Shared,
     bell: &Bell,
 ) {
     let mut idle = Idle::new(policy, clock::now());
+    let usual = if sleep.has_ports() { Ports::Waking } else { Ports::Mute };
+    let mut ports = usual;
     while !stop.load(Ordering::Relaxed) {
         let now = clock::now();
-        let result = poll(now);
+        let result = worker.poll(now);
         if result.events_pushed {
             bell.ring();
         }
-        match idle.after_poll(now, result.packets, result.is_on_duty) {
-            Pause::None => {}
-            Pause::Relax => std::hint::spin_loop(),
-            Pause::Sleep(time) => {
-                let time_ns = u64::try_from(time.as_nanos()).unwrap_or(0);
-                wakes_at.store(now.plus_ns(time_ns).0, Ordering::Relaxed);
-                thread::park_timeout(time);
+        let (time, watching) = match idle.after_poll(now, result, replace(&mut ports, usual)) {
+            Pause::None => continue,
+            Pause::Relax => {
+                std::hint::spin_loop();
+                continue;
             }
+            Pause::Sleep(time) => (time, false),
+            Pause::Watch(time) => (time, true),
+        };
+        let end = now.plus_ns(u64::try_from(time.as_nanos()).unwrap_or(0));
+        wakes_at.store(end.0, Ordering::Relaxed);
+        if sleep.last(time, watching) {
+            wakes_at.store(0, Ordering::Relaxed);
+            ports = Ports::Woke;
+        }
+        if watching {
+            worker.watched_until(clock::now().min(end));
         }
     }
 }
@@ -216,6 +246,14 @@ fn run(
 mod tests {
     use super::*;
     use std::sync::atomic::AtomicU32;
+
+    impl<F: FnMut(Nanos) -> PollResult> Polled for F {
+        fn poll(&mut self, now: Nanos) -> PollResult {
+            self(now)
+        }
+
+        fn watched_until(&mut self, _: Nanos) {}
+    }
 
     #[test]
     fn a_bell_rings_once_until_it_is_rearmed() {
@@ -246,7 +284,7 @@ mod tests {
 
     #[test]
     fn the_loop_polls_rings_and_stops() {
-        let shared = Shared::default();
+        let shared = Shared::new(Vec::new()).unwrap();
         let wakes = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&wakes);
         let bell = Bell::new(Arc::new(move || {

@@ -32,6 +32,7 @@ mod mbuf;
 mod mempool;
 mod port;
 mod queue;
+mod sockets;
 
 pub use device::Device;
 pub use eal::{Eal, EalConfig, Hugepages, RegisteredThread, free_hugepages_mb};
@@ -40,3 +41,4 @@ pub use mbuf::Mbuf;
 pub use mempool::{Mempool, MempoolOptions};
 pub use port::{Link, Port, PortOptions, PortStatistics, Started, Steering, Stopped};
 pub use queue::{QueuePair, RxQueue, TxQueue};
+pub use sockets::packet_sockets;

@@ -251,6 +251,12 @@ impl<P: Port> Worker<P> {
         PollResult { packets, events_pushed: nodes.events.pushed(), is_on_duty }
     }
 
+    /// Tells that a frame which came since the last poll and before `time` would have been treated at once: so the next
+    /// packets are not taken to have piled up during that sleep.
+    pub fn watched_until(&mut self, time: Nanos) {
+        self.nodes.events.watched_until(time);
+    }
+
     /// This worker's number.
     pub fn id(&self) -> u32 {
         self.nodes.handoff.own()

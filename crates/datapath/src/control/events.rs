@@ -87,6 +87,13 @@ impl EventSink {
         self.polled = Nanos::ZERO;
     }
 
+    /// Nothing has piled up before `time`.
+    pub(crate) fn watched_until(&mut self, time: Nanos) {
+        if self.polled > Nanos::ZERO {
+            self.polled = time;
+        }
+    }
+
     /// True when an event went out since [`EventSink::begin`].
     pub(crate) fn pushed(&self) -> bool {
         self.pushed

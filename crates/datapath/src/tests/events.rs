@@ -189,6 +189,16 @@ fn the_sleep_of_a_standby_does_not_make_its_first_packets_look_slow() {
 }
 
 #[test]
+fn a_sleep_that_a_packet_ends_does_not_make_the_first_ones_look_slow() {
+    let mut bench = Bench::new();
+    install_horizon(&mut bench, 0, 4);
+    bench.poll();
+    bench.now = bench.now.plus_ms(20);
+    bench.worker.watched_until(bench.now);
+    assert_eq!(rate_asked_by_three(&mut bench), rate_asked_behind_pause(0, true));
+}
+
+#[test]
 fn a_forged_packet_in_the_ambiguous_zone_tells_nothing() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 50, 178);
