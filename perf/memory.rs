@@ -41,6 +41,12 @@ fn sas(algorithm: AeadAlgorithm) -> Vec<Row> {
     let row = |window| Row { aead: Some(algorithm.name()), window, ..Row::default() };
     let outbound = kept(|| Box::new(OutboundSa::new(&parameters(algorithm, 1, 64), range())));
     let mut rows = vec![row(None).counted("outbound SA", outbound, "octets")];
+    let halved = kept(|| {
+        let mut sa = Box::new(OutboundSa::new(&parameters(algorithm, 1, 64), range()));
+        sa.halve_key();
+        sa
+    });
+    rows.push(row(None).counted("outbound SA among many", halved, "octets"));
     for window in WINDOWS {
         let parameters = parameters(algorithm, 1, window);
         let inbound = kept(|| Box::new(InboundSa::new(&parameters, 0, u64::MAX)));

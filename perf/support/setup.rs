@@ -7,7 +7,7 @@ use holdfast_datapath::{
     AddressesV6, ConnectionCount, Controls, Metric, Prefix, SaRef, Tables, TargetEntry,
     TargetTable, Way, WorkerCommand, WorkerLimits, WorkerParts,
 };
-use holdfast_ipsec::{InboundSa, OutboundSa, SequenceRange};
+use holdfast_ipsec::{InboundSa, OutboundSa, SequenceRange, WHOLE_KEY_PAIRS};
 use holdfast_maglev::{DEFAULT_SIZE, Table};
 use holdfast_packet::{Nanos, Port, Side};
 use std::collections::BTreeMap;
@@ -66,13 +66,22 @@ impl Direction {
     pub(crate) fn installation(self, load: &Load, sa: u32) -> WorkerCommand {
         let parameters = load.parameters(sa);
         let most = u64::from(u32::MAX);
+        // As a member has them that got one after the other.
+        let is_halved = sa as usize >= WHOLE_KEY_PAIRS;
         match self {
             Self::Encrypt => {
-                let sa = Box::new(OutboundSa::new(&parameters, SequenceRange::new(1, most)));
+                let mut sa = Box::new(OutboundSa::new(&parameters, SequenceRange::new(1, most)));
+                if is_halved {
+                    sa.halve_key();
+                }
                 WorkerCommand::InstallOutbound { id: parameters.inbound_spi, sa }
             }
             Self::Decrypt => {
-                WorkerCommand::InstallInbound(Box::new(InboundSa::new(&parameters, 0, most)))
+                let mut sa = Box::new(InboundSa::new(&parameters, 0, most));
+                if is_halved {
+                    sa.halve_key();
+                }
+                WorkerCommand::InstallInbound(sa)
             }
         }
     }

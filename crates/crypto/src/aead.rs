@@ -86,6 +86,15 @@ impl AeadKey {
         Self(Cipher::Refusing)
     }
 
+    /// Keeps a key of AES-GCM in 384 octets instead of 768, at [`Level::Vaes512`]; other keys stay as they are. For one
+    /// of so many that it is seldom in a cache: packets of more than 96 octets work out what is left away.
+    pub fn halve(&mut self) {
+        #[cfg(target_arch = "x86_64")]
+        if let Cipher::Vectors(key) = &mut self.0 {
+            key.halve();
+        }
+    }
+
     /// The algorithm this key is for.
     #[must_use]
     pub const fn algorithm(&self) -> AeadAlgorithm {
@@ -149,7 +158,7 @@ impl AeadKey {
         }
         match &self.0 {
             #[cfg(target_arch = "x86_64")]
-            Cipher::Vectors(key) => Ok(key.seal(nonce, aad, data)),
+            Cipher::Vectors(key) => Ok(key.run(true, nonce, aad, data)),
             #[cfg(target_arch = "x86_64")]
             Cipher::Lanes(key) => Ok(key.run(true, nonce, aad, data)),
             Cipher::Aes128(cipher) => seal(&**cipher, nonce, aad, data),
@@ -177,7 +186,7 @@ impl AeadKey {
         let is_authentic = data.len() as u64 <= DATA_LEN_MAX
             && match &self.0 {
                 #[cfg(target_arch = "x86_64")]
-                Cipher::Vectors(key) => key.open(nonce, aad, data).ct_eq(tag).into(),
+                Cipher::Vectors(key) => key.run(false, nonce, aad, data).ct_eq(tag).into(),
                 #[cfg(target_arch = "x86_64")]
                 Cipher::Lanes(key) => key.run(false, nonce, aad, data).ct_eq(tag).into(),
                 Cipher::Aes128(cipher) => opens(&**cipher, nonce, aad, data, tag),
@@ -254,6 +263,14 @@ impl simd::Expanded for AeadKey {
     fn vectors<W: simd::Width>(&self) -> Option<simd::Key<'_, W>> {
         match &self.0 {
             Cipher::Vectors(key) => key.of(),
+            _ => None,
+        }
+    }
+
+    #[inline(always)]
+    fn half(&self) -> Option<simd::HalfKey<'_>> {
+        match &self.0 {
+            Cipher::Vectors(key) => key.half(),
             _ => None,
         }
     }

@@ -57,7 +57,11 @@ impl Pair {
         let level = levels[below(rng, levels.len())];
         let key = octets(rng, algorithm.key_len());
         let at = |level| AeadKey::with_level(level, algorithm, &key).expect("available");
-        Self { tested: at(level), oracle: at(Level::Portable) }
+        let mut tested = at(level);
+        if below(rng, 2) == 0 {
+            tested.halve();
+        }
+        Self { tested, oracle: at(Level::Portable) }
     }
 }
 
@@ -284,12 +288,15 @@ fn every_level_does_what_the_oracle_does_in_any_mixture() {
 /// those of one SA, whose sequence numbers have 32 bits or 64.
 fn every_way(level: Level, algorithm: AeadAlgorithm, len: usize, offset: usize) {
     for aad_len in [None, Some(8), Some(12)] {
-        one_way(level, algorithm, len, offset, aad_len);
+        one_way((level, false), algorithm, len, offset, aad_len);
+        if level == Level::Vaes512 {
+            one_way((level, true), algorithm, len, offset, aad_len);
+        }
     }
 }
 
 fn one_way(
-    level: Level,
+    (level, is_halved): (Level, bool),
     algorithm: AeadAlgorithm,
     len: usize,
     offset: usize,
@@ -298,7 +305,10 @@ fn one_way(
     let mut rng = ChaCha8Rng::seed_from_u64(len as u64);
     let key = octets(&mut rng, algorithm.key_len());
     let at = |level| AeadKey::with_level(level, algorithm, &key).expect("available");
-    let keys = [Pair { tested: at(level), oracle: at(Level::Portable) }];
+    let mut keys = [Pair { tested: at(level), oracle: at(Level::Portable) }];
+    if is_halved {
+        keys[0].tested.halve();
+    }
     let mut packets: Vec<Packet> =
         (0..5).map(|_| Packet::random(&mut rng, 1, Sizes::One(len))).collect();
     for packet in &mut packets {

@@ -33,10 +33,12 @@ pub(crate) fn level_works(level: Level) -> Result<(), CryptoError> {
     known_hash_subkey()?;
     for &algorithm in AeadAlgorithm::GCM {
         let key = Key::new(level, algorithm, 0x00)?;
-        let other = Key::new(level, algorithm, 0xFF)?;
+        let mut other = Key::new(level, algorithm, 0xFF)?;
+        other.whole.halve();
         for &len in DATA_LENS {
             let plain: Vec<u8> = (0_u8..=u8::MAX).cycle().take(len).collect();
             agrees(&key, &plain)?;
+            agrees(&other, &plain)?;
             refuses_forgery(&key.whole, &plain)?;
         }
         for (&len, aad_len) in BURST_LENS.iter().flat_map(|len| AAD_LENS.map(|aad| (len, aad))) {

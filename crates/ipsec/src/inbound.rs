@@ -135,6 +135,12 @@ impl InboundSa {
         }
     }
 
+    /// Keeps its key in half the room, for an SA among more than [`WHOLE_KEY_PAIRS`](crate::WHOLE_KEY_PAIRS) pairs; see
+    /// [`AeadKey::halve`].
+    pub fn halve_key(&mut self) {
+        self.key.halve();
+    }
+
     /// Whether it has neither separate integrity nor transport mode nor limits: then its packets need no closer look.
     #[must_use]
     #[inline]

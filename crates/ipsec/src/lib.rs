@@ -59,7 +59,7 @@ pub use inbound::{
 };
 pub use limit::{Limiter, Limits};
 pub use outbound::{Composer, OutboundSa, Sealing};
-pub use parameters::{ChildSaParameters, Encapsulation, Mode, SaKey};
+pub use parameters::{ChildSaParameters, Encapsulation, Mode, SaKey, WHOLE_KEY_PAIRS};
 pub use replay::{
     Replay, ReplayEdge, ReplayWindow, UNSEEN_RUNS_MAX, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,
 };

@@ -55,14 +55,6 @@ pub(super) fn store_block(into: &mut [u8; 16], block: __m128i) {
     unsafe { _mm_storeu_si128(into.as_mut_ptr().cast(), block) }
 }
 
-/// Asks for a cache line that will be needed some time later: into the second level, as the first would have
-/// lost it by then.
-#[inline]
-pub(super) fn approach(line: &[u8; 16]) {
-    // SAFETY: every x86-64 processor has SSE, and asking for a line changes nothing.
-    unsafe { _mm_prefetch::<_MM_HINT_T1>(line.as_ptr().cast()) }
-}
-
 /// Asks for the first lines of a value.
 #[inline(always)]
 pub(super) fn ask_for<T>(value: &T, lines: usize) {
@@ -82,8 +74,8 @@ pub(crate) fn ask_to_write(line: *const u8) {
     }
 }
 
-/// Asks for the first lines of a value that will be needed some time later: into the second level, as
-/// [`approach`] does.
+/// Asks for the first lines of a value that will be needed some time later: into the second level, as the first
+/// would have lost them by then.
 #[inline(always)]
 pub(crate) fn ask_for_later<T>(value: &T, lines: usize) {
     let first = std::ptr::from_ref(value).cast::<i8>();

@@ -9,7 +9,8 @@ use std::mem;
 use super::alike::Alike;
 use super::job::{Expanded, Job, Keyed};
 use super::schedule::{Schedule, Size};
-use super::width::Width;
+use super::wide::halves::{self, Room};
+use super::width::{HalfKey, Lanes, Width};
 use crate::algorithm::DATA_LEN_MAX;
 
 /// How many jobs ahead a key's context is asked for: the time of a few short packets, which is that
@@ -59,9 +60,10 @@ pub(super) struct Keys<'k> {
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
 pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
+    let room = &mut [const { None }; LOCKSTEP];
     if jobs.len() < LOCKSTEP {
         // SAFETY: the caller says that the instructions are there.
-        return jobs.iter_mut().for_each(|job| unsafe { alone::<W, J>(job) });
+        return jobs.iter_mut().for_each(|job| unsafe { alone::<W, J>(room, job) });
     }
     let mut last = None;
     for job in jobs.iter().take(PREFETCH_JOBS) {
@@ -72,7 +74,7 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
         let class = class::<W, J>(first);
         let leading = class.filter(|class| are_four::<W, J>(*class, jobs));
         // SAFETY: the caller says that the instructions are there.
-        let done = leading.map_or(0, |class| unsafe { alike::<W, J>(class, jobs) });
+        let done = leading.map_or(0, |class| unsafe { alike::<W, J>(room, class, jobs) });
         if done > 0 {
             jobs = jobs.get_mut(done..).unwrap_or_default();
             for ahead in jobs.iter().take(PREFETCH_JOBS) {
@@ -87,7 +89,7 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
                     prefetch::<W, J>(ahead, &mut last);
                 }
                 // SAFETY: as above.
-                unsafe { together::<W, J>(class, [a, b, c, d]) };
+                unsafe { together::<W, J>(room, class, [a, b, c, d]) };
                 rest
             }
             (_, [job, rest @ ..]) => {
@@ -95,14 +97,14 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
                     prefetch::<W, J>(ahead, &mut last);
                 }
                 // SAFETY: as above.
-                unsafe { waiting.take::<W>(class, job) };
+                unsafe { waiting.take::<W>(room, class, job) };
                 rest
             }
             (_, []) => break,
         };
     }
     // SAFETY: as above.
-    unsafe { waiting.run_rest::<W>() };
+    unsafe { waiting.run_rest::<W>(room) };
 }
 
 /// Whether there are four jobs or more, and those behind the first are of its class.
@@ -112,8 +114,11 @@ fn are_four<W: Lockstep, J: Job>(first: Class, jobs: &[J]) -> bool {
     let is_alike = |job: &J| {
         // Mostly they are of one length.
         let is_as_long = job.data_len() == a.data_len() && job.aad_len() == a.aad_len();
-        let size = job.key().vectors::<W>().map(|key| key.size);
-        if is_as_long { size == Some(first.size) } else { class::<W, J>(job) == Some(first) }
+        if is_as_long {
+            size::<W, J>(job) == Some(first.size)
+        } else {
+            class::<W, J>(job) == Some(first)
+        }
     };
     is_alike(b) && is_alike(c) && is_alike(d)
 }
@@ -126,10 +131,27 @@ fn prefetch<W: Lockstep, J: Job>(job: &J, last: &mut Option<*const J::Key>) {
         return;
     }
     *last = Some(key);
-    let Some(key) = key.vectors::<W>() else { return };
+    let Some(key) = key.vectors::<W>() else {
+        return half::<W>(key).into_iter().for_each(|key| key.half.prefetch(key.size));
+    };
     match job.data_len().div_ceil(16) {
-        0..=6 => key.schedule.prefetch_last(key.size),
+        0..=6 => key.schedule.half().prefetch(key.size),
         blocks => key.schedule.prefetch(blocks, key.size),
+    }
+}
+
+/// A key of which half is kept, if this width takes such.
+#[inline(always)]
+fn half<W: Lockstep>(key: &impl Expanded) -> Option<HalfKey<'_>> {
+    key.half().filter(|_| W::LANES == Lanes::Wide)
+}
+
+/// The size of a job's key, if it is one for these kernels.
+#[inline(always)]
+fn size<W: Lockstep, J: Job>(job: &J) -> Option<Size> {
+    match job.key().vectors::<W>() {
+        Some(key) => Some(key.size),
+        None => half::<W>(job.key()).map(|key| key.size),
     }
 }
 
@@ -144,7 +166,7 @@ struct Class {
 /// these kernels.
 #[inline(always)]
 fn class<W: Lockstep, J: Job>(job: &J) -> Option<Class> {
-    let size = job.key().vectors::<W>()?.size;
+    let size = size::<W, J>(job)?;
     let layout = W::layout(job.data_len()).filter(|_| job.aad_len() <= 16)?;
     Some(Class { size, layout })
 }
@@ -154,13 +176,22 @@ fn class<W: Lockstep, J: Job>(job: &J) -> Option<Class> {
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
-unsafe fn alike<'k, W: Lockstep, J: Keyed<'k>>(class: Class, jobs: &mut [J]) -> usize {
+unsafe fn alike<'k, W: Lockstep, J: Keyed<'k>>(
+    room: &mut Room,
+    class: Class,
+    jobs: &mut [J],
+) -> usize {
     let [a, _, _, d, ..] = jobs else { return 0 };
     if !std::ptr::eq(a.key(), d.key()) || a.data_len() != d.data_len() {
         return 0;
     }
-    // SAFETY: the caller says that the instructions are there.
-    Alike::of(a).map_or(0, |alike| unsafe { W::run_alike(&alike, class.layout, jobs) })
+    let Some(alike) = Alike::of(a) else { return 0 };
+    match half::<W>(a.lasting_key()) {
+        // SAFETY: there is a half, so the instructions of its kernels are there.
+        Some(half) => unsafe { halves::run_alike(room, (half, &alike), class.layout, jobs) },
+        // SAFETY: the caller says that the instructions are there.
+        None => unsafe { W::run_alike(&alike, class.layout, jobs) },
+    }
 }
 
 /// Short packets that wait for others of their class.
@@ -180,20 +211,24 @@ impl<'a, J: Job> Waiting<'a, J> {
     /// # Safety
     /// The instructions of the width must be [available](Width::is_available).
     #[inline(always)]
-    unsafe fn take<'k, W: Lockstep>(&mut self, class: Option<Class>, job: &'a mut J)
-    where
+    unsafe fn take<'k, W: Lockstep>(
+        &mut self,
+        room: &mut Room,
+        class: Option<Class>,
+        job: &'a mut J,
+    ) where
         J: Keyed<'k>,
     {
         let Some(class) = class else {
             // SAFETY: the caller says that the instructions are there.
-            return unsafe { alone::<W, J>(job) };
+            return unsafe { alone::<W, J>(room, job) };
         };
         let index = class.size as usize * LAYOUTS + usize::from(class.layout);
         let (Some(waiting), Some(count)) =
             (self.classes.get_mut(index), self.counts.get_mut(index))
         else {
             // SAFETY: as above.
-            return unsafe { alone::<W, J>(job) };
+            return unsafe { alone::<W, J>(room, job) };
         };
         if let Some(place) = waiting.get_mut(usize::from(*count)) {
             *place = Some(job);
@@ -203,7 +238,7 @@ impl<'a, J: Job> Waiting<'a, J> {
             *count = 0;
             if let [Some(a), Some(b), Some(c), Some(d)] = mem::take(waiting) {
                 // SAFETY: as above.
-                unsafe { together::<W, J>(class, [a, b, c, d]) };
+                unsafe { together::<W, J>(room, class, [a, b, c, d]) };
             }
         }
     }
@@ -213,14 +248,17 @@ impl<'a, J: Job> Waiting<'a, J> {
     /// # Safety
     /// The instructions of the width must be [available](Width::is_available).
     #[inline(always)]
-    unsafe fn run_rest<W: Lockstep>(&mut self) {
+    unsafe fn run_rest<'k, W: Lockstep>(&mut self, room: &mut Room)
+    where
+        J: Keyed<'k>,
+    {
         for (jobs, count) in self.classes.iter_mut().zip(self.counts) {
             if count == 0 {
                 continue;
             }
             for job in jobs.iter_mut().flatten() {
                 // SAFETY: the caller says that the instructions are there.
-                unsafe { alone::<W, J>(job) };
+                unsafe { alone::<W, J>(room, job) };
             }
         }
     }
@@ -231,12 +269,18 @@ impl<'a, J: Job> Waiting<'a, J> {
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
-unsafe fn alone<W: Lockstep, J: Job>(job: &mut J) {
-    if job.data_len() as u64 > DATA_LEN_MAX || job.key().vectors::<W>().is_none() {
-        return job.run_alone();
+unsafe fn alone<'k, W: Lockstep, J: Keyed<'k>>(room: &mut Room, job: &mut J) {
+    if job.data_len() as u64 > DATA_LEN_MAX {
+        job.run_alone();
+    } else if job.key().vectors::<W>().is_some() {
+        // SAFETY: the caller says that the instructions are there.
+        unsafe { W::run_one(job) }
+    } else if let Some(half) = half::<W>(job.lasting_key()) {
+        // SAFETY: there is a half, so the instructions of its kernels are there.
+        unsafe { halves::run_one(room, half, job) }
+    } else {
+        job.run_alone();
     }
-    // SAFETY: the caller says that the instructions are there.
-    unsafe { W::run_one(job) }
 }
 
 /// Four packets of a class.
@@ -244,7 +288,11 @@ unsafe fn alone<W: Lockstep, J: Job>(job: &mut J) {
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
-unsafe fn together<'k, W: Lockstep, J: Keyed<'k>>(class: Class, jobs: [&mut J; LOCKSTEP]) {
+unsafe fn together<'k, W: Lockstep, J: Keyed<'k>>(
+    room: &mut Room,
+    class: Class,
+    jobs: [&mut J; LOCKSTEP],
+) {
     let [a, b, c, d] = &jobs;
     let (Some(a), Some(b), Some(c), Some(d)) = (
         a.lasting_key().vectors::<W>(),
@@ -252,8 +300,12 @@ unsafe fn together<'k, W: Lockstep, J: Keyed<'k>>(class: Class, jobs: [&mut J; L
         c.lasting_key().vectors::<W>(),
         d.lasting_key().vectors::<W>(),
     ) else {
+        if W::LANES == Lanes::Wide {
+            // SAFETY: the caller says that the instructions are there.
+            return unsafe { halves::run_four(room, (class.size, class.layout), jobs) };
+        }
         // SAFETY: the caller says that the instructions are there.
-        return jobs.into_iter().for_each(|job| unsafe { alone::<W, J>(job) });
+        return jobs.into_iter().for_each(|job| unsafe { alone::<W, J>(room, job) });
     };
     let schedules = [a.schedule, b.schedule, c.schedule, d.schedule];
     // SAFETY: as above.

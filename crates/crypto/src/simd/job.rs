@@ -4,7 +4,7 @@ use std::arch::x86_64::*;
 
 use super::blocks::{load_block, store_block};
 use super::chacha::ChaChaKey;
-use super::width::{Key, Width};
+use super::width::{HalfKey, Key, Width};
 use crate::Level;
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
 
@@ -12,6 +12,8 @@ use crate::algorithm::{NONCE_LEN, TAG_LEN};
 pub(crate) trait Expanded {
     /// What the kernels of a width need, if the key was expanded for them.
     fn vectors<W: Width>(&self) -> Option<Key<'_, W>>;
+    /// The key, if half of it is kept; no width has it otherwise then.
+    fn half(&self) -> Option<HalfKey<'_>>;
     /// The level it was expanded for.
     fn level(&self) -> Level;
     /// What the kernels of ChaCha20-Poly1305 need, if the key is for them.

@@ -1,24 +1,24 @@
 //! The keys of four packets in lockstep, for vectors of either width.
 
 use super::burst::LOCKSTEP;
-use super::schedule::{Schedule, Size};
+use super::schedule::{BLOCKS, Schedule, Size};
 
 /// Keys of four packets whose kernels have vectors `V`; `SAME` if it is one key, and if the packets are
-/// [`Alike`](super::alike::Alike), too.
-pub(super) struct Keys<'a, V, const SAME: bool> {
+/// [`Alike`](super::alike::Alike), too. Their schedules have `B` blocks.
+pub(super) struct Keys<'a, V, const SAME: bool, const B: usize = BLOCKS> {
     /// Rounds of AES.
     pub(super) rounds: usize,
-    pub(super) schedules: [&'a Schedule; LOCKSTEP],
+    pub(super) schedules: [&'a Schedule<B>; LOCKSTEP],
     /// What packets that are alike add to the tag, in each place; of others, zero.
     pub(super) tag: V,
     /// What the last eight octets of their AAD, in the upper half of a block, are to be multiplied with.
     pub(super) aad_power: V,
 }
 
-impl<'a, V: Copy, const SAME: bool> Keys<'a, V, SAME> {
+impl<'a, V: Copy, const SAME: bool, const B: usize> Keys<'a, V, SAME, B> {
     #[inline(always)]
     pub(super) fn new(
-        schedules: [&'a Schedule; LOCKSTEP],
+        schedules: [&'a Schedule<B>; LOCKSTEP],
         size: Size,
         [tag, aad_power]: [V; 2],
     ) -> Self {
@@ -27,7 +27,7 @@ impl<'a, V: Copy, const SAME: bool> Keys<'a, V, SAME> {
 
     /// The key of a packet.
     #[inline(always)]
-    pub(super) fn schedule(&self, packet: usize) -> &Schedule {
+    pub(super) fn schedule(&self, packet: usize) -> &Schedule<B> {
         self.schedules[packet % LOCKSTEP]
     }
 }

@@ -5,7 +5,7 @@ use std::arch::x86_64::*;
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::blocks::{
-    approach, ask_for, load_block, multiply, read_anew, reverse_block, store_block,
+    ask_for, ask_for_later, load_block, multiply, read_anew, reverse_block, store_block,
 };
 use crate::algorithm::AeadAlgorithm;
 
@@ -42,30 +42,105 @@ impl Size {
 
 /// Powers of H kept. Packets up to 512 octets are reduced once, longer ones once every 512 octets, and
 /// the table takes eight cache lines.
-const POWERS: usize = 32;
+pub(super) const POWERS: usize = 32;
+/// Those of a [`HalfSchedule`]: enough for 96 octets.
+pub(super) const HALF_POWERS: usize = 8;
 /// Round keys of AES-256.
 const ROUND_KEYS_MAX: usize = 15;
 /// Round keys of any AES; of the shorter ones the last are not used.
 pub(super) type RoundKeys = [[u8; 16]; ROUND_KEYS_MAX];
 /// Blocks of a cache line.
 const LINE: usize = 4;
+type Line = [[u8; 16]; LINE];
 /// Blocks of the table, a whole number of cache lines.
-const BLOCKS: usize = POWERS + ROUND_KEYS_MAX + 1;
+pub(super) const BLOCKS: usize = POWERS + ROUND_KEYS_MAX + 1;
 
 /// An expanded key: H^32 down to H^1, and behind them the round keys. A short packet needs the last
 /// powers and the round keys, which lie side by side.
 #[repr(C, align(64))]
 #[derive(Zeroize, ZeroizeOnDrop)]
-pub(super) struct Schedule {
-    blocks: [[u8; 16]; BLOCKS],
+pub(super) struct Schedule<const B: usize = BLOCKS> {
+    blocks: [[u8; 16]; B],
+}
+
+/// The second half of a [`Schedule`], of which the first can be worked out.
+pub(super) type HalfSchedule = Schedule<{ BLOCKS / 2 }>;
+
+const _: () = assert!(POWERS - HALF_POWERS == BLOCKS / 2 && (BLOCKS / 2).is_multiple_of(LINE));
+
+impl<const B: usize> Schedule<B> {
+    /// How many it has.
+    const POWERS: usize = B - (BLOCKS - POWERS);
+
+    /// Round key `round`, 0 to 14.
+    #[inline(always)]
+    pub(super) fn round_key(&self, round: usize) -> &[u8; 16] {
+        &self.blocks[Self::POWERS + round.min(ROUND_KEYS_MAX)]
+    }
+
+    /// All round keys.
+    #[inline(always)]
+    pub(super) fn round_keys(&self) -> &RoundKeys {
+        self.blocks[Self::POWERS..].first_chunk().unwrap_or_else(|| unreachable!())
+    }
+
+    /// H^`exponent` and what follows it, falling, in so many blocks: what is behind H^1 is not to be
+    /// multiplied with anything but zero.
+    #[inline(always)]
+    pub(super) fn powers_from<const N: usize>(&self, exponent: usize) -> &[[u8; 16]; N] {
+        const { assert!(N <= B - Self::POWERS) };
+        // In range whatever the exponent is, which the compiler sees.
+        let from = Self::POWERS.wrapping_sub(exponent) % Self::POWERS;
+        self.blocks[from..].first_chunk().unwrap_or_else(|| unreachable!())
+    }
+
+    /// H^`exponent`, from 1 to as many as it has.
+    #[inline(always)]
+    pub(super) fn power(&self, exponent: usize) -> &[u8; 16] {
+        let [power] = self.powers_from::<1>(exponent);
+        power
+    }
+
+    /// This schedule, whose round keys the compiler reads from memory again, instead of holding them in registers.
+    #[inline(always)]
+    pub(super) fn read_anew(&self) -> &Self {
+        read_anew(self)
+    }
+}
+
+impl HalfSchedule {
+    /// The same in a place of its own.
+    pub(super) fn copy(&self) -> Box<Self> {
+        let mut copy = Box::new(Self { blocks: [[0; 16]; BLOCKS / 2] });
+        copy.blocks.copy_from_slice(&self.blocks);
+        copy
+    }
+
+    /// Asks for what a short packet will need some time later: two lines of powers, three with eleven round keys.
+    #[inline]
+    pub(super) fn approach(&self) {
+        ask_for_later(self, 5);
+    }
+
+    /// Asks for all that a key of this size has, which is what a packet of up to six blocks needs.
+    #[inline(always)]
+    pub(super) fn prefetch(&self, size: Size) {
+        ask_for(self, 5);
+        if size != Size::Aes128 {
+            ask_for(&self.blocks[5 * LINE], 1);
+        }
+    }
 }
 
 impl Schedule {
+    /// No key.
+    pub(super) const ZERO: Self = Self { blocks: [[0; 16]; BLOCKS] };
+
     /// Expands a key of 16, 24 or 32 octets; of others, nothing useful comes out.
     #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     pub(super) fn new(key: &[u8]) -> Box<Self> {
         // In its place from the beginning: a move would leave a copy behind.
-        let mut schedule = Box::new(Self { blocks: [[0; 16]; BLOCKS] });
+        let mut schedule = Box::new(Self::ZERO);
         let rounds = key.len() / 4 + 6;
         if let Some(round_keys) = schedule.blocks.get_mut(POWERS..) {
             expand(key, rounds, round_keys);
@@ -77,6 +152,31 @@ impl Schedule {
             power = multiply(power, h);
         }
         schedule
+    }
+
+    /// Its second half.
+    #[inline(always)]
+    pub(super) fn half(&self) -> &HalfSchedule {
+        // SAFETY: a half is these blocks and nothing else, and they begin at a multiple of 64 octets.
+        unsafe { &*self.blocks[BLOCKS / 2..].as_ptr().cast() }
+    }
+
+    /// Makes that of a key of this size its second half. The first stays as it is.
+    #[inline(always)]
+    pub(super) fn take_half(&mut self, half: &HalfSchedule, size: Size) {
+        const LAST: usize = BLOCKS / 2 - LINE;
+        self.blocks[BLOCKS / 2..][..LAST].copy_from_slice(&half.blocks[..LAST]);
+        // AES-128 has no round key in the last line, which nobody has asked for.
+        if size != Size::Aes128 {
+            self.blocks[BLOCKS - LINE..].copy_from_slice(&half.blocks[LAST..]);
+        }
+    }
+
+    /// The places of H^(2 `count`) down to H^(`count` + 1), and H^`count` down to H^1 by lines.
+    #[inline(always)]
+    pub(super) fn powers_to_double(&mut self, count: usize) -> (&mut [[u8; 16]], &[Line]) {
+        let (higher, lower) = self.blocks[POWERS - 2 * count..POWERS].split_at_mut(count);
+        (higher, lower.as_chunks().0)
     }
 
     /// The key of GHASH, the zero block encrypted, times x.
@@ -98,66 +198,12 @@ impl Schedule {
         _mm_xor_si128(doubled, _mm_and_si128(minus, polynomial))
     }
 
-    /// Round key `round`, 0 to 14.
-    #[inline(always)]
-    pub(super) fn round_key(&self, round: usize) -> &[u8; 16] {
-        &self.blocks[POWERS + round.min(ROUND_KEYS_MAX)]
-    }
-
-    /// All round keys.
-    #[inline(always)]
-    pub(super) fn round_keys(&self) -> &RoundKeys {
-        self.blocks[POWERS..].first_chunk().unwrap_or_else(|| unreachable!())
-    }
-
-    /// H^`exponent` and what follows it, falling, in so many blocks: what is behind H^1 is not to be
-    /// multiplied with anything but zero.
-    #[inline(always)]
-    pub(super) fn powers_from<const N: usize>(&self, exponent: usize) -> &[[u8; 16]; N] {
-        const { assert!(N <= BLOCKS - POWERS) };
-        // In range whatever the exponent is, which the compiler sees.
-        let from = POWERS.wrapping_sub(exponent) % POWERS;
-        self.blocks[from..].first_chunk().unwrap_or_else(|| unreachable!())
-    }
-
-    /// H^`exponent`, 1 to 32.
-    #[inline(always)]
-    pub(super) fn power(&self, exponent: usize) -> &[u8; 16] {
-        let [power] = self.powers_from::<1>(exponent);
-        power
-    }
-
-    /// This schedule, whose round keys the compiler reads from memory again, instead of holding them in registers.
-    #[inline(always)]
-    pub(super) fn read_anew(&self) -> &Self {
-        read_anew(self)
-    }
-
     /// Asks for what a packet with so many blocks of data will need.
     #[inline]
     pub(super) fn prefetch(&self, blocks: usize, size: Size) {
         // From the power of the first block, two more than there are blocks of data, to the last round key.
         let first = POWERS.saturating_sub(blocks + 2) / LINE * LINE;
         self.lines(first, size).for_each(|line| ask_for(line, 1));
-    }
-
-    /// Asks for what a packet of up to six blocks will need. Its lines are known but for the last: AES-128 has no round
-    /// key there.
-    #[inline(always)]
-    pub(super) fn prefetch_last(&self, size: Size) {
-        ask_for(&self.blocks[POWERS - 2 * LINE], 5);
-        if size != Size::Aes128 {
-            ask_for(&self.blocks[POWERS + 3 * LINE], 1);
-        }
-    }
-
-    /// Asks for what a short packet will need some time later: the last powers and the round keys of AES-128.
-    #[inline]
-    pub(super) fn approach(&self) {
-        // Counted here, so that each line takes one instruction: two of powers, three with eleven round keys.
-        for line in 0..5 {
-            approach(&self.blocks[POWERS - 2 * LINE + line * LINE]);
-        }
     }
 
     /// The first block of each cache line from this block on to the last round key.

@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use super::schedule::{Schedule, Size};
+use super::schedule::{HalfSchedule, Schedule, Size};
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
 
 /// Which kernels a key is for.
@@ -61,6 +61,13 @@ pub(crate) struct Key<'a, W> {
     width: PhantomData<W>,
 }
 
+/// Half of a key for [`Wide`] kernels: there is none unless the processor has their instructions.
+#[derive(Clone, Copy)]
+pub(crate) struct HalfKey<'a> {
+    pub(super) size: Size,
+    pub(super) half: &'a HalfSchedule,
+}
+
 impl<'a, W> Key<'a, W> {
     /// A key for the kernels of this width.
     ///
@@ -73,25 +80,15 @@ impl<'a, W> Key<'a, W> {
 }
 
 impl<W: Width> Key<'_, W> {
-    /// Encrypts in place and returns the tag.
-    pub(super) fn seal(
+    /// See [`Width::run`].
+    pub(super) fn run(
         &self,
+        seals: bool,
         nonce: &[u8; NONCE_LEN],
         aad: &[u8],
         data: &mut [u8],
     ) -> [u8; TAG_LEN] {
         // SAFETY: this key was made, so the instructions are there.
-        unsafe { W::run(true, self, nonce, aad, data) }
-    }
-
-    /// Decrypts in place and returns the tag that the packet should have.
-    pub(super) fn open(
-        &self,
-        nonce: &[u8; NONCE_LEN],
-        aad: &[u8],
-        data: &mut [u8],
-    ) -> [u8; TAG_LEN] {
-        // SAFETY: this key was made, so the instructions are there.
-        unsafe { W::run(false, self, nonce, aad, data) }
+        unsafe { W::run(seals, self, nonce, aad, data) }
     }
 }

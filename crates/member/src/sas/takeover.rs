@@ -142,7 +142,8 @@ impl Member {
         let worker = spi.worker(self.config.spi_mask());
         let horizon = if mutated(Mutation::HorizonIgnored) { u64::MAX } else { child.horizon };
         self.sas.volumes.begin(child);
-        let (mut inbound, mut outbound) = self.sas.warming.take(child, horizon);
+        let pairs = self.replica.state().children().len();
+        let (mut inbound, mut outbound) = self.sas.warming.take(child, horizon, pairs);
         if let Some(limits) = self.tables.limits(&child.parameters.connection) {
             inbound.limit(limits);
             outbound.limit(limits);

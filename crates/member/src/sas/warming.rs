@@ -14,7 +14,9 @@
 use crate::limits;
 use crate::sas::slices::{Pause, Slices};
 use holdfast_cluster::{ChildRecord, State};
-use holdfast_ipsec::{ChildSaParameters, InboundSa, OutboundSa, SequenceRange, Spi};
+use holdfast_ipsec::{
+    ChildSaParameters, InboundSa, OutboundSa, SequenceRange, Spi, WHOLE_KEY_PAIRS,
+};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -114,21 +116,22 @@ impl Warming {
             let Some(child) = state.child(spi) else { continue };
             let kept = self.prepared.get(&spi);
             if !kept.is_some_and(|kept| Arc::ptr_eq(&kept.parameters, &child.parameters)) {
-                self.prepared.insert(spi, Prepared::new(&child.parameters));
+                self.prepared.insert(spi, Prepared::new(&child.parameters, state.children().len()));
             }
         }
     }
 
-    /// The pair of SAs of a record with the numbers the record grants.
+    /// The pair of SAs of a record with the numbers the record grants. There are so many `pairs` in all.
     pub(crate) fn take(
         &mut self,
         child: &ChildRecord,
         horizon: u64,
+        pairs: usize,
     ) -> (Box<InboundSa>, Box<OutboundSa>) {
         let spi = child.parameters.inbound_spi;
         let kept = self.prepared.remove(&spi);
         let kept = kept.filter(|kept| Arc::ptr_eq(&kept.parameters, &child.parameters));
-        let mut pair = kept.unwrap_or_else(|| Prepared::new(&child.parameters));
+        let mut pair = kept.unwrap_or_else(|| Prepared::new(&child.parameters, pairs));
         pair.inbound.restart(child.floor, &child.edge, horizon);
         pair.outbound.restart(child.outbound());
         (pair.inbound, pair.outbound)
@@ -136,12 +139,14 @@ impl Warming {
 }
 
 impl Prepared {
-    /// Neither accepts nor sends anything: the horizon is at the floor and the range is empty.
-    fn new(parameters: &Arc<ChildSaParameters>) -> Self {
-        Self {
-            inbound: Box::new(InboundSa::new(parameters, 0, 0)),
-            outbound: Box::new(OutboundSa::new(parameters, SequenceRange::new(1, 1))),
-            parameters: Arc::clone(parameters),
+    /// One of so many pairs. Neither accepts nor sends anything: the horizon is at the floor and the range is empty.
+    fn new(parameters: &Arc<ChildSaParameters>, pairs: usize) -> Self {
+        let mut inbound = Box::new(InboundSa::new(parameters, 0, 0));
+        let mut outbound = Box::new(OutboundSa::new(parameters, SequenceRange::new(1, 1)));
+        if pairs > WHOLE_KEY_PAIRS {
+            inbound.halve_key();
+            outbound.halve_key();
         }
+        Self { inbound, outbound, parameters: Arc::clone(parameters) }
     }
 }

@@ -5,33 +5,34 @@ use std::arch::x86_64::*;
 use super::vector::{broadcast, broadcast_block, broadcast_from_memory, join, spread};
 use crate::simd::alike::Alike;
 use crate::simd::blocks::load_block;
-use crate::simd::burst::{self, LOCKSTEP};
+use crate::simd::burst::LOCKSTEP;
 use crate::simd::job::Expanded;
-use crate::simd::width::Wide;
+use crate::simd::schedule::{BLOCKS, Schedule, Size};
+use crate::simd::width::{Key, Wide};
 
-pub(super) type Keys<'a, const SAME: bool> = crate::simd::keys::Keys<'a, __m512i, SAME>;
+pub(super) type Keys<'a, const SAME: bool, const B: usize = BLOCKS> =
+    crate::simd::keys::Keys<'a, __m512i, SAME, B>;
 
 impl<'a> Keys<'a, true> {
-    /// The key of packets that are alike, if it is for these kernels.
+    /// The key of packets that are alike.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    pub(super) fn same(alike: &Alike<'a, impl Expanded>) -> Option<Self> {
-        let key = alike.key::<Wide>()?;
+    pub(super) fn same(alike: &Alike<'_, impl Expanded>, key: &Key<'a, Wide>) -> Self {
         let [tag, aad_power] = alike.hash(key.schedule);
         let hashed = [broadcast_block(tag), broadcast_block(aad_power)];
-        Some(Self::new([key.schedule; LOCKSTEP], key.size, hashed))
+        Self::new([key.schedule; LOCKSTEP], key.size, hashed)
     }
 }
 
-impl<'a> Keys<'a, false> {
+impl<'a, const B: usize> Keys<'a, false, B> {
     /// A key for each packet.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    pub(super) fn each(keys: burst::Keys<'a>) -> Self {
-        Self::new(keys.schedules, keys.size, [_mm512_setzero_si512(); 2])
+    pub(super) fn each(schedules: [&'a Schedule<B>; LOCKSTEP], size: Size) -> Self {
+        Self::new(schedules, size, [_mm512_setzero_si512(); 2])
     }
 }
 
-impl<const SAME: bool> Keys<'_, SAME> {
+impl<const SAME: bool, const B: usize> Keys<'_, SAME, B> {
     /// A round key for the vectors of each packet, and for those that they share.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]

@@ -35,8 +35,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
     /// Seals or opens four packets of this layout.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    pub(super) fn run<J: Job, const SAME: bool>(
-        keys: &Keys<'_, SAME>,
+    pub(super) fn run<J: Job, const SAME: bool, const B: usize>(
+        keys: &Keys<'_, SAME, B>,
         mut jobs: [&mut J; LOCKSTEP],
     ) {
         let (own, shared) = Self::key_streams(keys, &jobs);
@@ -68,8 +68,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
     /// AES's states before the last round.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    fn key_streams<J: Job, const SAME: bool>(
-        keys: &Keys<'_, SAME>,
+    fn key_streams<J: Job, const SAME: bool, const B: usize>(
+        keys: &Keys<'_, SAME, B>,
         jobs: &[&mut J; LOCKSTEP],
     ) -> ([[__m512i; OWN]; LOCKSTEP], [__m512i; SHARED]) {
         let mut firsts = [_mm512_setzero_si512(); LOCKSTEP];
@@ -174,7 +174,11 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
     /// The products of a packet's own vectors.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    fn hash_own(hashed: [__m512i; OWN], schedule: &Schedule, data_len: usize) -> Products {
+    fn hash_own<const B: usize>(
+        hashed: [__m512i; OWN],
+        schedule: &Schedule<B>,
+        data_len: usize,
+    ) -> Products {
         // The last block is followed by that of the lengths.
         let powers = schedule.powers_from::<16>(Self::blocks(data_len) + 1).as_chunks().0;
         let mut products = Products::of(hashed[0], load_blocks(&powers[0]));
@@ -187,8 +191,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
     /// Reads and writes the blocks behind the packets' own vectors; gives their products.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    fn cipher_shared<J: Job, const SAME: bool>(
-        keys: &Keys<'_, SAME>,
+    fn cipher_shared<J: Job, const SAME: bool, const B: usize>(
+        keys: &Keys<'_, SAME, B>,
         jobs: &mut [&mut J; LOCKSTEP],
         states: [__m512i; SHARED],
         last_key: __m512i,
@@ -229,9 +233,9 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
     /// Adds the products of AADs and lengths.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    fn add_headers<J: Job, const SAME: bool>(
+    fn add_headers<J: Job, const SAME: bool, const B: usize>(
         products: &mut Products,
-        keys: &Keys<'_, SAME>,
+        keys: &Keys<'_, SAME, B>,
         jobs: &[&mut J; LOCKSTEP],
     ) {
         let mut aads = [_mm_setzero_si128(); LOCKSTEP];

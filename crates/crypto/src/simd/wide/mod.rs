@@ -67,6 +67,9 @@ macro_rules! for_layout {
     };
 }
 
+// Behind the macro, which it uses.
+pub(super) mod halves;
+
 /// Layouts of packets in lockstep: with longer ones the registers do not hold four.
 const ONE_VECTOR: u8 = 0;
 const AND_A_BLOCK: u8 = 1;
@@ -111,8 +114,9 @@ impl Lockstep for Wide {
 
     #[inline(always)]
     unsafe fn run_alike<J: Job>(alike: &Alike<'_, J::Key>, layout: u8, jobs: &mut [J]) -> usize {
+        let Some(key) = alike.key() else { return 0 };
         // SAFETY: the caller says that the instructions are there.
-        unsafe { for_layout!(layout, run_alike::<J>(alike, jobs)) }
+        unsafe { for_layout!(layout, run_alike::<J>(alike, &key, jobs)) }
     }
 
     #[inline(always)]
@@ -132,9 +136,10 @@ impl Lockstep for Wide {
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn run_alike<J: Job, const OWN: usize, const SHARED: usize, const PART: bool>(
     alike: &Alike<'_, J::Key>,
+    key: &Key<'_, Wide>,
     jobs: &mut [J],
 ) -> usize {
-    let (Some(keys), mut done) = (Keys::same(alike), 0) else { return 0 };
+    let (keys, mut done) = (Keys::same(alike, key), 0);
     for [a, b, c, d] in jobs.as_chunks_mut::<LOCKSTEP>().0 {
         if !(alike.has(a) && alike.has(b) && alike.has(c) && alike.has(d)) {
             break;
@@ -151,19 +156,39 @@ fn run_four<J: Job, const OWN: usize, const SHARED: usize, const PART: bool>(
     keys: burst::Keys<'_>,
     jobs: [&mut J; LOCKSTEP],
 ) {
-    Four::<OWN, SHARED, PART>::run(&Keys::each(keys), jobs);
+    Four::<OWN, SHARED, PART>::run(&Keys::each(keys.schedules, keys.size), jobs);
 }
 
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn run_one<J: Job>(job: &mut J) {
     let (key, nonce, aad, data) = job.parts();
     let Some(key) = key.vectors::<Wide>() else { return };
-    let tag = if J::SEALS {
-        dispatch::<true>(&key, nonce, aad, data)
-    } else {
-        dispatch::<false>(&key, nonce, aad, data)
-    };
+    let tag = run_parts::<J>(&key, nonce, aad, data);
     finish(job, tag);
+}
+
+/// Runs a job under another form of its key.
+#[inline]
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+fn run_under<J: Job>(key: &Key<'_, Wide>, job: &mut J) {
+    let (_, nonce, aad, data) = job.parts();
+    let tag = run_parts::<J>(key, nonce, aad, data);
+    finish(job, tag);
+}
+
+#[inline]
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+fn run_parts<J: Job>(
+    key: &Key<'_, Wide>,
+    nonce: &[u8; NONCE_LEN],
+    aad: &[u8],
+    data: &mut [u8],
+) -> __m128i {
+    if J::SEALS {
+        dispatch::<true>(key, nonce, aad, data)
+    } else {
+        dispatch::<false>(key, nonce, aad, data)
+    }
 }
 
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]

@@ -1,0 +1,164 @@
+//! Packets whose keys are kept in half the room.
+//!
+//! ```text
+//!   H^8 .. H^1, round keys --copied; H^16 .. H^9 and H^32 .. H^17 worked out if the packet needs them--> a whole
+//!   schedule on the stack --> the kernels, as for any key
+//! ```
+//!
+//! With four products an instruction that takes about as long as to fetch the other half from memory. Packets of one key in a
+//! row have it done once, and four short ones run with the halves as they are.
+
+use std::mem::ManuallyDrop;
+
+use super::keys::Keys;
+use super::lockstep::Four;
+use super::vector::{Products, broadcast, load_blocks, store};
+use super::{
+    AND_A_BLOCK, AND_TWO_BLOCKS, ONE_VECTOR, PART_OF_FOUR, PART_OF_ONE, PART_OF_THREE, PART_OF_TWO,
+};
+use crate::simd::alike::Alike;
+use crate::simd::burst::{self, LOCKSTEP, Lockstep};
+use crate::simd::job::{Expanded, Job, Keyed};
+use crate::simd::schedule::{HALF_POWERS, HalfSchedule, POWERS, Schedule, Size};
+use crate::simd::width::{HalfKey, Key, Wide};
+
+/// A schedule that is made of a half, as far as packets need it. Wiped when dropped.
+pub(in crate::simd) struct Unfolded {
+    /// Its own wiping goes octet by octet.
+    schedule: ManuallyDrop<Schedule>,
+    /// What it was made of, which outlives it; only compared.
+    of: *const HalfSchedule,
+    /// The highest power of H that it has.
+    powers: usize,
+}
+
+/// One for each packet of a lockstep, made when a burst first needs it.
+pub(in crate::simd) type Room = [Option<Unfolded>; LOCKSTEP];
+
+impl Unfolded {
+    #[inline]
+    pub(in crate::simd) const fn new() -> Self {
+        Self { schedule: ManuallyDrop::new(Schedule::ZERO), of: std::ptr::null(), powers: 0 }
+    }
+
+    /// The key for a packet of so many octets.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    pub(in crate::simd) fn key(&mut self, key: HalfKey<'_>, data_len: usize) -> Key<'_, Wide> {
+        if !std::ptr::eq(self.of, key.half) {
+            self.schedule.take_half(key.half, key.size);
+            (self.of, self.powers) = (key.half, HALF_POWERS);
+        }
+        // The AAD and the lengths are hashed, too.
+        let needed = data_len.div_ceil(16) + 2;
+        if self.powers < needed && self.powers == HALF_POWERS {
+            self.double::<HALF_POWERS>();
+        }
+        if self.powers < needed && self.powers < POWERS {
+            self.double::<{ POWERS / 2 }>();
+        }
+        // SAFETY: the instructions are those of this function.
+        unsafe { Key::new(key.size, &self.schedule) }
+    }
+
+    /// Makes twice as many of the `N` powers that there are: each times the highest.
+    #[inline]
+    #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+    fn double<const N: usize>(&mut self) {
+        let highest = broadcast(self.schedule.power(N));
+        let (higher, lower) = self.schedule.powers_to_double(N);
+        for (higher, lower) in higher.as_flattened_mut().as_chunks_mut().0.iter_mut().zip(lower) {
+            store(higher, Products::of(load_blocks(lower), highest).reduced());
+        }
+        self.powers = 2 * N;
+    }
+}
+
+impl Drop for Unfolded {
+    #[inline]
+    fn drop(&mut self) {
+        self.schedule = ManuallyDrop::new(Schedule::ZERO);
+        std::hint::black_box(&self.schedule);
+    }
+}
+
+/// Runs one job of any length that GCM allows, whose key is this half.
+#[inline(never)]
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+pub(in crate::simd) fn run_one<J: Job>([room, ..]: &mut Room, half: HalfKey<'_>, job: &mut J) {
+    let key = room.get_or_insert_with(Unfolded::new).key(half, job.data_len());
+    super::run_under(&key, job);
+}
+
+/// Runs the first jobs as long as four are alike, whose key is this half, and says how many that were.
+#[inline(never)]
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+pub(in crate::simd) fn run_alike<J: Job>(
+    [room, ..]: &mut Room,
+    (half, alike): (HalfKey<'_>, &Alike<'_, J::Key>),
+    layout: u8,
+    jobs: &mut [J],
+) -> usize {
+    use super::run_alike;
+    let data_len = jobs.first().map_or(0, Job::data_len);
+    let key = room.get_or_insert_with(Unfolded::new).key(half, data_len);
+    for_layout!(layout, run_alike::<J>(alike, &key, jobs))
+}
+
+/// Runs four jobs of one layout whose keys are of one size and for these kernels, halves or not.
+#[inline]
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+pub(in crate::simd) fn run_four<'k, J: Keyed<'k>>(
+    room: &mut Room,
+    (size, layout): (Size, u8),
+    jobs: [&mut J; LOCKSTEP],
+) {
+    match layout {
+        ONE_VECTOR => run_short::<J, 1, false>(size, jobs),
+        AND_A_BLOCK => run_short::<J, 2, false>(size, jobs),
+        AND_TWO_BLOCKS => run_short::<J, 3, false>(size, jobs),
+        PART_OF_ONE => run_short::<J, 1, true>(size, jobs),
+        _ => run_unfolded(room, (size, layout), jobs),
+    }
+}
+
+/// Those with one vector of their own, for which a half has all powers.
+#[inline(never)]
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+fn run_short<'k, J: Keyed<'k>, const SHARED: usize, const PART: bool>(
+    size: Size,
+    jobs: [&mut J; LOCKSTEP],
+) {
+    const { assert!(4 + SHARED < HALF_POWERS) };
+    let half = |job: &J| match job.lasting_key().half() {
+        Some(key) => Some(key.half),
+        None => job.lasting_key().vectors::<Wide>().map(|key| key.schedule.half()),
+    };
+    let [a, b, c, d] = &jobs;
+    let (Some(a), Some(b), Some(c), Some(d)) = (half(a), half(b), half(c), half(d)) else {
+        return jobs.into_iter().for_each(Job::run_alone);
+    };
+    Four::<1, SHARED, PART>::run(&Keys::each([a, b, c, d], size), jobs);
+}
+
+#[inline(never)]
+#[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
+fn run_unfolded<'k, J: Keyed<'k>>(
+    room: &mut Room,
+    (size, layout): (Size, u8),
+    jobs: [&mut J; LOCKSTEP],
+) {
+    let mut found = [None; LOCKSTEP];
+    for ((found, room), job) in found.iter_mut().zip(room).zip(&jobs) {
+        let key = match job.lasting_key().half() {
+            Some(half) => Some(room.get_or_insert_with(Unfolded::new).key(half, job.data_len())),
+            None => job.lasting_key().vectors(),
+        };
+        *found = key.map(|key| key.schedule);
+    }
+    let [Some(a), Some(b), Some(c), Some(d)] = found else {
+        return jobs.into_iter().for_each(Job::run_alone);
+    };
+    // SAFETY: the instructions are those of this function.
+    unsafe { Wide::run_four(burst::Keys { schedules: [a, b, c, d], size }, layout, jobs) }
+}
