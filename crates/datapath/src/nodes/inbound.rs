@@ -218,15 +218,25 @@ impl<P: Port> Nodes<P> {
             let place = if is_own { self.sad.find_inbound(spi) } else { None };
             places.extend(place, packets.len());
             if place.is_none() {
-                for packet in packets {
-                    self.not_found(context, spi, packet, origin);
-                }
+                self.none_found(context, spi, packets, origin);
             }
         }
     }
 
-    /// A packet whose SA is not here: at another worker, or nowhere.
+    /// Apart, so that the loop above keeps its registers.
     #[cold]
+    #[inline(never)]
+    fn none_found(
+        &mut self,
+        context: &Context<'_>,
+        number: u32,
+        packets: &mut [Arriving<P::Buf>],
+        origin: Origin,
+    ) {
+        packets.iter_mut().for_each(|packet| self.not_found(context, number, packet, origin));
+    }
+
+    /// A packet whose SA is not here: at another worker, or nowhere.
     fn not_found(
         &mut self,
         context: &Context<'_>,
