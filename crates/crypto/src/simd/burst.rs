@@ -60,7 +60,7 @@ pub(super) struct Keys<'k> {
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
 pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
-    let room = &mut [const { None }; LOCKSTEP];
+    let room = &mut Room::new();
     if jobs.len() < LOCKSTEP {
         // SAFETY: the caller says that the instructions are there.
         return jobs.iter_mut().for_each(|job| unsafe { alone::<W, J>(room, job) });
@@ -69,7 +69,8 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
     for job in jobs.iter().take(PREFETCH_JOBS) {
         prefetch::<W, J>(job, &mut last);
     }
-    let mut waiting = Waiting::new();
+    // Made when the first has to wait: it takes as long as a packet.
+    let mut waiting = None;
     while let [first, ..] = jobs {
         let class = class::<W, J>(first);
         let leading = class.filter(|class| are_four::<W, J>(*class, jobs));
@@ -97,14 +98,16 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
                     prefetch::<W, J>(ahead, &mut last);
                 }
                 // SAFETY: as above.
-                unsafe { waiting.take::<W>(room, class, job) };
+                unsafe { waiting.get_or_insert_with(Waiting::new).take::<W>(room, class, job) };
                 rest
             }
             (_, []) => break,
         };
     }
-    // SAFETY: as above.
-    unsafe { waiting.run_rest::<W>(room) };
+    if let Some(waiting) = &mut waiting {
+        // SAFETY: as above.
+        unsafe { waiting.run_rest::<W>(room) };
+    }
 }
 
 /// Whether there are four jobs or more, and those behind the first are of its class.

@@ -5,10 +5,12 @@
 //!   schedule on the stack --> the kernels, as for any key
 //! ```
 //!
-//! With four products an instruction that takes about as long as to fetch the other half from memory. Packets of one key in a
-//! row have it done once, and four short ones run with the halves as they are.
+//! At four products an instruction, working them out takes about as long as fetching them from memory. Packets of one key in
+//! a row have it done once, and four short ones run with the halves as they are.
 
 use std::mem::ManuallyDrop;
+
+use arrayvec::ArrayVec;
 
 use super::keys::Keys;
 use super::lockstep::Four;
@@ -33,7 +35,24 @@ pub(in crate::simd) struct Unfolded {
 }
 
 /// One for each packet of a lockstep, made when a burst first needs it.
-pub(in crate::simd) type Room = [Option<Unfolded>; LOCKSTEP];
+pub(in crate::simd) struct Room(ArrayVec<Unfolded, LOCKSTEP>);
+
+impl Room {
+    /// Costs a burst of whole keys one word.
+    #[inline(always)]
+    pub(in crate::simd) fn new() -> Self {
+        Self(ArrayVec::new())
+    }
+
+    #[inline]
+    fn first<const N: usize>(&mut self) -> &mut [Unfolded; N] {
+        const { assert!(N <= LOCKSTEP) };
+        while self.0.len() < N {
+            self.0.push(Unfolded::new());
+        }
+        self.0.first_chunk_mut().unwrap_or_else(|| unreachable!())
+    }
+}
 
 impl Unfolded {
     #[inline]
@@ -75,7 +94,7 @@ impl Unfolded {
 }
 
 impl Drop for Unfolded {
-    #[inline]
+    #[inline(never)]
     fn drop(&mut self) {
         self.schedule = ManuallyDrop::new(Schedule::ZERO);
         std::hint::black_box(&self.schedule);
@@ -85,8 +104,9 @@ impl Drop for Unfolded {
 /// Runs one job of any length that GCM allows, whose key is this half.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(in crate::simd) fn run_one<J: Job>([room, ..]: &mut Room, half: HalfKey<'_>, job: &mut J) {
-    let key = room.get_or_insert_with(Unfolded::new).key(half, job.data_len());
+pub(in crate::simd) fn run_one<J: Job>(room: &mut Room, half: HalfKey<'_>, job: &mut J) {
+    let [room] = room.first();
+    let key = room.key(half, job.data_len());
     super::run_under(&key, job);
 }
 
@@ -94,14 +114,15 @@ pub(in crate::simd) fn run_one<J: Job>([room, ..]: &mut Room, half: HalfKey<'_>,
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_alike<J: Job>(
-    [room, ..]: &mut Room,
+    room: &mut Room,
     (half, alike): (HalfKey<'_>, &Alike<'_, J::Key>),
     layout: u8,
     jobs: &mut [J],
 ) -> usize {
     use super::run_alike;
     let data_len = jobs.first().map_or(0, Job::data_len);
-    let key = room.get_or_insert_with(Unfolded::new).key(half, data_len);
+    let [room] = room.first();
+    let key = room.key(half, data_len);
     for_layout!(layout, run_alike::<J>(alike, &key, jobs))
 }
 
@@ -149,9 +170,9 @@ fn run_unfolded<'k, J: Keyed<'k>>(
     jobs: [&mut J; LOCKSTEP],
 ) {
     let mut found = [None; LOCKSTEP];
-    for ((found, room), job) in found.iter_mut().zip(room).zip(&jobs) {
+    for ((found, room), job) in found.iter_mut().zip(room.first::<LOCKSTEP>()).zip(&jobs) {
         let key = match job.lasting_key().half() {
-            Some(half) => Some(room.get_or_insert_with(Unfolded::new).key(half, job.data_len())),
+            Some(half) => Some(room.key(half, job.data_len())),
             None => job.lasting_key().vectors(),
         };
         *found = key.map(|key| key.schedule);
