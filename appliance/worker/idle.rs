@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Empty polls before the first sleep: some ten microseconds, longer than the gaps within a burst
 /// of traffic.
 const EMPTY_POLLS_BEFORE_SLEEP: u32 = 100;
-/// A worker on duty that has had no packet for so long is taken to be out of business.
+/// A worker on duty that no port wakes and that has had no packet for so long is taken to be out of business.
 const OUT_OF_BUSINESS_MS: u64 = 20;
 /// How much longer such a worker sleeps. The first packet waits that long, no other; and what comes meanwhile has to
 /// fit into the port's queue.
@@ -30,7 +30,7 @@ pub enum IdlePolicy {
 }
 
 impl IdlePolicy {
-    /// About an eighth of a CPU with a packet a millisecond, and 50 microseconds more latency at worst.
+    /// About an eighth of a CPU with a packet a millisecond where no port wakes it, and 50 microseconds more latency.
     pub const SLEEP_US_DEFAULT: u32 = 50;
 }
 
