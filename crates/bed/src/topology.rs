@@ -70,9 +70,9 @@ pub(crate) fn machine_mac(number: u8, bus: u8) -> String {
     format!("02:68:66:05:{number:02x}:{bus:02x}")
 }
 
-/// Whether an address is that of some member's port.
+/// Whether an address is that of some member's port, or of a card of its machine.
 pub const fn is_member_mac(mac: &[u8; 6]) -> bool {
-    matches!(mac, [0x02, 0x68, 0x66, 0x00, _, 0x01 | 0x02])
+    matches!(mac, [0x02, 0x68, 0x66, 0x00, _, 0x01 | 0x02] | [0x02, 0x68, 0x66, 0x05, ..])
 }
 
 /// MAC address of a target.

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::frame::samples::{arp, esp, ethernet, ike, ipv4, udp};
-use crate::topology::{CLIENT_INNER, CLIENT_OUTER, member_outside_mac, target_address};
+use crate::topology::{
+    CLIENT_INNER, CLIENT_OUTER, machine_mac, member_outside_mac, target_address,
+};
 use pcap_file::DataLink;
 use pcap_file::pcap::{PcapHeader, PcapPacket, PcapWriter};
 use std::fs::File;
@@ -90,14 +92,18 @@ fn esp_of_a_former_owner_is_found() {
 
 #[test]
 fn what_a_member_passes_on_to_another_is_not_its_own() {
-    let sealed = esp_frame(7, 1, 1);
-    let mut passed_on = sealed.clone();
-    passed_on[..6].copy_from_slice(&member_outside_mac(2));
-    let wire = wire(&[(1, Sender::Client, sealed), (2, FIRST, passed_on)]);
-    assert_eq!(
-        (wire.passed_on, wire.repeats.duplicate_numbers, wire.esp_of_member.len()),
-        (1, 0, 0)
-    );
+    let card = machine_mac(3, 1);
+    let card = card.split(':').map(|octet| u8::from_str_radix(octet, 16).unwrap());
+    for station in [member_outside_mac(2).to_vec(), card.collect()] {
+        let sealed = esp_frame(7, 1, 1);
+        let mut passed_on = sealed.clone();
+        passed_on[..6].copy_from_slice(&station);
+        let wire = wire(&[(1, Sender::Client, sealed), (2, FIRST, passed_on)]);
+        assert_eq!(
+            (wire.passed_on, wire.repeats.duplicate_numbers, wire.esp_of_member.len()),
+            (1, 0, 0)
+        );
+    }
 }
 
 #[test]
