@@ -48,9 +48,10 @@ ln -s nr_hugepages $sys/hugepages/hugepages-2048kB/free_hugepages
 echo 0-3 >$sys/system/cpu/online; echo >$sys/system/cpu/isolated
 echo 0-1 >$sys/system/node/node0/cpulist; echo 2-3 >$sys/system/node/node1/cpulist
 mkfifo $sys/pci/drivers_probe
-while read -r card <$sys/pci/drivers_probe || [ -n "$card" ]; do
+# Addresses come without an end of line, and two may come at once.
+while read -r -N "${#cards[0]}" card; do
   ln -sfn "../../drivers/$(cat "$sys/pci/devices/$card/driver_override")" "$sys/pci/devices/$card/driver"
-done &
+done <>$sys/pci/drivers_probe &
 kernel=$!
 mount --bind $sys/pci /sys/bus/pci
 mount --bind $sys/hugepages /sys/kernel/mm/hugepages
