@@ -121,10 +121,12 @@ impl OwnKey {
     /// Has the part that a short packet needs brought nearer, for kernels that run some microseconds later.
     #[inline]
     pub(crate) fn approach(&self) {
-        let half = match &self.0 {
-            Kept::Wide(_, whole) | Kept::Narrow(_, whole) | Kept::Single(_, whole) => whole.half(),
-            Kept::Half(_, half) => half,
+        let (size, half) = match &self.0 {
+            Kept::Wide(size, whole) | Kept::Narrow(size, whole) | Kept::Single(size, whole) => {
+                (size, whole.half())
+            }
+            Kept::Half(size, half) => (size, &**half),
         };
-        half.approach();
+        half.approach(*size);
     }
 }

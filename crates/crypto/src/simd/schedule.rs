@@ -116,10 +116,13 @@ impl HalfSchedule {
         copy
     }
 
-    /// Asks for what a short packet will need some time later: two lines of powers, three with eleven round keys.
+    /// Asks for what a short packet will need some time later: two lines of powers, and the round keys.
     #[inline]
-    pub(super) fn approach(&self) {
+    pub(super) fn approach(&self, size: Size) {
         ask_for_later(self, 5);
+        if size != Size::Aes128 {
+            ask_for_later(&self.blocks[5 * LINE], 1);
+        }
     }
 
     /// Asks for all that a key of this size has, which is what a packet of up to six blocks needs.
