@@ -1,13 +1,11 @@
 //! A worker's sleep, which its time ends, or the controller, or a frame.
 
+use super::lookout::PORTS;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
-
-/// Ports of a worker: outside, inside, and that to the target on this host.
-const PORTS_MAX: usize = 3;
 
 const AWAKE: u8 = 0;
 const ASLEEP: u8 = 1;
@@ -31,7 +29,7 @@ impl Sleep {
     /// The system gives no descriptor.
     pub(super) fn new(ports: Vec<OwnedFd>) -> io::Result<Self> {
         let call = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let ports = if ports.len() <= PORTS_MAX { ports } else { Vec::new() };
+        let ports = if ports.len() <= PORTS { ports } else { Vec::new() };
         Ok(Self { state: AtomicU8::new(AWAKE), call, ports })
     }
 
@@ -54,7 +52,7 @@ impl Sleep {
             let port = at.checked_sub(1).and_then(|port| self.ports.get(port));
             PollFd::from_borrowed_fd(port.unwrap_or(&self.call).as_fd(), PollFlags::IN)
         };
-        let mut all: [PollFd<'_>; 1 + PORTS_MAX] = std::array::from_fn(fd);
+        let mut all: [PollFd<'_>; 1 + PORTS] = std::array::from_fn(fd);
         let count = 1 + if watching { self.ports.len() } else { 0 };
         let watched = all.get_mut(..count).unwrap_or_default();
         if self.state.swap(ASLEEP, Ordering::AcqRel) != CALLED {

@@ -74,7 +74,7 @@ pub use secret::SecretBytes;
 
 /// Asks for the first so many cache lines of a value that will be needed soon, and waits for none: so the
 /// misses of many packets overlap, which ordinary reads do only as far as the processor looks ahead. They come
-/// into the second level cache, which waits for several times as many at once as the first. Here because it takes one
+/// into the second level cache, which brings many of them from memory sooner than the first. Here because it takes one
 /// of the instructions that only this crate may use.
 #[inline(always)]
 pub fn prefetch<T>(value: &T, lines: usize) {

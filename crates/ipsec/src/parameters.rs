@@ -164,8 +164,8 @@ impl fmt::Debug for SaKey {
     }
 }
 
-/// Pairs of SAs whose keys are kept whole: 24 MiB, about what a processor's caches hold. Keys of more come from memory,
-/// and then half of one serves as fast.
+/// Up to so many pairs of SAs, keys are made whole: 24 MiB, about what a processor's caches hold. Among more they
+/// mostly come from memory, and then half of one serves as fast.
 pub const WHOLE_KEY_PAIRS: usize = 16_384;
 
 /// Everything two SAs, one in each direction, need to process packets. Sequence numbers are not
