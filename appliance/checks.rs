@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LIMIT: Duration = Duration::from_secs(1);
 /// The time for the whole exchange after connecting, so that a target cannot keep its check open by answering slowly.
 const EXCHANGE_LIMIT: Duration = Duration::from_secs(2);
-/// The most threads that the controller starts again in one turn.
+/// The maximum number of threads that the controller restarts in one turn.
 const RESTARTS_PER_TURN: usize = 4;
 /// Answers in a row that change what is believed of a target: one lost segment is no outage.
 const FAILURES: u8 = 3;
@@ -66,13 +66,13 @@ pub struct Checker {
     spawn: Spawn,
 }
 
-/// A thread's news, with its target and its token.
+/// A thread's report, with its target and its token.
 type Message = (TargetId, Weak<()>, News);
 
 #[derive(Debug, PartialEq, Eq)]
 enum News {
     Serves(bool),
-    /// The check cannot be run for this reason, or with `None` it can be run.
+    /// The reason why the check cannot be run, or `None` if it can be run.
     LocalFault(Option<String>),
     Ended,
 }
@@ -137,7 +137,7 @@ impl Checker {
     /// [`Self::local_fault`] current and restarts threads.
     pub fn poll(&mut self) -> Option<Finding> {
         while let Ok((id, token, news)) = self.news.1.try_recv() {
-            // The news of a check that has been changed or removed is out of date.
+            // A report from a check that has been changed or removed is out of date.
             if token.strong_count() == 0 {
                 continue;
             }
@@ -219,7 +219,7 @@ struct Reporter {
 
 impl Reporter {
     fn send(&self, news: News) {
-        // Without a checker the thread ends at its next turn.
+        // If the checker is gone, the thread ends in its next iteration.
         let _sent = self.news.send((self.id, self.token.clone(), news));
         (self.wake)();
     }

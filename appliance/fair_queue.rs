@@ -18,7 +18,7 @@ const TURN_US: u64 = 500;
 /// The most steps of one listener in one turn.
 pub(crate) const TURN_STEPS_MAX: usize = 16;
 
-/// The least that a step is charged. It pays for the turn of the controller around the step.
+/// The minimum charge for a step. It covers the overhead of the controller's turn around the step.
 const STEP_COST_MIN_NS: u64 = 25_000;
 
 /// An idle queue saves up its share of this much time, so that occasional work is not delayed.

@@ -1,5 +1,5 @@
-//! A thread that looks at what this host must provide for the member to serve: file descriptors, and a BGP session
-//! where routes lead to the common address. The controller only reads the results, because reading `/proc` can block.
+//! A thread that monitors the host resources that the member needs to serve: file descriptors, and a BGP session if the
+//! common address is routed. The controller only reads the results, because reading `/proc` can block.
 
 use std::fs;
 use std::io;
@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-/// The pause between two looks. Listing the TCP connections of a large host takes milliseconds.
+/// The interval between two checks. Listing the TCP connections of a large host takes milliseconds.
 const PAUSE: Duration = Duration::from_secs(1);
 
 const BGP_PORT: u16 = 179;
@@ -41,13 +41,13 @@ impl HostWatch {
         Ok(Self(findings))
     }
 
-    /// Returns whether a connection to a BGP neighbour has been established for two looks in a row.
+    /// Returns whether a connection to a BGP neighbour was established at two checks in a row.
     #[must_use]
     pub fn has_bgp(&self) -> bool {
         self.0.has_bgp.load(Ordering::Relaxed)
     }
 
-    /// Returns whether this process could not open a file at the last look.
+    /// Returns whether this process could not open a file at the last check.
     #[must_use]
     pub fn is_out_of_descriptors(&self) -> bool {
         self.0.is_out_of_descriptors.load(Ordering::Relaxed)
@@ -60,7 +60,7 @@ fn watch(findings: &Weak<Findings>, speaker: Option<Ipv4Addr>) {
         let error = fs::File::open("/dev/null").err().and_then(|error| error.raw_os_error());
         let is_out = matches!(error, Some(libc::EMFILE | libc::ENFILE));
         findings.is_out_of_descriptors.store(is_out, Ordering::Relaxed);
-        // Without the table the last finding stands.
+        // If the table cannot be read, the previous result is kept.
         if let Some(speaker) = speaker
             && let Ok(table) = fs::read_to_string("/proc/self/net/tcp")
         {

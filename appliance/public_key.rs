@@ -67,13 +67,13 @@ impl PublicKeyThreads {
         Ok(Self { jobs, tls, results })
     }
 
-    /// Has a job of IKE run.
+    /// Queues an IKE job for the public-key thread.
     pub fn run(&self, job: Job) {
         // A send fails only after the thread has panicked, which ends the process.
         let _sent = self.jobs.send(job);
     }
 
-    /// Has the next step of a peer's TLS handshake run.
+    /// Queues the next step of a peer's TLS handshake.
     pub fn ask_tls(&self, ike: IkeSpi, peer: SocketAddr, question: Box<Question>) {
         if self.tls.len() >= UNREAD_MAX || self.tls.send(ForTls::Ask(ike, peer, question)).is_err()
         {
@@ -81,7 +81,7 @@ impl PublicKeyThreads {
         }
     }
 
-    /// Makes TLS use the CAs of these connections, and these certificates, for all later questions.
+    /// Makes TLS use the CAs of these connections, and these certificates, for all later requests.
     pub fn set_parties(&self, connections: &[Connection], credentials: &[Arc<Credential>]) {
         let for_tls = connections.iter().filter(|it| TlsServer::serves(it)).cloned().collect();
         let _sent = self.tls.send(ForTls::Configure(for_tls, credentials.to_vec()));

@@ -6,8 +6,8 @@
 //!   Output::Account --> Ledger --account--> Client --> UDP --> a server        until one has written it down
 //! ```
 //!
-//! Contract: nothing here waits. A question that cannot be asked is answered as if nobody had answered. A source that has
-//! its share of the requests under way queues further questions, and sources take turns when there is room.
+//! Contract: no method blocks. A request that cannot be sent is reported as unanswered. If a source has used up its
+//! share of the outstanding requests, its further requests are queued, and sources take turns when there is room.
 
 mod ledger;
 
@@ -28,11 +28,11 @@ const PACKET_BYTES_MAX: usize = 4_096;
 /// Datagrams of one socket taken before others get their turn.
 const DATAGRAMS_PER_TURN: usize = 64;
 
-/// The number of Access-Requests under way, of which one source gets half. Accounting uses the other 256 identifiers.
+/// The limit on outstanding Access-Requests, of which one source gets half. Accounting uses the other 256 identifiers.
 const ASKING_MAX: usize = 768;
-/// The number of questions that may wait for an identifier: more than IKE has half-open SAs.
+/// The number of requests that may wait for an identifier: more than IKE has half-open SAs.
 const WAITING_MAX: usize = 2_048;
-/// The time after which IKE no longer waits for the answer to a question, in milliseconds.
+/// The time after which IKE no longer waits for the answer to a request, in milliseconds.
 const WAITING_MS: u64 = 30_000;
 
 /// Sessions that the servers are told of before others get their turn.
@@ -53,9 +53,9 @@ pub struct RadiusSockets {
     registry: Registry,
     first_token: usize,
     unanswerable: VecDeque<u64>,
-    /// The sources of the Access-Requests under way.
+    /// The sources of the outstanding Access-Requests.
     asking: FairTable<IkeSpi>,
-    /// Questions that wait for room in `asking`, each with its deadline.
+    /// Requests that wait for room in `asking`, each with its deadline.
     waiting: FairQueue<IkeSpi, (Nanos, SocketAddr, Question)>,
     ledger: Ledger,
     unread: bool,
@@ -100,7 +100,7 @@ impl RadiusSockets {
         self.ask_waiting(now);
     }
 
-    /// Sends the waiting questions for which there is room.
+    /// Sends the waiting requests for which there is room.
     fn ask_waiting(&mut self, now: Nanos) {
         while !self.asking.is_full()
             && let Some((ike, source, (until, peer, question))) =

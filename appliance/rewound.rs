@@ -38,7 +38,8 @@ impl Rewound {
         log.seek(SeekFrom::End(0))?;
         let told = Arc::clone(&self.0);
         let listen = move || {
-            // This thread ends the lease, so it is as urgent as the controller, which logs a refusal.
+            // This thread ends the lease, so it needs the controller's priority. The controller logs it if that
+            // priority is refused.
             let _refused =
                 crate::os::schedule_first_in_first_out(crate::controller::REAL_TIME_PRIORITY);
             if wait_for_word(log).is_ok() {

@@ -39,7 +39,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(600);
 /// The times after the interface's creation at which its address notification is repeated.
 const REPEATS_MS: [u64; 8] = [500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000];
 
-/// Orders and constants of `linux/netlink.h`, `linux/rtnetlink.h` and `linux/if_addr.h`.
+/// Message types and constants of `linux/netlink.h`, `linux/rtnetlink.h` and `linux/if_addr.h`.
 const NEW_ADDRESS: u16 = 20;
 const NEW_ROUTE: u16 = 24;
 const DELETE_ROUTE: u16 = 25;

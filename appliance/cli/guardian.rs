@@ -1,4 +1,4 @@
-//! `holdfast guardian`: the crash monitor that tells the other members when the daemon is dead.
+//! `holdfast guardian`: the crash monitor that notifies the other members when the daemon has died.
 
 use super::answer::{Answer, Fault};
 use crate::config::{Log as LogConfig, LogFormat};

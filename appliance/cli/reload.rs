@@ -1,4 +1,4 @@
-//! `holdfast config reload`: what SIGHUP does, with a verdict. It is the `ExecReload` of the systemd unit.
+//! `holdfast config reload`: reloads like SIGHUP, and reports the result. It is the systemd unit's `ExecReload`.
 
 use super::answer::{Answer, Exit, Fault};
 use super::render::clean;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// The file that the systemd unit starts the daemon with.
 const UNIT_CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
 
-/// Has the member read its file and its certificates again, and fails if it refuses either.
+/// Makes the member reread its configuration file and its certificates, and fails if the member refuses either.
 pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
     let socket = &unit_socket(socket).unwrap_or_else(|| socket.to_owned());
     let certificates = order(socket, RequestKind::TakeCertificates(TakeCertificates {}));
@@ -35,7 +35,8 @@ pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
     Answer::new(text, &value)
 }
 
-/// Returns the socket that the unit's file names if the default one is missing: the unit cannot pass `--socket`.
+/// Returns the socket path from the unit's configuration file if the default socket is missing. The unit cannot pass
+/// `--socket`.
 fn unit_socket(socket: &Path) -> Option<PathBuf> {
     let is_missing = socket == Path::new(SOCKET_DEFAULT) && !socket.exists();
     let config = is_missing.then(|| Config::load_own(Path::new(UNIT_CONFIGURATION)))?.ok()?;

@@ -34,8 +34,8 @@ const SETTLE: Duration = Duration::from_secs(30);
 
 const STATUS: &str = "holdfast status --json";
 const SYSTEM_STATUS: &str = "holdfast system status --json";
-/// The other services would go on running the previous program. `try-restart` fails for a masked unit before systemd
-/// 254, and masking is how the guardian is turned off.
+/// Restarts the daemon and the other running services, which would otherwise keep running the previous binary.
+/// `try-restart` is not used: it fails for a masked unit before systemd 254, and masking turns the guardian off.
 const RESTART: &str = "systemctl restart holdfastd && \
     for unit in holdfast-exporter holdfast-guardian holdfast-hooks; do \
     if systemctl --quiet is-active $unit; then systemctl restart $unit || exit; fi; done";
@@ -258,7 +258,8 @@ impl Upgrade<'_> {
     }
 }
 
-/// Older releases do not refuse this themselves, and would overwrite their only good system.
+/// Refuses to upgrade a system that is on trial. Older releases lack this check, and would overwrite their only good
+/// system.
 fn refuse_trial(status: &Value) -> Result<(), Fault> {
     let mut systems = status["systems"].as_array().into_iter().flatten();
     if systems.any(|system| system["state"] == "trial") {
@@ -267,10 +268,10 @@ fn refuse_trial(status: &Value) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Installs a system on an appliance, and waits until the appliance has kept it.
+/// Installs a system on an appliance, and waits until that system has passed its trial.
 fn install_system(remote: &Remote<'_>, file: &str) -> Result<(), Fault> {
     let new = remote.ask(&format!("holdfast system upgrade --json {file}"), SLOW)?;
-    // A refused handover ends with the code of a degraded cluster.
+    // A refused handover has the same exit code as a degraded cluster.
     let version = new["version"].as_u64().ok_or_else(|| {
         Fault::failure(format!("nothing was installed: {}", new["error"]["message"]), "")
     })?;

@@ -88,7 +88,7 @@ pub(super) fn parse(text: &str, home: Home<'_>) -> Result<Config, Vec<Problem>> 
     parse_with(text, home, check::across_sections)
 }
 
-/// Reads the whole text, and has `across_sections` check that the sections fit each other.
+/// Parses the whole text, and calls `across_sections` to check that the sections are consistent with each other.
 pub(super) fn parse_with(
     text: &str,
     home: Home<'_>,

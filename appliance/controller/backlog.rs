@@ -1,8 +1,8 @@
-//! The orders that the workers have not taken yet.
+//! The commands that the workers have not taken yet.
 //!
-//! Orders keep the member's sequence, and none is lost. Frames to transmit are the exception: a frame never overtakes
-//! an order, because it may depend on an SA or on the lease, but a frame that cannot leave yet steps aside, and frames
-//! are dropped when too many wait.
+//! Commands stay in the order in which the member issued them, and none is lost. Frames to transmit are the exception.
+//! A frame never overtakes a command, because the frame may depend on an SA or on the lease. But later commands
+//! overtake a frame that cannot be sent yet, and frames are dropped when too many wait.
 
 mod frames;
 #[cfg(test)]
@@ -14,11 +14,11 @@ use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Orders that may wait, not counting frames. A takeover with every SA the cluster holds makes three per pair; a
-/// worker that leaves more untaken is broken.
+/// The maximum number of waiting commands, not counting frames. A takeover with every SA of the cluster makes three
+/// commands per SA pair, so a worker that leaves more waiting is broken.
 const WAITING_MAX: usize = 1 << 20;
 
-/// The number of waiting IKE frames from which unauthenticated IKE messages are left in their rings.
+/// When this many IKE frames wait to be sent, unauthenticated IKE messages are left in their rings.
 const IKE_CONGESTED: usize = 1_024;
 
 /// The worker that sends the frames of the kernel ports.
@@ -42,7 +42,7 @@ pub(super) struct Backlog {
     orders: VecDeque<Order>,
     /// The number of frames among `orders`, by lane.
     ordered_frames: [usize; 3],
-    /// For each worker, the frames that no longer wait for an earlier order.
+    /// For each worker, the frames that no longer wait for an earlier command.
     frames: BTreeMap<u32, Frames>,
     dropped_frames: u64,
 }
@@ -63,7 +63,7 @@ impl Backlog {
         self.orders.push_back(order);
     }
 
-    /// Queues a frame of a kernel port, which depends on no order.
+    /// Queues a frame from a kernel port. Such a frame depends on no command.
     pub(super) fn push_from_kernel(&mut self, side: Side, frame: Box<[u8]>) {
         let frames = self.frames.entry(KERNEL_SENDER).or_default();
         let has_dropped = frames.push(Lane::Kernel, WorkerCommand::Transmit { side, frame });
@@ -87,7 +87,8 @@ impl Backlog {
         self.orders.retain(|order| !matches!(order, Order::Lease(_)));
     }
 
-    /// Hands orders over until one is given back. `untaken` returns the number of commands in a worker's ring.
+    /// Passes commands to the workers until one is rejected. `untaken` returns the number of commands in a worker's
+    /// ring.
     pub(super) fn flush(
         &mut self,
         untaken: impl Fn(u32) -> usize,

@@ -20,7 +20,7 @@ pub(super) struct CertificateReader {
     report: Sender<News>,
     news: Receiver<News>,
     under_way: usize,
-    /// Why the files were refused when they were last read.
+    /// The reason why the files were refused when they were last read.
     pub(super) problem: Option<String>,
 }
 

@@ -77,7 +77,7 @@ pub(super) struct Intake {
 #[derive(Debug, Clone, Copy, Default)]
 struct Queue {
     next_worker: u32,
-    /// The time that this queue has had beyond the queue that has had the least.
+    /// The time that this queue has used beyond that of the least-served queue.
     lead_ns: u64,
 }
 

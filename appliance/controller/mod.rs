@@ -171,7 +171,7 @@ pub struct Parts {
     pub workers: WorkerSet,
     /// What asks the targets whether they serve.
     pub checker: Checker,
-    /// What looks at file descriptors and BGP sessions.
+    /// Monitors file descriptors and BGP sessions.
     pub host_watch: crate::host_watch::HostWatch,
     /// The kernel's interfaces beside the workers.
     pub kernel_ports: KernelPorts,
@@ -183,7 +183,7 @@ pub struct Parts {
     pub statistics: crate::stats::Writer,
     /// Reads the shared configuration and the member's file.
     pub settings: SettingsReader,
-    /// The number by which the CA certificates of this cluster are recognized.
+    /// A number derived from this cluster's CA certificates, by which a reload detects that they have changed.
     pub settings_seed: u64,
     /// What the guardian of this process is told; `None` where it cannot have one.
     pub ward: Option<Ward>,
@@ -200,7 +200,7 @@ pub struct Controller {
     service: ServiceManager,
     reports: ServiceReports,
     trial: TrialWatch,
-    /// The other members, for as long as the guardian may not connect to all of them.
+    /// The other members, kept until the cluster level allows the guardian to connect to all of them.
     unguarded: Option<BTreeMap<u64, std::net::SocketAddr>>,
     backlog: Backlog,
     intake: Intake,

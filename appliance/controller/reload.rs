@@ -1,4 +1,4 @@
-//! Edits of the member's file on their way to the cluster, and what `status` says about the file.
+//! Submits edits of the member's configuration file to the cluster, and reports problems with the file in `status`.
 //!
 //! ```text
 //!   start, reload --> Reading --edits--> Offered --refused--> a problem in `status`; read again later
@@ -25,10 +25,10 @@ const AGAIN_MS: u64 = 2_000;
 /// The longest such pause.
 const AGAIN_MS_MAX: u64 = 600_000;
 
-/// How long an operator waits for the verdict on a reload: longer than a change takes, and less than the CLI waits.
+/// The time limit for the result of a reload: longer than a change takes, and shorter than the CLI's timeout.
 const VERDICT_MS: u64 = 20_000;
 
-/// The reason for reading the file. A later variant does all that an earlier one does.
+/// The reason for reading the file. Each variant includes the work of the variants before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
     /// Find out whether a new revision has resolved a problem, and change nothing.
@@ -45,16 +45,16 @@ enum Stage {
     Idle,
     /// The settings thread is reading the file.
     Reading(Purpose),
-    /// The edits of this version are with the cluster.
+    /// The edits of this version have been submitted to the cluster.
     Offered(Version),
 }
 
-/// An operator who waits for the verdict on a reload.
+/// An operator who waits for the result of a reload.
 #[derive(Debug)]
 struct Waiter {
     question: u64,
     until: Nanos,
-    /// Whether the reading of the file began after the question came.
+    /// Whether the member began to read the file after this request arrived.
     is_served: bool,
 }
 
@@ -62,17 +62,17 @@ struct Waiter {
 #[derive(Debug, Default)]
 pub(super) struct FileEdits {
     stage: Stage,
-    /// The reading that follows once the stage is idle.
+    /// The purpose of the next read, which starts once the stage is idle.
     next: Option<Purpose>,
-    /// When refused edits are offered again.
+    /// The time at which refused edits are submitted again.
     look_at: Option<Nanos>,
     /// The last pause before that.
     pause_ms: u64,
     /// The removals that the last reload found, until they are in force. `None` if no reload is unfinished.
     reloaded: Option<Names>,
-    /// One for each client of the operator's socket at most, and each for [`VERDICT_MS`] at most.
+    /// At most one entry for each client of the operator's socket. Each entry waits for at most [`VERDICT_MS`].
     waiters: Vec<Waiter>,
-    /// Why the file, or its edits, were refused.
+    /// The reason why the file, or its edits, were refused.
     refusal: Option<Problem>,
     /// The removals that wait for an operator.
     held: Names,
@@ -92,7 +92,7 @@ impl FileEdits {
 }
 
 impl Controller {
-    /// Reads the member's file again, because a question or else a signal asks for it.
+    /// Rereads the member's file, for the operator's request `question` or, if that is `None`, for SIGHUP.
     pub(super) fn reload_file(&mut self, question: Option<u64>) {
         let until = clock::now().plus_ms(VERDICT_MS);
         let waiter = question.map(|question| Waiter { question, until, is_served: false });
@@ -147,7 +147,7 @@ impl Controller {
         self.parts.settings.give(Task::LookAtFile(removals));
     }
 
-    /// Takes what the settings thread has found in the file.
+    /// Handles the result of the settings thread's read of the file.
     pub(super) fn take_findings(
         &mut self,
         findings: Result<Findings, String>,
@@ -231,7 +231,7 @@ impl Controller {
         }
         tracing::info!(event = "configuration", "{}", problem.what);
         self.file_edits.look_later();
-        // A member that has just started often finds no owner or no revision yet, which `status` says by itself.
+        // A member that has just started often finds no owner or no revision yet. `status` already reports that.
         let is_early = refused.is_temporary() || refused.kind == RefusedKind::Degraded;
         if self.file_edits.reloaded.is_none() && is_early {
             return;
@@ -242,7 +242,7 @@ impl Controller {
         self.file_edits.refusal = Some(problem);
     }
 
-    /// Records a final verdict on the file, and tells the operators who wait for it.
+    /// Records the final result for the file, and answers the operators who wait for it.
     fn conclude(&mut self, verdict: Result<Done, Problem>) {
         let file = &mut self.file_edits;
         (file.look_at, file.pause_ms, file.reloaded) = (None, 0, None);
@@ -264,7 +264,7 @@ impl Controller {
         }
     }
 
-    /// Returns what `status` has to say about this member's file and certificates.
+    /// Returns the problems with this member's file and certificates, for `status`.
     pub(super) fn file_problems(&self) -> impl Iterator<Item = Problem> {
         let FileEdits { refusal, held, at_next_start, .. } = &self.file_edits;
         let is_shared = self.parts.member.state().settings().generation() > 0;

@@ -1,23 +1,23 @@
-//! Tells the member about the resources that only the shell can see, and about ports that are overloaded.
+//! Reports overloaded ports to the member, and the state of the resources that only the daemon's I/O layer can observe.
 
 use super::{Controller, ControllerError};
 use holdfast_datapath::{CountersView, Metric};
 use holdfast_member::{Input, Resources};
 use holdfast_packet::{Nanos, Side};
 
-/// How long a sync of an idle disk may take.
+/// The time limit for a sync of an idle disk.
 const IDLE_SYNC_MS: u64 = 1_000;
 
-/// The losses of a port that receives fewer frames between two looks are not taken for an overload.
+/// A port's losses count as an overload only if the port received at least this many frames since the last check.
 const FRAMES_MIN: u64 = 500;
 
-/// From this many frames in the average poll, frames are piling up in the receive queue.
+/// If polls return at least this many frames on average, frames are piling up in the receive queue.
 const FRAMES_PER_POLL: u64 = 24;
 
-/// How long a rise of a port's loss counters is remembered; they are not read at every look.
+/// The time for which a rise of a port's loss counters is remembered. The counters are not refreshed for every check.
 const LOSS_REMEMBERED_MS: u64 = 500;
 
-/// What was reported to the member last, and the counters at the last look.
+/// The resources that were last reported to the member, and the counters at the last check.
 #[derive(Debug, Default)]
 pub(super) struct ResourceWatch {
     reported: Resources,
@@ -48,7 +48,8 @@ impl Load {
 }
 
 impl Controller {
-    /// Expects the workers' counters to have been summed up just before.
+    /// Reports overloads and changed resources to the member. The workers' counters must have been summed up just
+    /// before.
     pub(super) fn look_at_resources(&mut self, now: Nanos) -> Result<(), ControllerError> {
         let received = [Metric::OutsideRxPackets, Metric::InsideRxPackets];
         for (side, metric) in Side::ALL.into_iter().zip(received) {

@@ -1,4 +1,4 @@
-//! The shared configuration on its way between the member, operators and the threads that read it.
+//! Passes the shared configuration between the member, operators and the threads that parse it.
 
 use super::{Controller, ControllerError};
 use crate::clock;

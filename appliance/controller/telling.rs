@@ -30,8 +30,8 @@ impl Controller {
         }
     }
 
-    /// Below this level, a guardian connects only to members that have said that they accept it. Standbys do not say
-    /// that to each other.
+    /// Returns whether the cluster level guarantees that all members accept guardians. Below that level, a guardian
+    /// connects only to members that have announced support, and standbys do not announce it to each other.
     fn all_accept_guardians(&self) -> bool {
         self.parts.member.state().membership().level() >= level::SAFE_OPERATIONS
     }

@@ -6,8 +6,8 @@
 //!
 //! Contract: TLS 1.2 and 1.3, no resumption. Who is let in has shown a certificate that the connections' authorities stand
 //! for, and its name. A handshake is known to this process alone: one that another owner began is refused.
-//! Sources take turns. A source that has its share of handshakes waits with the next one until another has ended. The work
-//! is done in [`TlsServer::poll_answer`], which must not run on the controller thread.
+//! Sources are served in turn. If a source has used up its share of handshakes, its next handshake waits until another
+//! has ended. The work is done in [`TlsServer::poll_answer`], which must not run on the controller thread.
 
 mod parties;
 #[cfg(test)]
@@ -44,18 +44,18 @@ const COMMITMENT: &[u8] = &[0];
 pub struct TlsServer {
     terms: Option<(Arc<Trust>, Arc<ServerConfig>)>,
     handshakes: BTreeMap<IkeSpi, Handshake>,
-    /// The sources of the handshakes, including those whose first question is in `runnable`.
+    /// The sources of the handshakes, including handshakes whose first request is in `runnable`.
     sources: FairTable<IkeSpi>,
-    /// First questions that wait for room in `sources`.
+    /// The first requests of new handshakes, which wait for room in `sources`.
     waiting: FairQueue<IkeSpi, Asked>,
-    /// Questions that wait only for their turn. Each has an entry in `sources`, which bounds the queue.
+    /// Requests that wait only for their turn. Each has an entry in `sources`, which bounds the queue.
     runnable: FairQueue<IkeSpi, Asked>,
     answers: VecDeque<(IkeSpi, Answer)>,
     /// The latest time that the caller has given.
     now: Nanos,
 }
 
-/// A question that has not been answered yet.
+/// A request from IKE that has not been answered yet.
 #[derive(Debug)]
 struct Asked {
     peer: SocketAddr,
@@ -159,7 +159,7 @@ impl TlsServer {
         self.runnable.push(ike, source, 1, asked);
     }
 
-    /// Drops a handshake, and refuses its question if one is queued.
+    /// Drops a handshake, and refuses its request if one is queued.
     fn interrupt(&mut self, ike: IkeSpi) {
         self.handshakes.remove(&ike);
         self.sources.remove(ike);

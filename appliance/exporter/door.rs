@@ -115,7 +115,7 @@ impl Door {
     pub(super) fn serve(&self, answer: &(impl Fn(&Request) -> Answer + Sync)) -> ! {
         thread::scope(|scope| {
             loop {
-                // A lack of file descriptors, for example, passes.
+                // Errors such as a lack of file descriptors are temporary, so `accept` is retried.
                 let Ok((stream, from)) = self.listener.accept() else {
                     thread::sleep(ACCEPT_RETRY);
                     continue;
@@ -126,7 +126,7 @@ impl Door {
                 // This ends the read or write in which the evicted connection's thread waits.
                 let _closed = evicted.map(|stream| stream.shutdown(Shutdown::Both));
                 let place = Place { door: self, number };
-                // Without a thread only this connection is lost. A client that breaks off gets no answer.
+                // If no thread can be started, only this connection is lost. A client that disconnects gets no answer.
                 let _started = thread::Builder::new()
                     .name("request".into())
                     .spawn_scoped(scope, move || drop(place.serve(&stream, answer)));

@@ -7,21 +7,21 @@ use std::io::{self, Read};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use x509_parser::time::ASN1Time;
 
-/// The most bytes of a request's head.
+/// The maximum size of a request's head, in bytes.
 const HEAD_BYTES_MAX: usize = 8_192;
-/// The most header fields of a request.
+/// The maximum number of header fields in a request.
 const HEADERS_MAX: usize = 64;
 
 /// What Prometheus asks for first.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The paths whose status code is a verdict for load balancers. Anybody may see that code.
+/// The paths that load balancers probe. Any client may see their status codes.
 const VERDICTS: [&str; 3] = ["/owner", "/ready", "/live"];
 
-/// The rule for who may see more than the status code of a verdict.
+/// The clients that may see more than the status codes of the probe paths.
 #[derive(Debug)]
 pub(super) enum Policy {
-    /// Clients that show this bearer token.
+    /// Clients that present this bearer token.
     Token(String),
     /// Clients that ask for `localhost`, an IP address or one of these names. A web page that has pointed its own name
     /// at 127.0.0.1 (DNS rebinding) asks for that name.

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! Contract:
-//! * a sample is at most a second old and a verdict 0.2 s, and the daemon is asked no more often, however many ask;
-//! * a verdict costs the daemon one `status` request and never waits for a sample;
+//! * a sample is at most 1 s old and a probe result 0.2 s; more clients do not cause more requests to the daemon;
+//! * a probe result costs the daemon one `status` request and never waits for a sample;
 //! * counters of connections go on over rekeys and over restarts of the daemon, while this process lives; each member
 //!   tells what it did itself, so `sum(rate(...))` over the members is right across a takeover;
 //! * names of connections and targets are the only text of users here, and reach the page as text.
@@ -39,7 +39,7 @@ use std::time::{Duration, Instant};
 
 /// A sample that is younger serves again.
 const FRESH: Duration = Duration::from_secs(1);
-/// A verdict that is younger serves again. This limits the work that clients without a token cause in the daemon.
+/// The time for which a probe result is cached. This limits the work that clients without a token cause in the daemon.
 const VERDICT_FRESH: Duration = Duration::from_millis(200);
 /// Between two points of the page's curves.
 const POINT: Duration = Duration::from_secs(10);
@@ -66,7 +66,7 @@ struct State {
 #[derive(Debug, Default)]
 struct Cache(Option<(Instant, Result<Arc<Sample>, String>)>);
 
-/// Answers behind `door` and `probes` what the member behind `socket` says, until the process is ended.
+/// Serves the state of the member at `socket` on the listeners `door` and `probes`, until the process is stopped.
 ///
 /// # Errors
 /// When a thread cannot be started.
@@ -87,7 +87,8 @@ pub fn run(socket: &Path, door: &Door, probes: Option<Door>) -> io::Result<()> {
     door.serve(&answer)
 }
 
-/// Locks a mutex. A thread that panicked left a sample that is renewed anyway, or a consistent table.
+/// Locks a mutex and ignores poisoning. A panicked thread leaves a consistent table, or a sample that is refreshed
+/// anyway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

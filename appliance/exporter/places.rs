@@ -1,16 +1,16 @@
-//! The table of a listener's open connections, which decides who has to leave when it is full.
+//! The table of a listener's open connections, which decides which connection is closed when the table is full.
 //!
-//! A newcomer is not turned away while slow clients hold the places. Instead, the source with the most connections loses
-//! one. That also protects a scraper that shares its address with the slow client, as all clients on loopback do.
+//! A new connection is not refused while slow clients fill the table. Instead, the source with the most connections
+//! loses one. That also protects a scraper that shares its address with the slow client, as all clients on loopback do.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// Connections of one listener at once. Each has a thread.
+/// The maximum number of open connections of one listener. Each has a thread.
 pub(super) const CONNECTIONS_MAX: usize = 128;
 
-/// Connections of one IPv4 address or one IPv6 /64 at once.
+/// The maximum number of open connections from one IPv4 address or one IPv6 /64.
 pub(super) const PER_SOURCE_MAX: usize = 32;
 
 /// The progress of a connection. Connections are closed in this order to make room.
@@ -36,7 +36,8 @@ impl<C> Places<C> {
         Self { next: 0, taken: BTreeMap::new() }
     }
 
-    /// Returns the number of a new connection and the connection that must be closed for it, or `None` if it gets no place.
+    /// Returns the number of a new connection and the connection that must be closed for it, or `None` if it is
+    /// refused.
     pub(super) fn admit(&mut self, from: IpAddr, connection: C) -> Option<(u64, Option<C>)> {
         let source = source_of(from);
         let mut counts = BTreeMap::from([(source, 1_usize)]);
@@ -57,7 +58,7 @@ impl<C> Places<C> {
         Some((self.next, evicted))
     }
 
-    /// Records a connection's progress and returns whether it still has its place.
+    /// Records a connection's progress and returns whether the connection is still in the table.
     pub(super) fn advance(&mut self, number: u64, stage: Stage) -> bool {
         self.taken.get_mut(&number).map(|(_, known, _)| *known = stage).is_some()
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A member that takes longer does not answer.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The same for a verdict, which a load balancer should get before its own timeout.
+/// The timeout for the status behind a probe result, which a load balancer should get before its own timeout.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Beyond so many Child SAs those of single connections are not looked through for each sample: that would take longer
 /// than a scrape may.

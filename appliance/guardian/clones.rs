@@ -66,8 +66,8 @@ impl CloneCheck {
                     next_action: "restart holdfastd".to_owned(),
                 });
             }
-            // The notice may have been among records that were overwritten. That matters only for a death right now: a
-            // daemon that lives on has read the notice itself, and has made its locks void.
+            // The notice may have been among records that were overwritten. That matters only if the daemon has just
+            // died: a daemon that is still alive has read the notice itself, and has invalidated its locks.
             Err(_) => {}
         }
         false

@@ -197,7 +197,7 @@ fn unauthenticated_connections_get_a_bounded_part_of_a_turn_and_of_the_time() {
 #[test]
 fn one_address_that_fills_the_table_does_not_keep_a_target_out() {
     let mut bench = Bench::new("target-web 1");
-    // By this clock the strangers never time out.
+    // With this clock the unauthenticated connections never time out.
     bench.listener.clock = || slow_clock().plus_secs(1 << 32);
     let mut strangers = Vec::new();
     while bench.listener.refusals().count(Refusal::TooManyStrangers) == 0 {

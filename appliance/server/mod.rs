@@ -11,7 +11,7 @@
 //! * a client has one request open at a time, and its socket is not read until the answer is sent;
 //! * the work in one turn of the controller is bounded, and so is each socket's share of the controller's time
 //!   (`fair_queue`). The time that the controller takes to answer counts towards both;
-//! * each socket has its own places and its own share, which its users get in rotation;
+//! * each socket has its own client limit and its own share, which its users get in rotation;
 //! * a socket is registered with the poll only while the server waits for it, so a client that is over its share cannot
 //!   even wake the controller;
 //! * a client that is silent or does not read is closed.
@@ -51,10 +51,10 @@ use std::path::{Path, PathBuf};
 /// One for those who order, one for those who only ask.
 const SOCKETS: usize = 2;
 
-/// Clients of each socket at once: people and a monitoring system.
+/// The maximum number of clients of each socket: enough for operators and a monitoring system.
 const CLIENTS_MAX: usize = 32;
 
-/// The share of the controller's time for clients that may give orders.
+/// The share of the controller's time for clients that may make changes.
 const FULL_PERCENT: u64 = 20;
 
 /// The share of the controller's time for read-only clients.
@@ -106,7 +106,7 @@ pub struct Server {
     /// The queue and the start of the step that is not charged yet. A step includes the controller's work on its request.
     step: Option<(Access, Nanos)>,
     accept_again: Option<Nanos>,
-    /// Failures of `accept`, and clients that were closed to make room. Ever fewer of them are logged.
+    /// Counts failures of `accept`, and clients that were closed to make room. They are logged at a decreasing rate.
     accept_failures: u64,
     evictions: u64,
     next_request: u64,
@@ -323,8 +323,9 @@ impl Server {
         self.proceed(token, Ok(Progress::More));
     }
 
-    /// Returns whether a socket has a place for another client of `newcomer`. If it is full, the user with the most
-    /// clients loses the one that has been idle longest. A client that waits for the outcome of an order stays.
+    /// Returns whether a socket has room for another client of `newcomer`. If the socket is full, the user with the
+    /// most clients loses the one that has been idle longest. A client that waits for the result of a command is not
+    /// closed.
     fn make_room(&mut self, access: Access, newcomer: u32) -> bool {
         let clients = || self.clients.iter().filter(|(_, client)| client.access == access);
         if clients().count() < CLIENTS_MAX {

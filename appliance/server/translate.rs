@@ -82,7 +82,7 @@ pub enum Question {
     CaptureNext,
     /// The shell first: it knows which keys digests stand for.
     ChangeSettings(api::ChangeSettings),
-    /// The shell first: it reads the member's file again.
+    /// Handled by the daemon first, which rereads the member's file.
     ReloadSettings,
     /// The shell itself: it reads the files that prove this member again.
     TakeCertificates,
@@ -90,7 +90,7 @@ pub enum Question {
     Events(api::EventsRequest),
     /// The shell itself.
     SetLogLevel(api::SetLogLevel),
-    /// The shell itself: it stores the report for the status.
+    /// Handled by the daemon alone, which stores the report for the status.
     ServiceReport(api::ServiceReport),
     /// Nobody: this is wrong with it.
     Nonsense(&'static str),

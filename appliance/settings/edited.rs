@@ -104,7 +104,7 @@ impl Taken {
         if overtaken.is_empty() { Ok(all) } else { Err(overtaken) }
     }
 
-    /// Notes what the file says and is in force now: all that was edited, except the `held` settings.
+    /// Records that the file's edits are now in force, except those of the `held` settings.
     ///
     /// The first time all of it is noted, and of what is in force only what the file says, too.
     pub(super) fn take(

@@ -7,11 +7,11 @@
 //! ```
 //!
 //! Contract:
-//! * settings are judged together with the own sections that this process was started with;
-//! * those sections, `[addresses]` and `[ike]` stay as they were at the start; what of them is new is named;
-//! * what was edited in the file since it was last taken is known by digests in the data directory: an old file undoes
+//! * settings are validated together with the member's own sections as they were when this process started;
+//! * those sections, `[addresses]` and `[ike]` keep their values from startup, and edits to them are reported;
+//! * edits since the file was last applied are detected by digests in the data directory, so an old file undoes
 //!   nothing;
-//! * only a reload takes anything away because the file lacks it. A start cannot tell an edit from a truncated file.
+//! * only a reload removes settings that the file lacks. At startup, an edit looks the same as a truncated file.
 
 mod edited;
 mod translator;
@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::thread::Builder;
 pub use translator::{Job, Translated, Translator};
 
-/// Tasks that may wait for the thread: every plan there may be, and as many for changes and the file.
+/// The number of tasks that may wait for the thread: one for each possible plan, and as many for changes and the file.
 const TASKS_MAX: usize = 2 * holdfast_member::limits::PLANS_MAX;
 
 /// Problems that are named where a configuration cannot be used.
@@ -69,7 +69,7 @@ pub enum Removals {
 pub enum News {
     /// What a text means for this member, or why it cannot use it.
     Read(ReadingPurpose, Result<Box<SharedConfig>, String>),
-    /// What was edited in the file, or why the file cannot be used.
+    /// The edits in the file, or the reason why the file cannot be used.
     File(Result<Findings, String>),
 }
 
@@ -167,7 +167,7 @@ impl SettingsReader {
         self.overruns.extend(match task {
             Task::Read(purpose, _) => Some(News::Read(purpose, Err(why))),
             Task::LookAtFile(_) => Some(News::File(Err(why))),
-            // The next look at the file finds its edits in force, and takes it then.
+            // The next read of the file finds that its edits are in force, and records that then.
             Task::FileTaken(_) => None,
         });
     }
@@ -232,7 +232,7 @@ fn look_at_file(
     let (config, document) = load.map_err(|error| in_one_line(error.to_string().lines()))?;
     note(Document::keep_own(&origin.path, &origin.started.member.data_dir));
     let at_next_start = origin.document.follow(&document);
-    // The file of a witness has no shared sections, which is not a wish to remove them.
+    // The file of a witness has no shared sections, which is not a request to remove them.
     if origin.started.is_witness() || config.is_witness() {
         return Ok(Findings { at_next_start, ..Findings::default() });
     }
@@ -262,7 +262,7 @@ fn note(outcome: io::Result<()>) {
     }
 }
 
-/// What the settings mean for this member, which has `used` so far.
+/// Returns the configuration that `settings` give this member. `used` is the configuration that it has used so far.
 fn read(
     origin: &Origin,
     used: Option<&SharedConfig>,

@@ -13,9 +13,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Jobs that may wait. Each client of the operator's sockets has at most one question open.
+/// The number of jobs that may wait. Each client of the operator's sockets has at most one open request.
 const JOBS_MAX: usize = 128;
-/// The pause after a job is a millisecond, and another one for so many settings.
+/// The pause after a job is one millisecond, plus one millisecond for each group of this many settings.
 const SETTINGS_PER_MS: usize = 256;
 
 /// One operator's message about the shared configuration.
@@ -37,7 +37,7 @@ pub enum Job {
 pub enum Translated {
     /// The answer to the operator.
     Shown(Box<api::Settings>),
-    /// The change for the member, or why there is none.
+    /// The change for the member, or the reason why the request is invalid.
     Change(Result<SettingsWish, String>),
 }
 
@@ -77,7 +77,7 @@ impl Translator {
         self.jobs.try_send((question, job, secret.cloned())).is_ok()
     }
 
-    /// Returns the next result with the question that it answers.
+    /// Returns the next result with the ID of the request that it answers.
     #[must_use]
     pub fn poll(&self) -> Option<(u64, Translated)> {
         self.results.try_recv().ok()

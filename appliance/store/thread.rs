@@ -74,7 +74,7 @@ pub struct DiskFigures {
     writes: AtomicU64,
     writes_us: AtomicU64,
     free_bytes: AtomicU64,
-    /// When the sync of an idle disk began that has not finished; 0 for none.
+    /// The start time of the unfinished sync of an idle disk, or 0 if there is none.
     idle_sync_since: AtomicU64,
 }
 
@@ -311,7 +311,7 @@ struct Storage<W> {
     /// What was told of the disk's room.
     room: Result<(), String>,
     figures: Arc<DiskFigures>,
-    /// The count of writes at the last look at the disk.
+    /// The number of writes at the last check of the disk.
     writes_seen: u64,
     lock: File,
 }

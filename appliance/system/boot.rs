@@ -64,7 +64,7 @@ impl Boot {
             .ok_or_else(|| SystemError::NoEntry(folder()))
     }
 
-    /// Returns whether the machine may still return by itself to the other system, which was kept.
+    /// Returns whether the machine may still fall back automatically to the other system, which has passed its trial.
     pub(crate) fn is_on_trial(&self) -> Result<bool, SystemError> {
         let entries = self.entries()?;
         let is_kept = |slot| entries.iter().any(|it| it.slot == slot && it.tries.is_none());

@@ -13,7 +13,7 @@
 //!
 //! Contract:
 //! * nothing that starts the machine today is changed before the new system is on the disk and was read back;
-//! * the only system that was kept is never overwritten;
+//! * the only system that has passed its trial is never overwritten;
 //! * [`entries`], [`bundle`], [`table`] and [`trial`] decide and touch nothing.
 
 mod boot;
@@ -121,13 +121,13 @@ impl SystemError {
     }
 }
 
-/// Checks that an installation would not overwrite the only system that was kept.
+/// Checks that an installation would not overwrite the only system that has passed its trial.
 pub(crate) fn may_install(boot: &Boot) -> Result<(), SystemError> {
     if boot.is_on_trial()? { Err(SystemError::OnTrial) } else { Ok(()) }
 }
 
-/// Installs the system in `file` beside the one that runs, for one start. Nothing is restarted. `running_level` is the
-/// highest cluster level that the running system supports, which a later rollback needs to know.
+/// Installs the system in `file` beside the running one, for one trial boot. Nothing is restarted. `running_level` is
+/// the highest cluster level that the running system supports, which a later rollback needs to know.
 pub(crate) fn install(
     boot: &Boot,
     file: &Path,
@@ -164,7 +164,7 @@ pub(crate) fn install(
     Ok(entry)
 }
 
-/// Returns the system to which a rollback would lead, if that system was kept and supports the cluster's level.
+/// Returns the system that a rollback would boot, if that system has passed its trial and supports the cluster's level.
 pub(crate) fn previous(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry, SystemError> {
     let entries = boot.entries()?;
     let other = entries.into_iter().find(|entry| entry.slot != boot.running);

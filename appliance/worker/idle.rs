@@ -16,7 +16,7 @@ const OUT_OF_BUSINESS_FACTOR: u64 = 4;
 /// controller. There only frames for the member's own address wait: BFD gives them 150 ms, a bond's LACP wants a poll
 /// within 100.
 const SLEEP_MS_MAX: u64 = 20;
-/// Packets that follow so long a silence and are over within as long again are strays, such as a round of health probes.
+/// A burst that follows at least this much silence and ends within this time is stray traffic, such as health probes.
 const STRAY_MS: u64 = 5;
 
 /// The policy between polls.
@@ -67,7 +67,7 @@ pub(super) struct Idle {
     policy: IdlePolicy,
     empty_polls: u32,
     last_packet: Nanos,
-    /// Until this moment, packets belong to the stray ones that ended the last silence.
+    /// Packets before this time count as part of the stray burst that ended the last silence.
     strays_until: Nanos,
 }
 

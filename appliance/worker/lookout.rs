@@ -21,8 +21,8 @@ use std::time::Duration;
 /// Pause between two questions for the link: an owner without one hands over, and the outage counts from here.
 const LINK_PAUSE: Duration = Duration::from_millis(10);
 
-/// The interval between two requests for statistics. They take drivers longer than the link does, but a dead receive
-/// queue shows only in them.
+/// The interval between two reads of the port statistics. Drivers take longer for statistics than for the link state,
+/// but only the statistics reveal a dead receive queue.
 const STATISTICS_MS: u64 = 100;
 
 /// Sights that may wait for a controller that is busy; the newest comes later then.

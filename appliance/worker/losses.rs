@@ -40,7 +40,7 @@ const LOSSES: [Loss; 5] = [
     },
 ];
 
-/// The last number counts frames that never reached a worker on their way out.
+/// The name and description of the last counter, which counts outgoing frames that never reached a worker.
 const UNSENT: (&str, &str) = (
     "control_tx_full",
     "The controller made IKE, ARP, ND or kernel port frames faster than a worker sent them.",
@@ -55,7 +55,7 @@ pub fn port_loss_names() -> impl Iterator<Item = (String, &'static str)> {
     PORTS.into_iter().flat_map(of_port).chain([(UNSENT.0.to_owned(), UNSENT.1)])
 }
 
-/// The numbers, from what each port counts and from the frames that the controller has dropped.
+/// Returns the loss counters, from each port's statistics and the number of frames that the controller has dropped.
 pub(super) fn port_losses(
     ports: &[PortStatistics; PORTS.len()],
     unsent: u64,

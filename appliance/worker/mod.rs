@@ -357,9 +357,9 @@ impl WorkerSet {
         self.queue_watches.get_mut(side.index())?.fault(now, sample)
     }
 
-    /// Takes what was seen of the ports since the last call, and runs the drivers' timers. Call this from the thread
-    /// that called [`start`], which owns those timers. Like everything here that tells of the ports, it never waits
-    /// for a driver.
+    /// Collects the port observations since the last call, and runs the drivers' timers. Call this from the thread that
+    /// called [`start`], which owns those timers. Like every method here that reports on the ports, it never waits for
+    /// a driver.
     pub fn look(&mut self) {
         if let Some((eal, _)) = self.dpdk {
             eal.run_timers();

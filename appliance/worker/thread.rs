@@ -75,7 +75,8 @@ pub(super) struct Bell {
     wake: Arc<dyn Fn() + Send + Sync>,
 }
 
-/// The bells of one worker. Punts have their own, which stays silent while the controller has no time for them.
+/// The wake-up signals from one worker. Punts have their own, which is not armed while the controller has no time for
+/// them.
 #[derive(Debug)]
 pub(super) struct Bells {
     pub(super) events: Bell,

@@ -21,7 +21,7 @@ use std::time::Duration;
 const INBOX_LEN: usize = 64;
 /// Time limits and repetitions are checked at least this often.
 const TICK: Duration = Duration::from_millis(200);
-/// A hook may start as the owner only this long after an answer of the daemon.
+/// A hook may start as the owner only within this time after the daemon's last answer.
 const CONFIRMED_MS: u64 = 200;
 /// A hook that runs as the owner is killed when the daemon has not answered for this long.
 const SILENCE_MS: u64 = 1_000;
@@ -54,7 +54,7 @@ struct Running {
 }
 
 impl Running {
-    /// Asks the hook to end, or kills it if it was asked before and its time is up.
+    /// Asks the hook to exit, or kills it if it was already asked and its grace period is over.
     fn end(&mut self, now: Nanos, reason: impl FnOnce() -> String) {
         if self.killed.is_none() {
             (self.killed, self.deadline) = (Some(reason()), now.plus_ms(GRACE_MS));

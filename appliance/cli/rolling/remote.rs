@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{io, thread};
 
-/// The time limit for a command that only asks, and for a handover.
+/// The time limit for a read-only command, and for a handover.
 pub(super) const QUICK: Duration = Duration::from_secs(60);
 /// The time limit for copying a file, installing it, or restarting a daemon.
 pub(super) const SLOW: Duration = Duration::from_secs(20 * 60);

@@ -27,7 +27,7 @@ fn an_installation_is_open_until_it_was_kept_or_given_up() {
     assert_eq!(outcome(&status("kept"), 3), None);
 }
 
-/// Stands in for SSH, and logs each command. The files beside it say how the members behave.
+/// A mock of SSH that logs each command. The files beside the script determine how the members behave.
 const SSH: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit 9
 host=${1#*@}; echo "$host $2" >>log
@@ -57,7 +57,7 @@ fn upgraded(broken: &str, owner: &str, handover: &str) -> (Result<Answer, Fault>
     (result, told.map(|line| line.split(' ').take(3).collect::<Vec<_>>().join(" ")).collect())
 }
 
-/// Returns the stand-ins' directory. Member 3 is down once the log matches the pattern in the file `fails-after`.
+/// Returns the mocks' directory. Member 3 is down once the log matches the pattern in the file `fails-after`.
 fn stand_ins(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
@@ -86,7 +86,7 @@ fn stand_ins(files: &[(&str, &str)]) -> tempfile::TempDir {
     folder
 }
 
-/// Upgrades the stand-ins with a file of this name, and returns their log too.
+/// Upgrades the mock members with a file of this name, and also returns their log.
 fn upgraded_with(name: &str, files: &[(&str, &str)]) -> (Result<Answer, Fault>, String) {
     let folder = stand_ins(files);
     let path = |name: &str| folder.path().join(name);

@@ -1,5 +1,6 @@
-//! A member's own sections by themselves. Once the log has the shared configuration, they are all that a start needs
-//! from the file. The data directory has a copy of them, for a file that is truncated before their end.
+//! Reads a member's own sections, which are the sections of its configuration file that the cluster does not share.
+//! Once the replicated log has the shared configuration, a member needs only these sections to start. The data
+//! directory has a copy of them, which is used if the file is truncated within them.
 
 use super::{Document, LISTS, SECTIONS, wipe};
 use crate::config::sections::{self, Home};
@@ -15,10 +16,11 @@ use zeroize::Zeroizing;
 /// The file in the data directory that has the own sections of the last valid configuration file.
 const COPY: &str = "configuration-own";
 
-/// Own lines that are searched for `data_dir`: several times those of the example file.
+/// The number of lines of the own sections that are searched for `data_dir`: several times as many as the example file
+/// has.
 const DATA_DIR_LINES_MAX: usize = 1_000;
 
-/// The only shared section without which the own sections cannot be read, with documentation addresses.
+/// A placeholder for `[addresses]`, the only shared section that is needed to parse the own sections.
 const ANY_ADDRESSES: &str = "[addresses]\ncommon = \"198.51.100.1\"\ninside = \"192.0.2.1\"\n\
                              outside_prefix = \"198.51.100.0/24\"\ninside_prefix = \"192.0.2.0/24\"\n";
 
@@ -27,7 +29,7 @@ impl Config {
     /// result has placeholders for them.
     ///
     /// # Errors
-    /// Those of [`Self::load`], if the own sections have a fault.
+    /// Returns the errors of [`Self::load`] if the own sections are invalid.
     pub fn load_own(path: &Path) -> Result<Self, ConfigError> {
         Self::load(path).or_else(|error| {
             Document::load_own(path).and_then(|own| own.config_with_placeholders()).ok_or(error)
@@ -76,7 +78,7 @@ impl Document {
     /// Compares the own sections that a member started with to those in a `later` version of its file. Returns the
     /// sections whose edits need a restart, as they are written: `[inside]`.
     ///
-    /// Members join and leave while this one runs. That needs no restart, so it is taken over from `later`.
+    /// Members join and leave while this member runs. That needs no restart, so the member list is copied from `later`.
     pub fn follow(&mut self, later: &Self) -> Vec<String> {
         if let Some(Value::Table(cluster)) = self.own.get_mut("cluster")
             && let Some(Value::Table(later)) = later.own.get("cluster")
@@ -93,7 +95,7 @@ fn table(bytes: &[u8]) -> Option<Table> {
     toml::from_str(std::str::from_utf8(bytes).ok()?).ok()
 }
 
-/// Returns the kept own sections if `lines` are their beginning, and go far enough to name the data directory.
+/// Returns the saved copy of the own sections if `lines` are a prefix of that copy and include `data_dir`.
 fn completed(lines: &[u8], folder: &Path) -> Option<Table> {
     let mut ends = (1..=lines.len()).filter(|end| lines[end - 1] == b'\n').take(DATA_DIR_LINES_MAX);
     let data_dir = ends.find_map(|end| {
