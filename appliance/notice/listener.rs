@@ -34,7 +34,7 @@ pub(super) const MESSAGES_PER_STEP: usize = 16;
 /// The most bytes that one step reads.
 const READ_BYTES_PER_STEP: usize = 4_096;
 
-/// The share of the controller's time for the targets, and again for connections that have not authenticated yet.
+/// The share of the controller's time for the targets, and again for connections that have not said hello yet.
 const SHARE_PERCENT: u64 = 10;
 
 /// The listening socket and the targets that are connected.
@@ -48,13 +48,11 @@ pub struct NoticeListener {
     events: VecDeque<(TargetId, TargetEvent)>,
     /// The ready connections of authenticated targets, by address.
     target_queue: FairQueue<Option<IpAddr>>,
-    /// The other ready connections, and the listening socket, which has no address.
+    /// The other ready connections, and the handshake thread, which has no address.
     stranger_queue: FairQueue<Option<IpAddr>>,
     /// Connections that are out of the poll until they have been drained, because they kept waking the controller.
     muted: BTreeSet<Token>,
     registry: Registry,
-    /// Measures the work. Tests replace it with virtual time.
-    pub(super) clock: fn() -> Nanos,
 }
 
 impl NoticeListener {
@@ -84,7 +82,6 @@ impl NoticeListener {
             stranger_queue: FairQueue::new(SHARE_PERCENT),
             muted: BTreeSet::new(),
             registry,
-            clock: clock::now,
         })
     }
 
@@ -118,8 +115,8 @@ impl NoticeListener {
 
     /// Refused connections by reason.
     #[must_use]
-    pub const fn refusals(&self) -> &RefusalCounters {
-        &self.arrivals.refusals
+    pub fn refusals(&self) -> &RefusalCounters {
+        self.arrivals.refusals()
     }
 
     /// What a target said next, if anything.
@@ -152,12 +149,12 @@ impl NoticeListener {
     /// Returns whether [`Self::handle_unread`] has work that the budget allows now.
     #[must_use]
     pub fn has_unread(&self) -> bool {
-        self.work_due().is_some_and(|due| due <= (self.clock)())
+        self.work_due().is_some_and(|due| due <= clock::now())
     }
 
     /// Serves the sockets that are ready, within the budget of one turn.
     pub fn handle_unread(&mut self) {
-        let (mut turn, mut now) = (Turn::default(), (self.clock)());
+        let (mut turn, mut now) = (Turn::default(), clock::now());
         while turn.allows_step(now) {
             let of_target = self.target_queue.pop(now);
             let Some(token) = of_target.or_else(|| self.stranger_queue.pop(now)) else { return };
@@ -166,7 +163,7 @@ impl NoticeListener {
             } else {
                 self.serve(token);
             }
-            let began = std::mem::replace(&mut now, (self.clock)());
+            let began = std::mem::replace(&mut now, clock::now());
             match of_target {
                 Some(_) => self.target_queue.charge(began, now),
                 None => self.stranger_queue.charge(began, now),

@@ -11,12 +11,11 @@ use crate::transport::Refusal;
 use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner, TargetId};
 use holdfast_datapath::MarkKey;
 use holdfast_member::{OwnerNotice, TargetEvent};
-use holdfast_packet::{MacAddr, Nanos};
+use holdfast_packet::MacAddr;
 use mio::{Events, Poll, Token};
 use socket2::{Domain, Socket, Type};
-use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -144,16 +143,6 @@ fn neither_a_member_nor_another_target_is_taken_for_the_target() {
     }
 }
 
-thread_local! {
-    static VIRTUAL_TIME: Cell<Nanos> = const { Cell::new(Nanos::ZERO) };
-}
-
-/// A clock by which every step takes 5 ms.
-fn slow_clock() -> Nanos {
-    VIRTUAL_TIME.set(VIRTUAL_TIME.get().plus_ms(5));
-    VIRTUAL_TIME.get()
-}
-
 impl Bench {
     /// Connects from another loopback address than the target's.
     fn stranger(&self) -> TcpStream {
@@ -162,49 +151,29 @@ impl Bench {
         socket.connect(&self.listener.local_address().unwrap().into()).unwrap();
         socket.into()
     }
-
-    /// Runs one turn of the listener alone.
-    fn listener_turn(&mut self) {
-        let mut events = Events::with_capacity(512);
-        self.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
-        for event in events.iter().filter(|it| it.token().0 >= LISTENER_FIRST) {
-            self.listener.handle_event(clock::now(), event.token());
-        }
-        self.listener.handle_unread();
-    }
 }
 
 #[test]
-fn unauthenticated_connections_get_a_bounded_part_of_a_turn_and_of_the_time() {
+fn unauthenticated_connections_do_not_wake_the_controller() {
     let mut bench = Bench::new("target-web 1");
-    bench.listener.clock = slow_clock;
-    let mut strangers: Vec<_> = (0..100).map(|_| bench.stranger()).collect();
-    strangers.iter_mut().for_each(|it| it.write_all(b"this is not TLS").unwrap());
-    let refused = |bench: &Bench| bench.listener.refusals().count(Refusal::TlsMalformed);
-    for _ in 0..10_000 {
-        let before = refused(&bench);
-        bench.listener_turn();
-        assert!(refused(&bench) <= before + 1, "one slow step ends the turn");
-        if refused(&bench) == 100 {
-            break;
-        }
+    for _ in 0..100 {
+        let mut stranger = bench.stranger();
+        stranger.set_read_timeout(Some(PATIENCE)).unwrap();
+        stranger.write_all(b"this is not TLS").unwrap();
+        stranger.read_to_end(&mut Vec::new()).unwrap();
     }
-    assert_eq!(refused(&bench), 100);
-    // Accepting and refusing them took 200 steps, or one second, which is a tenth of the time.
-    assert!(VIRTUAL_TIME.get() > Nanos::from_secs(9), "{:?}", VIRTUAL_TIME.get());
+    assert_eq!(bench.listener.refusals().count(Refusal::TlsMalformed), 100);
+    let mut events = Events::with_capacity(1);
+    bench.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
+    assert!(events.is_empty());
 }
 
 #[test]
 fn one_address_that_fills_the_table_does_not_keep_a_target_out() {
     let mut bench = Bench::new("target-web 1");
-    // With this clock the unauthenticated connections never time out.
-    bench.listener.clock = || slow_clock().plus_secs(1 << 32);
-    let mut strangers = Vec::new();
-    while bench.listener.refusals().count(Refusal::TooManyStrangers) == 0 {
-        strangers.push(bench.stranger());
-        (0..25).for_each(|_| bench.listener_turn());
-    }
+    let _silent: Vec<_> = (0..320).map(|_| bench.stranger()).collect();
     bench.run_until("joined", |bench| bench.heard.contains(&(TARGET, TargetEvent::Joined)));
+    assert!(bench.listener.refusals().count(Refusal::TooManyStrangers) > 0);
 }
 
 #[test]

@@ -1,30 +1,28 @@
-//! Connections that arrive: accepted, strangers until they have said who they are, refused by name.
+//! Incoming connections after their TLS handshake, which [`Handshakes`] does on another thread.
 //!
 //! ```text
-//!   accept --> stranger (deadline) --[its first message, judged by the caller]--> known as W
-//!                  |                                                                |
-//!                  +--> late, refused, lost: ended and counted <--------------------+
+//!   handshake --> stranger (deadline) --[its first message, judged by the caller]--> known as W
+//!                     |                                                                |
+//!                     +--> late, refused, lost: ended and counted <--------------------+
 //! ```
 
 use super::channel::{Channel, Drained, End, QueueLimits, READ_BUDGET_BYTES};
-use super::prepare;
+use super::handshakes::{Handshakes, Incoming, victim};
 use super::refusal::{Refusal, RefusalCounters};
 use crate::pki::Credentials;
 use holdfast_packet::Nanos;
-use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
-use rustls::ServerConnection;
 use rustls::pki_types::CertificateDer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// What is allowed to who arrives.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ArrivalLimits {
-    /// Connections that may be open without having said who they are.
+    /// The most unfinished TLS handshakes, and also the most authenticated connections without a first message.
     pub(crate) strangers: usize,
-    /// How long one may take for it.
+    /// The time for the handshake, and again for the first message.
     pub(crate) introduction_ms: u64,
     /// What may wait to be written to one.
     pub(crate) queue: QueueLimits,
@@ -49,13 +47,11 @@ pub(crate) struct Arrivals<W> {
     kind: &'static str,
     limits: ArrivalLimits,
     registry: Registry,
-    credentials: Credentials,
-    listener: TcpListener,
+    handshakes: Handshakes,
     tokens_from: usize,
     next_token: usize,
     connections: BTreeMap<Token, Arrived<W>>,
     unread: BTreeSet<Token>,
-    pub(crate) refusals: RefusalCounters,
 }
 
 impl<W: Copy + Eq> Arrivals<W> {
@@ -71,19 +67,17 @@ impl<W: Copy + Eq> Arrivals<W> {
         credentials: Credentials,
         registry: Registry,
     ) -> io::Result<Self> {
-        let mut listener = TcpListener::bind(address)?;
-        registry.register(&mut listener, token, Interest::READABLE)?;
+        let handshakes =
+            Handshakes::start(kind, address, limits, credentials.server(), (&registry, token))?;
         Ok(Self {
             kind,
             limits,
             registry,
-            credentials,
-            listener,
+            handshakes,
             tokens_from,
             next_token: tokens_from,
             connections: BTreeMap::new(),
             unread: BTreeSet::new(),
-            refusals: RefusalCounters::default(),
         })
     }
 
@@ -92,78 +86,50 @@ impl<W: Copy + Eq> Arrivals<W> {
     /// # Errors
     /// What the system says.
     pub(crate) fn local_address(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+        self.handshakes.local_address()
     }
 
     /// Who comes from now on is shown these and judged by them.
     pub(crate) fn renew(&mut self, credentials: Credentials) {
-        self.credentials = credentials;
+        self.handshakes.renew(credentials.server());
     }
 
-    /// Takes everybody who waits at the door.
-    pub(crate) fn accept(&mut self, now: Nanos) {
-        while self.accept_one(now) {}
+    /// Sets the addresses whose handshakes come first.
+    pub(crate) fn set_members(&self, members: BTreeSet<IpAddr>) {
+        self.handshakes.set_members(members);
     }
 
-    /// Accepts one connection, and returns whether there was one.
+    /// Returns the refused connections by reason.
+    pub(crate) fn refusals(&self) -> &RefusalCounters {
+        self.handshakes.refusals()
+    }
+
+    /// Takes over one authenticated connection, and returns whether there was one.
     pub(crate) fn accept_one(&mut self, now: Nanos) -> bool {
-        match self.listener.accept() {
-            Ok((stream, from)) => {
-                self.welcome(now, stream, from);
-                return true;
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => tracing::warn!(kind = self.kind, %error, "cannot accept a connection"),
-        }
-        false
-    }
-
-    /// Returns the oldest unauthenticated connection of the address that has the most, if that address has more than
-    /// `newcomer` would have.
-    fn greediest(&self, newcomer: SocketAddr) -> Option<Token> {
-        let mut sources = BTreeMap::new();
-        for (token, arrived) in self.strangers() {
-            sources.entry(arrived.from.ip()).or_insert((0_usize, *token)).0 += 1;
-        }
-        let own = sources.get(&newcomer.ip()).map_or(0, |(count, _)| *count);
-        sources.into_values().max().filter(|(count, _)| *count > own + 1).map(|(_, token)| token)
-    }
-
-    fn welcome(&mut self, now: Nanos, mut stream: TcpStream, from: SocketAddr) {
-        if self.strangers().count() >= self.limits.strangers {
-            let Some(victim) = self.greediest(from) else {
-                self.refusals.add(Refusal::TooManyStrangers);
-                return;
-            };
-            self.end(victim, &End::Refused(Refusal::TooManyStrangers));
-        }
+        let Some(Incoming { mut channel, from, .. }) = self.handshakes.pop() else {
+            return false;
+        };
         let token = Token(self.next_token);
         self.next_token = self.next_token.checked_add(1).unwrap_or(self.tokens_from);
-        let open = || -> io::Result<Box<Channel>> {
-            prepare(&stream)?;
-            self.registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
-            let tls = ServerConnection::new(self.credentials.server()).map_err(io::Error::other)?;
-            let ArrivalLimits { queue, message_bytes, .. } = self.limits;
-            Ok(Box::new(Channel::new(stream, tls.into(), queue, message_bytes)))
-        };
-        match open() {
-            Ok(channel) => {
-                let deadline = now.plus_ms(self.limits.introduction_ms);
-                self.connections.insert(token, Arrived { channel, from, who: None, deadline });
-            }
-            Err(error) => {
-                tracing::warn!(kind = self.kind, %from, %error, "cannot take a connection");
-            }
+        // The socket is writable, so an event follows even if the channel already holds all that was sent.
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        if let Err(error) = self.registry.register(channel.stream_mut(), token, interest) {
+            tracing::warn!(kind = self.kind, %from, %error, "cannot take a connection");
+            return true;
         }
+        // The time starts again, because the connection may have waited for a controller that was still starting.
+        let deadline = now.plus_ms(self.limits.introduction_ms);
+        self.connections.insert(token, Arrived { channel, from, who: None, deadline });
+        let sources = self.strangers().map(|(token, arrived)| (*token, arrived.from.ip()));
+        let is_full = self.strangers().count() > self.limits.strangers;
+        if let Some(victim) = victim(sources, &BTreeSet::new()).filter(|_| is_full) {
+            self.end(victim, &End::Refused(Refusal::TooManyStrangers));
+        }
+        true
     }
 
     fn strangers(&self) -> impl Iterator<Item = (&Token, &Arrived<W>)> {
         self.connections.iter().filter(|(_, arrived)| arrived.who.is_none())
-    }
-
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.connections.is_empty()
     }
 
     pub(crate) fn contains(&self, token: Token) -> bool {
@@ -261,11 +227,8 @@ impl<W: Copy + Eq> Arrivals<W> {
     pub(crate) fn end(&mut self, token: Token, end: &End) -> Option<W> {
         self.unread.remove(&token);
         let Arrived { from, who, .. } = self.connections.remove(&token)?;
-        if let End::Refused(refusal) = end
-            && let Some(count) = self.refusals.add(*refusal)
-        {
-            let reason = refusal.name();
-            tracing::warn!(kind = self.kind, %from, reason, count, "connection refused");
+        if let End::Refused(refusal) = end {
+            self.refusals().report(self.kind, from, *refusal);
         }
         who
     }

@@ -19,12 +19,14 @@
 //!   does not cost the lease: its reader gets it twice;
 //! * nothing here waits: a member that does not read loses its oldest messages, a member that does not
 //!   answer is dialled again with growing pauses;
+//! * the TLS handshakes of incoming connections run on a thread of their own;
 //! * whoever is refused is counted under a [`Refusal`].
 
 mod arrivals;
 mod channel;
 mod frame;
 mod greeting;
+mod handshakes;
 mod refusal;
 mod renewal;
 mod ways;
@@ -217,6 +219,7 @@ impl Transport {
         let tokens = (Token(first_token), first_token.saturating_add(DIALLED_TOKENS));
         let (doors, keys) = (registry.try_clone()?, credentials.clone());
         let arrivals = Arrivals::bind("member", address, tokens, ARRIVALS, keys, doors)?;
+        arrivals.set_members(members.values().map(SocketAddr::ip).collect());
         let lanes = members.keys().flat_map(|member| LANES.map(|lane| (*member, lane)));
         let dialled = lanes.enumerate().map(|(number, (member, lane))| {
             let token = Token(first_token.saturating_add(1).saturating_add(number));
@@ -246,6 +249,7 @@ impl Transport {
         let moved = |id: &u64| self.members.get(id) != members.get(id);
         let stale: BTreeSet<u64> = self.members.keys().copied().filter(moved).collect();
         self.dialled.retain(|_, dialled| !stale.contains(&dialled.member));
+        self.arrivals.set_members(members.values().map(SocketAddr::ip).collect());
         self.arrivals.retain(|(from, _)| !retired.contains(&from));
         let known: BTreeSet<u64> = self.dialled.values().map(|dialled| dialled.member).collect();
         for member in members.keys().copied().filter(|member| !known.contains(member)) {
@@ -302,8 +306,8 @@ impl Transport {
 
     /// Refused connections by reason.
     #[must_use]
-    pub const fn refusals(&self) -> &RefusalCounters {
-        &self.arrivals.refusals
+    pub fn refusals(&self) -> &RefusalCounters {
+        self.arrivals.refusals()
     }
 
     /// Messages that were dropped because no connection stood or its queue was full.
@@ -387,7 +391,7 @@ impl Transport {
     /// Takes an event of the poll.
     pub fn handle_event(&mut self, now: Nanos, token: Token) {
         if token.0 == self.first_token {
-            self.arrivals.accept(now);
+            while self.arrivals.accept_one(now) {}
         } else if self.dialled.contains_key(&token) {
             self.progress_dialled(now, token);
         } else {
@@ -569,7 +573,7 @@ impl Transport {
         match end {
             End::Refused(refusal) => {
                 dialled.state = DialState::Waiting { until: now.plus_ms(REFUSED_REDIAL_MS) };
-                if let Some(count) = self.arrivals.refusals.add(refusal) {
+                if let Some(count) = self.refusals().add(refusal) {
                     tracing::warn!(member, reason = refusal.name(), count, "member refused");
                 }
             }
@@ -623,7 +627,7 @@ impl Transport {
             return Err(Refusal::WrongMember);
         }
         if self.retired.contains(&greeting.from) {
-            if self.arrivals.refusals.count(Refusal::RetiredMember) == 0 {
+            if self.refusals().count(Refusal::RetiredMember) == 0 {
                 let member = greeting.from;
                 tracing::warn!(
                     member,

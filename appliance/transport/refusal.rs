@@ -1,6 +1,7 @@
 //! Why a connection was refused, counted.
 
-use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 holdfast_packet::counted! {
     /// Why a connection from or to a member was refused or given up. The other side is at fault.
@@ -66,30 +67,37 @@ impl Refusal {
     }
 }
 
-/// How often each reason occurred.
+/// The number of refusals for each reason. The controller and the handshake thread both count.
 #[derive(Debug, Default)]
 pub struct RefusalCounters {
-    counts: BTreeMap<Refusal, u64>,
+    counts: [AtomicU64; Refusal::ALL.len()],
 }
 
 impl RefusalCounters {
     /// Counts one. Returns how many there are now if that is worth a line of the log: the first,
     /// the second, the fourth and so on, so that whoever tries for ever does not fill the disk.
-    pub fn add(&mut self, refusal: Refusal) -> Option<u64> {
-        let count = self.counts.entry(refusal).or_default();
-        *count = count.saturating_add(1);
-        count.is_power_of_two().then_some(*count)
+    pub fn add(&self, refusal: Refusal) -> Option<u64> {
+        let before = self.counts.get(refusal as usize)?.fetch_add(1, Ordering::Relaxed);
+        Some(before.saturating_add(1)).filter(|count| count.is_power_of_two())
+    }
+
+    /// Counts the refusal of an incoming connection, and logs it when [`Self::add`] says so.
+    pub(super) fn report(&self, kind: &str, from: SocketAddr, refusal: Refusal) {
+        if let Some(count) = self.add(refusal) {
+            tracing::warn!(kind, %from, reason = refusal.name(), count, "connection refused");
+        }
     }
 
     /// How often `refusal` occurred.
     #[must_use]
     pub fn count(&self, refusal: Refusal) -> u64 {
-        self.counts.get(&refusal).copied().unwrap_or(0)
+        self.counts.get(refusal as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
     /// Every reason that occurred.
     pub fn iter(&self) -> impl Iterator<Item = (Refusal, u64)> {
-        self.counts.iter().map(|(refusal, count)| (*refusal, *count))
+        let counts = Refusal::ALL.iter().map(|refusal| (*refusal, self.count(*refusal)));
+        counts.filter(|(_, count)| *count > 0)
     }
 }
 
@@ -99,7 +107,7 @@ mod tests {
 
     #[test]
     fn every_refusal_counts_and_ever_fewer_are_worth_a_line() {
-        let mut counters = RefusalCounters::default();
+        let counters = RefusalCounters::default();
         let lines: Vec<u64> =
             (0..10).filter_map(|_| counters.add(Refusal::ForeignCertificate)).collect();
         assert_eq!(lines, [1, 2, 4, 8]);

@@ -55,7 +55,7 @@ impl Member {
     }
 }
 
-fn credentials(folder: &Path, member: u64) -> Credentials {
+pub(super) fn credentials(folder: &Path, member: u64) -> Credentials {
     let file = |name: String| folder.join(name);
     Credentials::load(
         &file("ca.pem".into()),
@@ -70,7 +70,7 @@ fn free_address() -> SocketAddr {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
-fn authority(members: &[u64]) -> tempfile::TempDir {
+pub(super) fn authority(members: &[u64]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     pki::init(folder.path(), "test", members).unwrap();
     folder
@@ -211,17 +211,19 @@ fn a_stranger_without_tls_is_refused_and_harms_nobody() {
 }
 
 #[test]
-fn a_silent_stranger_is_given_up_in_time() {
+fn an_authenticated_client_that_sends_no_greeting_is_closed_at_its_deadline() {
     let folder = authority(&[1, 2]);
     let (mut a, _) = pair(folder.path());
-    let silent = StdStream::connect(a.transport.local_address().unwrap()).unwrap();
-    run_until(&mut [&mut a], |ends| !ends[0].transport.arrivals.is_empty());
+    let mut silent = stranger(1, a.transport.local_address().unwrap());
+    let client = credentials(folder.path(), 2).client();
+    let mut tls = ClientConnection::new(client, expected_name(1).unwrap()).unwrap();
+    tls.complete_io(&mut silent).unwrap();
+    run_until(&mut [&mut a], |ends| ends[0].transport.arrivals.poll_timeout().is_some());
     let later = clock::now().plus_ms(GREETING_MS + 1);
     assert!(a.transport.poll_timeout().unwrap() <= later);
     a.transport.handle_timeout(later);
     assert_eq!(a.transport.refusals().count(Refusal::GreetingLate), 1);
-    assert!(a.transport.arrivals.is_empty());
-    drop(silent);
+    assert_eq!(a.transport.arrivals.poll_timeout(), None);
 }
 
 #[test]
@@ -354,4 +356,33 @@ fn an_authority_is_exchanged_while_every_connection_stands() {
     run_until(&mut [&mut left, &mut b], |ends| {
         ends[0].transport.refusals().count(Refusal::ForeignCertificate) > 0
     });
+}
+
+/// Connects from the loopback address 127.0.1.`host`, which no member has.
+pub(super) fn stranger(host: u8, to: SocketAddr) -> StdStream {
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from(([127, 0, 1, host], 0)).into()).unwrap();
+    socket.connect(&to.into()).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(PATIENCE_MS))).unwrap();
+    socket.into()
+}
+
+#[test]
+fn tls_handshakes_need_no_turn_of_the_controller() {
+    let folder = authority(&[1, 2]);
+    let (a, mut b) = pair(folder.path());
+    run_until(&mut [&mut b], |ends| ends[0].transport.connected(1));
+    drop(a);
+}
+
+#[test]
+fn a_member_connects_while_many_addresses_fill_the_table_of_handshakes() {
+    let folder = authority(&[1, 2]);
+    let (mut a, mut b) = pair(folder.path());
+    let address = a.transport.local_address().unwrap();
+    let _silent: Vec<_> = (1..=100).map(|host| stranger(host, address)).collect();
+    connect(&mut a, &mut b);
+    // The member did not have to wait until the silent connections timed out.
+    assert_eq!(a.transport.refusals().count(Refusal::GreetingLate), 0);
+    assert!(a.transport.refusals().count(Refusal::TooManyStrangers) > 0);
 }
