@@ -22,6 +22,7 @@ use holdfast_packet::{Flow, Nanos, Side};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// A Child SA that is not sent with yet.
@@ -31,6 +32,15 @@ struct HeldBack {
     sa: SaRef,
     metric: u8,
     selectors: Arc<Selectors>,
+}
+
+/// A sweep that moves the policies of connections whose metric has changed.
+#[derive(Debug)]
+struct Reordering {
+    /// The names of those connections.
+    connections: BTreeSet<String>,
+    /// The first Child SA that the sweep has not visited.
+    next: Bound<Spi>,
 }
 
 /// The policies and the distribution, updated with every applied entry on every member.
@@ -61,6 +71,7 @@ pub(crate) struct TablesKeeper {
     spread: BTreeMap<Spi, (u64, SaRef)>,
     /// SAs whose policies may not be what the records say.
     unreviewed: VecDeque<Spi>,
+    reordering: Option<Reordering>,
     review_due: Nanos,
     /// What the Maglev table was built of; building takes milliseconds.
     distributed: Vec<(u64, u32)>,
@@ -169,6 +180,7 @@ impl TablesKeeper {
             awaited: awaited(config),
             wide: BTreeSet::new(),
             unreviewed: VecDeque::new(),
+            reordering: None,
             review_due: Nanos::ZERO,
             distributed: Vec::new(),
             maglev: Arc::new(Table::new(&[], limits::MAGLEV_ROWS, seed)),
@@ -192,7 +204,7 @@ impl TablesKeeper {
         self.per_worker = spread_over_workers(config);
         let before = std::mem::replace(&mut self.metrics, metrics(config));
         if before != self.metrics {
-            self.prefer_anew(&before, state);
+            self.begin_reordering(&before, state);
         }
         self.limits = limited(config);
         self.awaited = awaited(config);
@@ -201,20 +213,33 @@ impl TablesKeeper {
         self.dirty = true;
     }
 
-    /// Puts the policies of connections that had another metric `before` where they belong now.
-    fn prefer_anew(&mut self, before: &BTreeMap<String, u8>, state: &State) {
+    /// Starts to move the policies of the connections that had another metric `before`. A sweep that is under way starts
+    /// again and keeps its connections.
+    fn begin_reordering(&mut self, before: &BTreeMap<String, u8>, state: &State) {
         let metrics = &self.metrics;
-        let changed = |spi: Spi| {
-            let child = state.child(spi)?;
-            let name = &child.parameters.connection;
-            let metric = metrics.get(name).copied().unwrap_or_default();
-            (before.get(name).copied().unwrap_or_default() != metric).then_some((child, metric))
-        };
+        let mut connections = self.reordering.take().map(|it| it.connections).unwrap_or_default();
+        let names = before.keys().chain(metrics.keys());
+        connections.extend(names.filter(|name| before.get(*name) != metrics.get(*name)).cloned());
         for held in &mut self.held_back {
-            held.metric = changed(held.sa.spi).map_or(held.metric, |(_, metric)| metric);
+            if let Some(child) = state.child(held.sa.spi) {
+                held.metric =
+                    metrics.get(&child.parameters.connection).copied().unwrap_or_default();
+            }
         }
-        for (spi, selectors) in &self.selectors {
-            let Some((child, metric)) = changed(*spi) else { continue };
+        self.reordering = Some(Reordering { connections, next: Bound::Unbounded });
+        self.reorder_some(state);
+    }
+
+    /// Visits the next slice of Child SAs. After the last slice, the tables are due to be published.
+    fn reorder_some(&mut self, state: &State) {
+        let Some(Reordering { connections, next }) = self.reordering.take() else { return };
+        let mut rest = self.selectors.range((next, Bound::Unbounded));
+        for (spi, selectors) in rest.by_ref().take(limits::REVIEW_POLICIES_PER_ROUND) {
+            let child =
+                state.child(*spi).filter(|it| connections.contains(&it.parameters.connection));
+            let Some(child) = child else { continue };
+            let metric =
+                self.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
             let mut sa = None;
             self.policies.remove(selectors, |known| {
                 let is_found = known.spi == *spi;
@@ -226,6 +251,9 @@ impl TablesKeeper {
                 self.policies.insert_aged(place, Arc::clone(selectors), sa);
             }
         }
+        self.reordering =
+            rest.next().map(|(spi, _)| Reordering { connections, next: Bound::Included(*spi) });
+        self.dirty |= self.reordering.is_none();
     }
 
     /// This member is the owner from now on: connections are counted anew, and are where they were `inherited`.
@@ -508,18 +536,21 @@ impl TablesKeeper {
         self.unreviewed.is_empty()
     }
 
-    /// When the next slice is to be reviewed.
+    /// Returns when the next slice is to be reviewed or reordered.
     pub(crate) fn reload_due(&self) -> Option<Nanos> {
-        (!self.is_whole()).then_some(self.review_due)
+        (!self.is_whole() || self.reordering.is_some()).then_some(self.review_due)
     }
 
-    /// Reviews the next slice, when it is due. Nobody uses the policies of a standby, so they are published
-    /// once, at the end.
+    /// Reviews or reorders the next slice, when it is due. Nobody uses the policies of a standby, so a review is
+    /// published once, at the end.
     pub(crate) fn reload_some(&mut self, now: Nanos, state: &State, mask: u32) {
-        if self.is_whole() || now < self.review_due {
+        if self.reload_due().is_none_or(|due| now < due) {
             return;
         }
         self.review_due = now.plus_ms(limits::WARM_PAUSE_MS);
+        if self.is_whole() {
+            return self.reorder_some(state);
+        }
         let dirty = self.dirty;
         self.review(limits::REVIEW_POLICIES_PER_ROUND, state, mask);
         self.dirty = dirty || self.is_whole();

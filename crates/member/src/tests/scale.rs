@@ -11,11 +11,11 @@ use holdfast_cluster::{
 };
 use holdfast_crypto::{AeadAlgorithm, SecretBytes};
 use holdfast_datapath::{Prefix, Stations, WorkerCommand, WorkerEvent};
-use holdfast_ike::{Identity, IkeConfig};
+use holdfast_ike::{Connection, Identity, IkeConfig};
 use holdfast_ipsec::{
     ChildSaParameters, Encapsulation, Mode, SaKey, Selectors, Spi, TrafficSelector,
 };
-use holdfast_packet::{MacAddr, Nanos};
+use holdfast_packet::{Flow, FlowKey, MacAddr, Nanos};
 use holdfast_replica::{
     Compaction, HardState, LogEntry, Recovered, SnapshotImage, Timing, WriteBatch,
 };
@@ -636,4 +636,45 @@ fn records_are_carried_on_with_pauses_in_which_grants_are_committed() {
     assert!(proposed.carried.iter().all(|(_, records)| *records <= limits::CARRIED_PER_BATCH));
     let most_ms = limits::GRANT_BATCH_MS + 2 * COMMIT_MS;
     assert!(waits_ms.len() > 50 && waits_ms.iter().all(|ms| *ms <= most_ms), "{waits_ms:?}");
+}
+
+#[test]
+fn a_changed_metric_reorders_the_policies_in_slices() {
+    // Each client has a newer SA of the connection "backup", which carries its traffic while the metrics are equal.
+    let backup = |number| ChildSaParameters {
+        selectors: child(number).selectors,
+        connection: "backup".into(),
+        ..child(SAS + number)
+    };
+    let disk = disk_with_children(u32::MAX, (0..SAS).map(child).chain((0..SAS).map(backup)));
+    let mut now = Nanos::from_secs(1);
+    let mut member = Member::new(config(), disk, [3; 32], now).unwrap();
+    let moved = |member: &Member| {
+        let has_moved = |number: &u32| {
+            let dst = Ipv4Addr::from_bits(0x0a00_0000 + number);
+            let flow = FlowKey { src: COMMON, dst, protocol: 17, src_port: 7, dst_port: 7 };
+            member.tables.policy(&Flow::V4(flow)).unwrap().spi.get() == FIRST_SPI + number
+        };
+        (0..SAS).filter(has_moved).count()
+    };
+    assert_eq!(moved(&member), 0);
+
+    // A second change, of another connection, arrives before the first is complete.
+    for name in ["backup", "other"] {
+        let connection = Connection::new(name, SecretBytes::new(vec![1; 32]));
+        let connections = &mut member.config.traffic.as_mut().unwrap().ike.connections;
+        connections.push(Connection { metric: 1, ..connection });
+        member.tables.follow(&member.config, member.replica.state());
+    }
+    let mut before = 0;
+    loop {
+        let after = moved(&member);
+        assert!(after - before <= limits::REVIEW_POLICIES_PER_ROUND, "{before} to {after}");
+        assert!(member.tables.is_whole(), "the member can take over meanwhile");
+        before = after;
+        let Some(due) = member.tables.reload_due() else { break };
+        now = now.max(due);
+        member.handle_timeout(now);
+    }
+    assert_eq!(before, SAS as usize);
 }
