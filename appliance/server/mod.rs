@@ -14,6 +14,7 @@
 //! * each socket has its own client limit and its own share, which its users get in rotation;
 //! * a socket is registered with the poll only while the server waits for it, so a client that is over its share cannot
 //!   even wake the controller;
+//! * a few clients are served even when the process has no free file descriptor;
 //! * a client that is silent or does not read is closed.
 
 mod capture;
@@ -21,6 +22,7 @@ mod connection;
 mod explain;
 pub mod groups;
 mod list;
+mod reserve;
 mod settings;
 mod store;
 mod translate;
@@ -41,6 +43,7 @@ use holdfast_packet::Nanos;
 use mio::net::{UnixListener, UnixStream};
 use mio::{Interest, Registry, Token};
 use prost::Message;
+use reserve::Reserve;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -106,6 +109,7 @@ pub struct Server {
     /// The queue and the start of the step that is not charged yet. A step includes the controller's work on its request.
     step: Option<(Access, Nanos)>,
     accept_again: Option<Nanos>,
+    reserve: Reserve,
     /// Counts failures of `accept`, and clients that were closed to make room. They are logged at a decreasing rate.
     accept_failures: u64,
     evictions: u64,
@@ -141,6 +145,7 @@ impl Server {
             turn: Turn::default(),
             step: None,
             accept_again: None,
+            reserve: Reserve::new(),
             accept_failures: 0,
             evictions: 0,
             next_request: 0,
@@ -222,6 +227,13 @@ impl Server {
         asker.map(|client| client.number)
     }
 
+    /// Returns the rights of the client that waits for the answer to a request, or `None` if that client was closed.
+    #[must_use]
+    pub fn access_of_request(&self, request: u64) -> Option<Access> {
+        let asker = self.clients.values().find(|client| client.open_request() == Some(request));
+        asker.map(|client| client.access)
+    }
+
     /// Whether a client is still connected.
     #[must_use]
     pub fn is_connected(&self, client: u64) -> bool {
@@ -292,8 +304,8 @@ impl Server {
                 Access::Reading => self.readers.as_ref(),
             };
             let Some(listener) = listener else { return };
-            match listener.accept() {
-                Ok((stream, _)) => {
+            match self.reserve.accept(listener, access) {
+                Ok(stream) => {
                     let user = crate::os::peer_user(&stream).unwrap_or(u32::MAX);
                     self.welcome(now, stream, access, user);
                 }
@@ -404,6 +416,7 @@ impl Server {
     fn close(&mut self, token: Token) {
         if let Some(client) = self.clients.remove(&token) {
             self.queue(client.access).retain(|queued| queued != token);
+            self.reserve.recycle(client.stream);
         }
     }
 }
