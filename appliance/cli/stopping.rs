@@ -1,15 +1,25 @@
 //! Answers the question "may this member stop?" for upgrades and rollbacks.
 //!
 //! The answer is derived from the JSON of `holdfast status`, and only from fields that every release has, because the
-//! daemon that is about to be upgraded runs an older release.
+//! daemon that is about to be upgraded runs an older release. For the same reason, faults are recognized by their text.
 
 use super::answer::{Exit, Fault};
 use serde_json::Value;
 
+/// The faults in a member's `fitness` that keep it from storing or replicating log entries in time.
+const REPLICATION_FAULTS: [&str; 3] = [
+    "its disk is stalled or very slow",
+    "its log entries did not reach the other members",
+    "its replication link was too slow or lossy for a lease",
+];
+
+/// The number of committed entries that a voter may lack and still count. A handover allows the same lag.
+const LAG_MAX: u64 = 256;
+
 /// Checks that the cluster keeps its majority and a member that can serve while member `id` is stopped. The `status` may
 /// be that of any member.
 pub(super) fn may_stop(status: &Value, id: u64) -> Result<(), Fault> {
-    let Some(reason) = obstacle(&status["cluster"], id) else { return Ok(()) };
+    let Some(reason) = obstacle(status, id) else { return Ok(()) };
     Err(Fault {
         exit: Exit::Failure,
         message: format!("member {id} may not stop now: {reason}"),
@@ -17,7 +27,8 @@ pub(super) fn may_stop(status: &Value, id: u64) -> Result<(), Fault> {
     })
 }
 
-fn obstacle(cluster: &Value, id: u64) -> Option<String> {
+fn obstacle(status: &Value, id: u64) -> Option<String> {
+    let cluster = &status["cluster"];
     let members = cluster["members"].as_array().map_or(&[][..], Vec::as_slice);
     let Some(stopping) = members.iter().find(|member| member["member"] == id) else {
         return Some("the status does not list it as a member".to_owned());
@@ -32,21 +43,50 @@ fn obstacle(cluster: &Value, id: u64) -> Option<String> {
     }
     let voters: Vec<_> = members.iter().filter(|member| member["standing"] != "learner").collect();
     let others = voters.iter().copied().filter(|member| member["member"] != id);
-    let (remaining, absent): (Vec<_>, Vec<_>) = others.partition(|it| answers(it, members));
+    let (mut remaining, mut excluded) = (Vec::new(), Vec::new());
+    for member in others {
+        match why_not_counted(status, member, members) {
+            None => remaining.push(member),
+            Some(reason) => excluded.push(format!("; member {} {reason}", member["member"])),
+        }
+    }
     let majority = voters.len() / 2 + 1;
     if remaining.len() < majority {
-        let absent = absent.iter().map(|it| format!("; member {} does not answer", it["member"]));
         return Some(format!(
             "the majority needs {majority} of {} voters, and {} would remain{}",
             voters.len(),
             remaining.len(),
-            absent.collect::<String>()
+            excluded.concat()
         ));
     }
     let can_serve = |member: &&Value| member["role"] == "owner" || member["fitness"] == "fit";
     let has_no_successor = stopping["role"] == "owner" && cluster["successors_ready"] == 0;
     (has_no_successor || !remaining.iter().any(can_serve))
         .then(|| "no other member could serve while it is stopped".to_owned())
+}
+
+/// Returns the reason why the majority cannot rely on a voter to store new log entries, if there is one.
+fn why_not_counted(status: &Value, member: &Value, members: &[Value]) -> Option<String> {
+    if !answers(member, members) {
+        return Some("does not answer".to_owned());
+    }
+    let fitness = member["fitness"].as_str().unwrap_or_default();
+    if let Some(fault) = REPLICATION_FAULTS.iter().find(|fault| fitness.contains(*fault)) {
+        return Some(format!("is unhealthy: {fault}"));
+    }
+    // Only the problems show the stalled disk of a witness, and a log that is stuck just a few entries behind.
+    let subject = format!("member {} ", member["member"]);
+    let problems = status["problems"].as_array().into_iter().flatten();
+    let mut reported = problems.filter_map(|it| it["what"].as_str()?.strip_prefix(&subject));
+    let problem = reported.find(|what| {
+        what.starts_with("is behind") || REPLICATION_FAULTS.iter().any(|fault| what.contains(fault))
+    });
+    problem.map(str::to_owned).or_else(|| {
+        // Only the leader reports how far each log matches.
+        let committed = status["cluster"]["commit_index"].as_u64()?;
+        let lag = committed.saturating_sub(member["matched_index"].as_u64()?);
+        (lag > LAG_MAX).then(|| format!("is behind by {lag} log entries"))
+    })
 }
 
 /// Returns whether a member has answered recently. A connection alone does not show that: a frozen process keeps it.
@@ -69,13 +109,18 @@ fn answers(member: &Value, members: &[Value]) -> bool {
 mod tests {
     use super::*;
     use crate::cli::tests::samples;
-    use holdfast_api::{ClusterStatus, MemberInfo, Role};
+    use holdfast_api::{ClusterStatus, MemberInfo, Problem, Role, Status};
+    use holdfast_member::Fault::{Bgp, Commits, Disk, Lease};
 
     /// Returns the obstacle for member `id` in a healthy cluster of three, owned by member 1, after an edit.
     fn obstacle_after(id: u64, edit: impl FnOnce(&mut ClusterStatus)) -> Option<String> {
-        let mut cluster = samples::cluster();
-        edit(&mut cluster);
-        obstacle(&serde_json::to_value(cluster).unwrap(), id)
+        let mut status = samples::status();
+        edit(status.cluster.as_mut().unwrap());
+        obstacle_in(&status, id)
+    }
+
+    fn obstacle_in(status: &Status, id: u64) -> Option<String> {
+        obstacle(&serde_json::to_value(status).unwrap(), id)
     }
 
     fn make_witness(member: &mut MemberInfo) {
@@ -94,6 +139,45 @@ mod tests {
         let frozen = |cluster: &mut ClusterStatus| cluster.members[2].fitness.clear();
         assert!(obstacle_after(2, frozen).is_some());
         assert!(obstacle_after(2, |cluster| cluster.members.truncate(2)).is_some());
+    }
+
+    #[test]
+    fn a_voter_with_a_disk_or_replication_fault_does_not_count_for_the_majority() {
+        // Member 1 is the member that reports the status.
+        for (index, fault) in [(0, Disk), (2, Disk), (2, Commits), (2, Lease)] {
+            let edit = |cluster: &mut ClusterStatus| {
+                cluster.members[index].fitness = format!("{fault}, warming up");
+            };
+            let reason = obstacle_after(2, edit).unwrap();
+            assert!(reason.contains("1 would remain") && reason.contains(&fault.to_string()));
+        }
+        let stalled = |cluster: &mut ClusterStatus| cluster.members[2].fitness = Disk.to_string();
+        assert_eq!(obstacle_after(3, stalled), None, "the faulty member itself may stop");
+        assert_eq!(obstacle_after(2, |it| it.members[2].fitness = Bgp.to_string()), None);
+    }
+
+    #[test]
+    fn a_voter_or_witness_whose_log_lags_does_not_count_for_the_majority() {
+        let behind_by = |entries: u64| {
+            obstacle_after(2, |cluster| {
+                cluster.members[2].matched_index = Some(cluster.commit_index - entries);
+            })
+        };
+        assert_eq!(behind_by(3), None, "a busy follower is always a few entries behind");
+        assert!(behind_by(1_000).unwrap().contains("member 3 is behind"));
+
+        let mut status = samples::status();
+        make_witness(&mut status.cluster.as_mut().unwrap().members[2]);
+        let behind = |id| Problem {
+            what: format!("member {id} is behind: it does not store the leader's log entries"),
+            ..Problem::default()
+        };
+        status.problems = vec![behind(2), behind(31)];
+        assert_eq!(obstacle_in(&status, 2), None);
+        status.problems = vec![behind(3)];
+        assert!(obstacle_in(&status, 2).unwrap().contains("member 3 is behind"));
+        status.problems[0].what = format!("member 3 is unhealthy: {Disk}");
+        assert!(obstacle_in(&status, 2).unwrap().contains("its disk is stalled"));
     }
 
     #[test]
