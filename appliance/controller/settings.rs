@@ -70,7 +70,8 @@ impl Controller {
 
     fn translate(&mut self, id: u64, job: Job) {
         let secret = self.parts.member.state().mark_secret();
-        if !self.parts.settings.translator.give(id, job, secret) {
+        let access_of = |request| self.parts.server.access_of_request(request);
+        if !self.parts.settings.translator.give(id, job, secret, access_of) {
             let why = "too many questions about the configuration are waiting";
             let answer = refusal(FailureKind::Degraded, why, "try again in a moment");
             self.parts.server.answer(clock::now(), id, answer);
