@@ -24,7 +24,7 @@ pub(super) fn drop_reasons(
     let (mut reasons, note) = match (&arguments.segment, &arguments.config) {
         (Some(segment), _) => from_segment(segment).map_err(unreadable)?,
         (None, Some(file)) => {
-            let config = Config::load(file).map_err(|error| unsound(&error))?;
+            let config = Config::load_own(file).map_err(|error| unsound(&error))?;
             from_segment(&stats::path_beside(&config.member.socket)).map_err(unreadable)?
         }
         (None, None) => from_member(socket)?,
@@ -46,7 +46,7 @@ pub(super) fn counters(
     let path = match (&arguments.segment, &arguments.config) {
         (Some(segment), _) => segment.clone(),
         (None, Some(file)) => {
-            let config = Config::load(file).map_err(|error| unsound(&error))?;
+            let config = Config::load_own(file).map_err(|error| unsound(&error))?;
             stats::path_beside(&config.member.socket)
         }
         (None, None) => stats::path_beside(socket),

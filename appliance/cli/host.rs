@@ -50,8 +50,15 @@ fn with_shortage(mut answer: Answer, config: &Config, root: &Path) -> Answer {
 
 /// Tells what this machine lacks for its member, and what a running member says of itself.
 pub(super) fn doctor(socket: &Path, file: &Path) -> Result<Answer, Fault> {
-    let config = Config::load(file).map_err(|error| unsound(&error))?;
-    let mut findings = host::examine(file, &config, Path::new("/"), clock::unix_ms());
+    let config = Config::load_own(file).map_err(|error| unsound(&error))?;
+    // The checks need only the member's own sections, so a fault in the shared sections is one finding among others.
+    let mut findings = Vec::from_iter(Config::load(file).err().map(|error| Finding {
+        check: "configuration",
+        verdict: Verdict::Fault,
+        what: error.to_string(),
+        remedy: format!("correct the file, then run: holdfast config check {}", file.display()),
+    }));
+    findings.extend(host::examine(file, &config, Path::new("/"), clock::unix_ms()));
     findings.extend(of_member(socket));
     let line = |it: &Finding| {
         let remedy =

@@ -95,7 +95,7 @@ fn everybody_has_new_ones(socket: &Path) -> Result<(), Fault> {
 
 /// Makes a stopped survivor the whole cluster.
 pub(super) fn force_quorum(arguments: &ForceArguments) -> Result<Answer, Fault> {
-    let config = Config::load(&arguments.config).map_err(|error| {
+    let config = Config::load_own(&arguments.config).map_err(|error| {
         Fault::failure(error, "correct the file; `holdfast config check` looks again")
     })?;
     if config.member.id != arguments.survivor {

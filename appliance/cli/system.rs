@@ -87,11 +87,9 @@ pub(super) fn run(
             let boot = Boot::of_this_machine().map_err(refused)?;
             system::previous(&boot, None).map_err(refused)?;
             // A daemon that does not run is of no use to the cluster, and is the usual reason for a rollback.
-            let config = Config::load(Path::new(CONFIGURATION));
-            let configured = config.as_ref().map_or(socket, |config| &config.member.socket);
-            let running = [socket, configured].into_iter().find(|socket| !is_down(socket));
+            let running = running_socket(socket, Path::new(CONFIGURATION)).filter(|_| !force);
             let status =
-                running.filter(|_| !force).map(member_status).transpose().map_err(unless_forced)?;
+                running.as_deref().map(member_status).transpose().map_err(unless_forced)?;
             status.as_ref().map_or(Ok(()), may_roll_back)?;
             let cluster_level = status.and_then(|status| Some(status.cluster?.level));
             let other = system::go_back(&boot, cluster_level).map_err(refused)?;
@@ -123,6 +121,12 @@ fn member_status(socket: &Path) -> Result<Status, Fault> {
         ResponseKind::Status(status) => Ok(*status),
         _ => Err(ask::misunderstood()),
     }
+}
+
+/// Returns the socket on which the daemon listens: the given socket, or the socket that the configuration file names.
+fn running_socket(socket: &Path, file: &Path) -> Option<PathBuf> {
+    let configured = Config::load_own(file).map(|config| config.member.socket);
+    std::iter::once(socket.to_owned()).chain(configured).find(|socket| !is_down(socket))
 }
 
 fn is_down(socket: &Path) -> bool {
@@ -283,6 +287,20 @@ mod tests {
         assert_eq!(states("holdfast-b+0-1.conf", true), ("trial".into(), false));
         assert_eq!(states("holdfast-b.conf", true), ("kept".into(), true));
         assert_eq!(states("holdfast-b+0-1.conf", false), ("given_up".into(), false));
+    }
+
+    #[test]
+    fn a_rollback_finds_a_custom_socket_although_a_key_file_was_deleted() {
+        let folder = tempfile::tempdir().unwrap();
+        let [file, given, custom] =
+            ["holdfast.toml", "given.sock", "custom.sock"].map(|name| folder.path().join(name));
+        let example = include_str!("../config/example.toml");
+        let text = example.replace("/run/holdfast/holdfast.sock", custom.to_str().unwrap());
+        std::fs::write(&file, text).unwrap();
+        assert!(Config::load(&file).is_err(), "road.psk does not exist");
+        assert_eq!(running_socket(&given, &file), None);
+        let _daemon = std::os::unix::net::UnixListener::bind(&custom).unwrap();
+        assert_eq!(running_socket(&given, &file), Some(custom));
     }
 
     #[test]

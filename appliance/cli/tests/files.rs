@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::config::Config;
+use crate::host::Verdict;
 use crate::stats::{Writer, path_beside};
 use crate::worker::PORT_LOSSES_LEN;
 use holdfast_datapath::{COUNTERS_LEN, Metric};
@@ -51,6 +52,49 @@ fn the_machine_is_told_what_a_configuration_wants_of_it() {
     let json = holdfast(&["host", "prepare", "--dry-run", "--config", &file, "--json"]).json();
     assert_eq!(keys(&json), ["done", "file", "steps"]);
     assert_eq!(json["done"], false);
+}
+
+/// Writes a configuration that names a key file that does not exist, and has its data directory in `folder`.
+fn configuration_with_deleted_key(folder: &Path) -> String {
+    configuration(folder, |text| {
+        assert!(text.contains("\"/var/lib/holdfast\""));
+        text.replace(&format!("psk = \"{SECRET}\""), "psk_file = \"deleted.psk\"")
+            .replace("/var/lib/holdfast", folder.to_str().unwrap())
+    })
+}
+
+#[test]
+fn doctor_reports_a_deleted_key_file_and_still_runs_its_checks() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = configuration_with_deleted_key(folder.path());
+    let socket = folder.path().join("member.sock");
+    let ran =
+        holdfast(&["doctor", "--config", &file, "--socket", socket.to_str().unwrap(), "--json"]);
+    assert_eq!(ran.exit, Exit::Degraded, "{}{}", ran.out, ran.complaints);
+    let json = ran.json();
+    assert!(json[0]["check"] == "configuration" && json[0]["verdict"] == Verdict::Fault.name());
+    assert!(json[0]["what"].as_str().unwrap().contains("deleted.psk"), "{json}");
+    assert_eq!(json[1]["check"], "certificates");
+}
+
+#[test]
+fn force_quorum_reads_the_log_although_a_key_file_was_deleted() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = configuration_with_deleted_key(folder.path());
+    let sure = "--i-know-the-others-are-dead";
+    let ran = holdfast(&["cluster", "force-quorum", "--config", &file, "--survivor", "1", sure]);
+    assert!(ran.complaints.contains("holds no log"), "{}", ran.complaints);
+}
+
+#[test]
+fn counters_are_read_although_a_key_file_was_deleted() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = configuration_with_deleted_key(folder.path());
+    let _segment = Writer::create(&path_beside(&folder.path().join("member.sock")), 1).unwrap();
+    for command in ["counters", "drop-reasons"] {
+        let ran = holdfast(&[command, "--config", &file]);
+        assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+    }
 }
 
 #[test]
