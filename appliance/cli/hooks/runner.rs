@@ -75,19 +75,24 @@ impl Running {
         let _gone = kill_process_group(Pid::from_child(&self.child), signal);
     }
 
-    /// Reaps the process and returns how it failed, if it did.
-    fn reap(mut self) -> Option<String> {
+    /// Reaps the process and returns how it failed, if it did, and whether that failure is tolerated.
+    fn reap(mut self) -> Option<(String, bool)> {
         if self.killed.is_some() {
             // Its children may have ignored SIGTERM.
             self.kill();
         }
-        let how = match (self.child.wait(), self.killed) {
+        let status = self.child.wait();
+        // A script that ends in `[ "$HOLDFAST_EVENT" = ownership_taken ] && ...` exits with 1 for every other role.
+        let is_tolerated = self.killed.is_none()
+            && ownership(&self.event) == Some(false)
+            && status.as_ref().is_ok_and(|status| status.code() == Some(1));
+        let how = match (status, self.killed) {
             (_, Some(reason)) => reason,
             (Ok(status), None) if status.success() => return None,
             (Ok(status), None) => format!("ended with {status}"),
             (Err(error), None) => error.to_string(),
         };
-        Some(format!("{how} at {}", self.event.event))
+        Some((format!("{how} at {}", self.event.event), is_tolerated))
     }
 }
 
@@ -187,13 +192,11 @@ impl Runner {
     fn reap(&mut self, program: &Path, lane: Lane) {
         let Some(hook) = self.hooks.get_mut(program) else { return };
         let Some(running) = hook.running.remove(&lane) else { return };
-        // A script that ends in `[ "$HOLDFAST_EVENT" = ownership_taken ] && ...` exits with 1 for every other role.
-        let may_fail = running.killed.is_none() && ownership(&running.event) == Some(false);
-        let failure = running.reap();
-        if let Some(how) = &failure {
+        let failure = running.reap().and_then(|(how, is_tolerated)| {
             log(&format!("{}: {how}", program.display()));
-        }
-        hook.queue.finish(clock::now(), lane, failure.filter(|_| !may_fail));
+            (!is_tolerated).then_some(how)
+        });
+        hook.queue.finish(clock::now(), lane, failure);
     }
 
     /// Kills the calls that are outdated or late, and starts those that are due.

@@ -268,7 +268,22 @@ fn an_ownership_hook_that_times_out_is_reported_until_it_succeeds() {
 }
 
 #[test]
-fn a_hook_that_exits_with_an_error_is_repeated_only_as_the_owner() {
+fn a_hook_that_fails_on_a_standby_is_reported_and_repeated_unless_it_exits_with_1() {
+    let fails = |how| format!("[ $HOLDFAST_EVENT != ownership_lost ] || [ -e works ] || {how}");
+    let [old, exits, dies] = ["exit 1", "exit 2", "kill -KILL $$"].map(fails);
+    let rig = Rig::start(&[("old", &old), ("exits", &exits), ("dies", &dies)], 3_600);
+    rig.emit(&["ownership_lost"]);
+    let problems = || rig.reports.recv_timeout(PATIENCE).unwrap().problems;
+    let failed = std::iter::repeat_with(problems).find(|problems| problems.len() >= 2).unwrap();
+    assert!(failed[0].what.starts_with("hook dies fails: ended with signal"), "{failed:?}");
+    assert_eq!(failed[1].what, "hook exits fails: ended with exit status: 2 at ownership_lost");
+    assert_eq!(failed.len(), 2);
+    fs::write(rig.folder.path().join("works"), "").unwrap();
+    while !problems().is_empty() {}
+}
+
+#[test]
+fn a_hook_that_exits_with_1_is_repeated_only_as_the_owner() {
     let old = r#"[ "$HOLDFAST_EVENT" = target_up ] && echo >pipe"#;
     let rig = Rig::start(&[("old", old)], 3_600);
     // An ordinary event waits for the first call for `state`, so that call has failed by now.
