@@ -24,12 +24,14 @@ SIGNATURE = "c386b570fc9a18d3d60f376588aca4676fcb09b0434ac404c22346a791514fbc"
 
 
 class Cloud(http.server.ThreadingHTTPServer):
-    """Metadata and API at once. `refusals` are answered first; `thief` takes the address back so many times."""
+    """Metadata and API at once. `refusals` are answered first; `thief` takes the address back so many times.
 
-    def __init__(self, refusals=(), thief=0):
+    With `stale`, the metadata lists the address even while another interface has it."""
+
+    def __init__(self, refusals=(), thief=0, stale=False):
         super().__init__(("127.0.0.1", 0), Answers)
         self.holder, self.refusals, self.thief, self.orders = OTHER, list(refusals), thief, []
-        self.others = {}
+        self.others, self.stale = {}, stale
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     @property
@@ -58,6 +60,7 @@ class Answers(http.server.BaseHTTPRequestHandler):
         station = "network/interfaces/macs/02:00:00:00:00:01/"
         inside = "network/interfaces/macs/02:00:00:00:00:02/"
         others = {own: "".join(f"\n{it}" for it, at in cloud.others.items() if at == own) for own in (OWN, INSIDE)}
+        is_listed = cloud.holder == OWN or cloud.stale
         known = {
             "placement/region": "eu-central-1",
             "iam/security-credentials/": "holdfast",
@@ -66,7 +69,7 @@ class Answers(http.server.BaseHTTPRequestHandler):
             f"{inside}interface-id": INSIDE,
             f"{inside}local-ipv4s": "10.0.2.7" + others[INSIDE],
             f"{station}interface-id": OWN,
-            f"{station}local-ipv4s": "10.0.1.7" + others[OWN] + (f"\n{ADDRESS}" if cloud.holder == OWN else ""),
+            f"{station}local-ipv4s": "10.0.1.7" + others[OWN] + (f"\n{ADDRESS}" if is_listed else ""),
         }
         if self.path.endswith("local-ipv4s") and cloud.holder == OWN and cloud.thief:
             cloud.thief, cloud.holder = cloud.thief - 1, OTHER
@@ -145,6 +148,11 @@ class Moves(unittest.TestCase):
         cloud = Cloud(thief=1)
         self.assertEqual(run(cloud)[0], 0)
         self.assertEqual((cloud.holder, len(cloud.orders)), (OWN, 2))
+
+    def test_the_address_is_requested_although_stale_metadata_lists_it(self) -> None:
+        for refusals in [[], [(503, "RequestLimitExceeded")]]:
+            cloud = Cloud(refusals, stale=True)
+            self.assertEqual((run(cloud)[0], cloud.holder, len(cloud.orders)), (0, OWN, len(refusals) + 1))
 
     def test_a_refusal_for_good_is_told(self):
         code, said = run(Cloud([(403, "UnauthorizedOperation")] * 9))
