@@ -213,6 +213,10 @@ fn wait_for_turn(path: &Path) -> Option<fs::File> {
             Err(fs::TryLockError::Error(_)) => break,
         }
     }
+    eprintln!(
+        "cannot lock {}; reserving hugepages without waiting for other processes",
+        path.display()
+    );
     None
 }
 
