@@ -16,6 +16,9 @@
 //! It waits no longer: if nobody else stands, an unprepared owner is better than none. With `n`
 //! full members left it stands `n` places later, 20 ms with the default timing and three members.
 //!
+//! A member whose election timed out stands behind all others, witnesses included, until a leader is known. Its link
+//! or disk may be too slow for it ever to win, and each of its requests for votes restarts the timers of the others.
+//!
 //! Where the leader's death is proved (`deaths`), the first in this order stands at once.
 //!
 //! None of this is a safeguard: whoever stands, [`lease`](crate::lease) holds.
@@ -24,6 +27,7 @@ use crate::config::RANK_MAX;
 use crate::replica::Replica;
 use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
+use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 impl Replica {
@@ -36,8 +40,17 @@ impl Replica {
         }
     }
 
+    /// Advances raft-rs by one tick, and notes an election that times out.
+    pub(crate) fn tick(&mut self) {
+        let was_candidate = self.node.raft.state == StateRole::Candidate;
+        self.node.tick();
+        self.election_timed_out |= was_candidate && self.node.raft.state == StateRole::PreCandidate;
+        self.stagger();
+    }
+
     /// Replaces the election timeout that raft-rs drew by the one of this member's rank.
     pub(crate) fn stagger(&mut self) {
+        self.election_timed_out &= self.leader().is_none();
         let ticks = self.config.timing.election_ticks_of(self.rank());
         let raft = &mut self.node.raft;
         raft.set_randomized_election_timeout(usize::try_from(ticks).unwrap_or(usize::MAX));
@@ -62,7 +75,9 @@ impl Replica {
             (false, false) => full,
             (true, _) => full.saturating_mul(2),
         };
-        (places_ahead.saturating_add(before) as u64).min(RANK_MAX)
+        // A full member has a place as a fit one and a place as an unfit one; a witness has one.
+        let all_places = if self.election_timed_out { full + left().count() } else { 0 };
+        (all_places.saturating_add(places_ahead).saturating_add(before) as u64).min(RANK_MAX)
     }
 
     /// Whether this member may ask for votes outside of its ticks, which see to the same.

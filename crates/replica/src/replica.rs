@@ -106,6 +106,8 @@ pub struct Replica {
     pub(crate) snapshot_has_members: bool,
     /// Whether this member could serve at once, by its own account.
     pub(crate) fit: bool,
+    /// Whether an election of this member has timed out since it last knew a leader.
+    pub(crate) election_timed_out: bool,
     /// Whether it has committed entries that its leader has not; see [`astray`](crate::astray).
     pub(crate) astray: bool,
     /// Whether the log has named this process.
@@ -166,6 +168,7 @@ impl Replica {
             others_due: true,
             tending: None,
             fit: true,
+            election_timed_out: false,
             astray: false,
             was_told: false,
             displaced: 0,
@@ -378,8 +381,7 @@ impl Replica {
         let waits = elects_itself && self.writes.are_pending();
         if !self.writes.snapshot_pending() && !waits {
             for _ in 0..overdue.min(OVERDUE_TICKS_MAX) {
-                self.node.tick();
-                self.stagger();
+                self.tick();
             }
         }
         self.retry_snapshots(now);

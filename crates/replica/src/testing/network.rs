@@ -60,6 +60,8 @@ pub struct Network {
     pub(super) nodes: BTreeMap<MemberId, Node>,
     pub(super) founders: Vec<MemberId>,
     cut: BTreeSet<(MemberId, MemberId)>,
+    /// The extra delay of every message to or from a member.
+    slow_links_ns: BTreeMap<MemberId, u64>,
     connections: Connections,
     pub(super) hashes: BTreeMap<u64, u64>,
     /// A disk went back: what was committed may be lost, and another history have begun.
@@ -90,6 +92,7 @@ impl Network {
             nodes: BTreeMap::new(),
             founders: (1..=members).map(MemberId).collect(),
             cut: BTreeSet::new(),
+            slow_links_ns: BTreeMap::new(),
             connections: Connections::default(),
             hashes: BTreeMap::new(),
             went_back: false,
@@ -161,6 +164,11 @@ impl Network {
     /// Nothing passes from one member to another; the way back is not touched.
     pub fn cut_one_way(&mut self, from: MemberId, to: MemberId) {
         self.cut.insert((from, to));
+    }
+
+    /// Delays every message to or from a member.
+    pub fn slow_down_link(&mut self, id: MemberId, delay_us: u64) {
+        self.slow_links_ns.insert(id, delay_us * 1_000);
     }
 
     /// Everything passes again.
@@ -477,6 +485,8 @@ impl Network {
     fn carry(&mut self, connection: Connection, message: Event) {
         let (low, high) = self.conditions.delay_us;
         let mut at = self.now_ns + self.prng.between(low * 1_000, high * 1_000);
+        let (from, to, _) = connection;
+        at += [from, to].iter().filter_map(|id| self.slow_links_ns.get(id)).sum::<u64>();
         if let Some(conditions) = self.conditions.connections {
             let lost = self.prng.chance(conditions.held_up_per_mille);
             let held_up_ns = if lost { conditions.held_up_us * 1_000 } else { 0 };

@@ -157,6 +157,24 @@ fn a_member_that_knows_it_is_behind_lets_the_others_stand() {
     }
 }
 
+/// The slow member has the first place, and the other two are unfit and wait longer than it takes to ask them again.
+#[test]
+fn a_member_too_slow_to_win_an_election_does_not_keep_the_others_from_standing() {
+    for seed in 0..40 {
+        let mut network = owned_by(TWO, 3, seed, Conditions::default());
+        network.isolate(TWO);
+        network.slow_down_link(ONE, 19_000 + seed * 200);
+        set_fit(&mut network, TWO, false);
+        set_fit(&mut network, THREE, false);
+        network.run_for_ms(300);
+        network.heal();
+        let has_leader = |network: &Network| {
+            network.members().iter().any(|id| network.replica(*id).unwrap().is_leader())
+        };
+        network.run_until("a leader", 300, has_leader);
+    }
+}
+
 #[test]
 fn fit_or_not_changing_all_the_time_costs_no_leader_and_no_law() {
     for seed in 0..30 {
