@@ -495,8 +495,9 @@ pub const HEALTH_PROBES_RECOVERED: u32 = 6;
 /// The same for probes to hosts, which are sent less often. Recovery takes about as long as with members.
 pub const HEALTH_HOST_PROBES_RECOVERED: u32 = 3;
 
-/// Probes in a row that another member must have had answered before loss is blamed on this one.
-pub const HEALTH_PROBES_CLEAN: u32 = 16;
+/// Probes that a port must lose on an average path while another member loses none on its best one. If both ports
+/// were equally lossy, that would happen about once in 1000 comparisons, so most other members must confirm it.
+pub const HEALTH_LOSS_EVIDENCE: usize = 7;
 
 /// The share of lost probes from which a port is lossy.
 pub const HEALTH_LOSS_PERCENT: usize = 10;

@@ -38,6 +38,20 @@ fn a_lucky_path_to_hosts_does_not_hide_a_lossy_port() {
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
+/// All five members lost 26 % of their incoming frames, and one of them had a few replies in a row by chance.
+#[test]
+fn a_lucky_member_does_not_get_the_ownership_when_all_lose_frames() {
+    let outcome = run(&Plan::new(9_500_116).keep(&[]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}
+
+/// The owner's link was too slow to win an election, and its requests for votes kept the others from standing.
+#[test]
+fn a_member_with_a_slow_link_does_not_block_elections() {
+    let outcome = run(&Plan::new(9_500_454).keep(&[]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}
+
 /// A member was stopped when its file was put right, and went on with the old one.
 #[test]
 fn a_file_that_was_put_right_counts_for_a_stopped_member_too() {

@@ -69,7 +69,10 @@ impl PartialFailure {
         let three_or_five = pick(random, S::Three, [S::Three, S::Five]);
         let (shape, trouble) = match random.below(12) {
             0..=2 => (any_shape, port(Damage::Loss(1_000))),
-            3..=4 => (three_or_five, port(Damage::Loss(250 + random.below(400)))),
+            3..=4 => {
+                let least = if directions == Directions::Both { 150 } else { 250 };
+                (three_or_five, port(Damage::Loss(least + random.below(650 - least))))
+            }
             5 => (three_or_five, port(Damage::Delay(150_000 + random.below(500_000)))),
             6 => (three_or_five, port(Damage::LargerThan(600 + random.below(900) as usize))),
             7 => (any_shape, port(Damage::MembersOnly)),

@@ -231,8 +231,7 @@ impl Reach {
             let streaks = others.iter().filter_map(|answers| answers.get(at).copied().flatten());
             self.judge_silence(scope, &streaks.collect::<Vec<_>>());
         }
-        let streaks: Vec<_> = others.iter().filter_map(|[all, ..]| *all).collect();
-        self.judge_loss(now.minus_ms(loss_window_ms), &streaks);
+        self.judge_loss(now.minus_ms(loss_window_ms), others);
     }
 
     fn judge_silence(&mut self, scope: Scope, others: &[Streak]) {
@@ -266,7 +265,7 @@ impl Reach {
         }
     }
 
-    fn judge_loss(&mut self, window: Nanos, others: &[Streak]) {
+    fn judge_loss(&mut self, window: Nanos, others: &[Answers]) {
         let fault = Fault::Lossy(self.side);
         // Hosts are probed seldom and may lose nothing by chance, so they count only where few members can be asked.
         let is_decided_by_members = self.expected(Scope::Large).count() > 1;
@@ -283,17 +282,38 @@ impl Reach {
         if !is_everywhere || gaps_again == 0 {
             return self.faults.set(fault, false);
         }
-        let lost_at = || self.expected(Scope::All).flat_map(|track| track.lost_after(window));
-        let first_lost = lost_at().min().unwrap_or(window);
-        let is_clean = |streak: &Streak| {
-            streak.count >= limits::HEALTH_PROBES_CLEAN
-                && streak.since <= first_lost
-                && lost_at().filter(|sent| *sent <= streak.latest).count() * 2 > lost
-        };
         let is_much = lost * 100 >= (lost + answered) * limits::HEALTH_LOSS_PERCENT
             && gaps_again >= limits::HEALTH_LOSS_GAPS;
-        if is_much && others.iter().any(is_clean) && !mutated(Mutation::LossIgnored) {
+        if is_much && self.is_worse_than(others) && !mutated(Mutation::LossIgnored) {
             self.faults.set(fault, true);
         }
+    }
+
+    /// Returns whether the other members have lost so much less than this port that chance does not explain it.
+    ///
+    /// A streak of another member is evidence by the number of probes that this port lost meanwhile on a path of the
+    /// same kind. Hosts are probed much less often than members, so the two kinds must not be compared with each other.
+    fn is_worse_than(&self, others: &[Answers]) -> bool {
+        let evidence = |[all, hosts, large]: &Answers| {
+            let members = large.or(all.filter(|_| all != hosts));
+            self.lost_during(members, |path| path != Path::Hosts)
+                + self.lost_during(*hosts, |path| path == Path::Hosts)
+        };
+        let strong = others.iter().map(evidence).filter(|it| *it >= limits::HEALTH_LOSS_EVIDENCE);
+        strong.sum::<usize>() >= (others.len() / 2 + 1) * limits::HEALTH_LOSS_EVIDENCE
+    }
+
+    /// Returns how many probes an average one of the chosen paths lost during another member's streak.
+    fn lost_during(&self, streak: Option<Streak>, is_chosen: impl Fn(Path) -> bool) -> usize {
+        let Some(Streak { since, latest, .. }) = streak else { return 0 };
+        let (mut lost, mut paths) = (0, 0);
+        for (_, track) in self.tracks.iter().filter(|(path, _)| is_chosen(**path)) {
+            // A dead path says nothing about the rate of loss.
+            if track.should_answer() && track.tally(since).answered > 0 {
+                lost += track.lost_after(since).filter(|sent| *sent <= latest).count();
+                paths += 1;
+            }
+        }
+        lost.checked_div(paths).unwrap_or(0)
     }
 }
