@@ -117,6 +117,29 @@ fn a_peer_that_opens_connections_without_end_evicts_only_its_own() {
 }
 
 #[test]
+fn a_small_peer_evicts_no_established_connection_of_large_peers() {
+    let targets_after = |flood: &[u8]| {
+        let mut bench = Bench::new();
+        let mut peers: Vec<_> = (1..10).map(|it| Tunnel::open(&mut bench, it, it.into())).collect();
+        let (sites, small) = peers.split_at_mut(3);
+        sites.iter_mut().for_each(|site| drop(site.send_all(&mut bench, 1..301, HANDSHAKE)));
+        small.iter_mut().for_each(|peer| drop(peer.send_all(&mut bench, 1..2, HANDSHAKE)));
+        if !flood.is_empty() {
+            small[0].send_all(&mut bench, FLOOD, flood);
+        }
+        drain_target_3(&mut bench);
+        let next = |site: &mut Tunnel| site.send_all(&mut bench, 1..301, &[FLAG_ACK]);
+        sites.iter_mut().flat_map(next).collect::<Vec<_>>()
+    };
+    let undisturbed = targets_after(&[]);
+    assert!(undisturbed.contains(&target_mac(3)));
+    for flood in [HANDSHAKE, &[FLAG_SYN]] {
+        let moved = undisturbed.iter().zip(targets_after(flood)).filter(|(one, two)| *one != two);
+        assert_eq!(moved.count(), 0, "{flood:?}");
+    }
+}
+
+#[test]
 fn a_new_connection_on_the_port_of_a_closed_one_avoids_a_draining_target() {
     let mut bench = Bench::new();
     let mut tunnel = Tunnel::open(&mut bench, 1, 1);

@@ -1,9 +1,10 @@
 //! The choice of the flow that gives way when a set of the flow table is full.
 //!
 //! 1. Brief flows go first, whichever peer they belong to.
-//! 2. Otherwise a peer takes a slot from a peer that holds more than an equal share of the table and more than twice as
-//!    many slots as itself. A peer cannot keep the others out by filling the table first.
-//! 3. Otherwise a peer replaces one of its own flows. Only an established connection replaces an established connection.
+//! 2. Otherwise a stream goes: one of the same peer, or of a peer that holds more than an equal share of the table and
+//!    more than twice as many slots as the newcomer's peer.
+//! 3. Otherwise an established connection replaces another one of the same peer. It replaces one of another peer only
+//!    if that peer holds more than half of the table, because a peer must not keep all others out by filling it first.
 //! 4. Otherwise the new flow is forwarded without being remembered.
 
 use super::{Role, WAYS};
@@ -82,14 +83,15 @@ impl Shares {
             let own = self.held(peer);
             let equal_share = self.slots / (self.peers + usize::from(own == 0)).max(1);
             let may_evict = |flow: &Resident| {
-                if flow.peer == peer {
-                    flow.worth < Worth::Established || role == Role::Continues
+                let (is_own, held) = (flow.peer == peer, self.held(flow.peer));
+                if flow.worth == Worth::Established {
+                    role == Role::Continues && (is_own || held > (self.slots / 2).max(2 * own))
                 } else {
-                    self.held(flow.peer) > equal_share.max(2 * own)
+                    is_own || held > equal_share.max(2 * own)
                 }
             };
             let allowed = all().filter(|(_, flow)| may_evict(flow));
-            allowed.max_by_key(|(_, flow)| (self.held(flow.peer), Reverse(flow.worth), flow.idle))
+            allowed.max_by_key(|(_, flow)| (Reverse(flow.worth), self.held(flow.peer), flow.idle))
         });
         victim.map(|(way, flow)| (way, flow.worth))
     }
