@@ -247,18 +247,32 @@ impl OwnProof {
         made: Option<&Signature>,
         chain: &mut Chain,
     ) -> Result<(), Stop> {
-        let Means::Certificate(credential, hashes) = &self.by else {
-            return self.append_auth(signed, chain).map_err(|refusal| (FAILED, refusal).into());
-        };
-        let signed = signed.whole();
-        let Some(made) = made.filter(|it| it.credential == *credential && it.signed == signed)
-        else {
-            let work = Work::Sign { credential: Arc::clone(credential), hashes: *hashes, signed };
-            return Err(Stop::Needs(Box::new(work)));
-        };
+        let auth = self.auth(signed, made).map_err(Stop::Needs)?;
         self.append_certificates(chain);
-        push_auth(made.auth.as_ref().ok_or((FAILED, Refusal::NoCredential))?, chain);
+        push_auth(&auth.ok_or((FAILED, Refusal::NoCredential))?, chain);
         Ok(())
+    }
+
+    /// Returns the data of AUTH, or `None` if signing failed. Asks for a job unless `made` is the signature that is needed.
+    pub(crate) fn auth(
+        &self,
+        signed: &SignedOctets<'_>,
+        made: Option<&Signature>,
+    ) -> Result<Option<AuthData>, Box<Work>> {
+        match &self.by {
+            Means::Key(psk) => {
+                let data = signed.mac(psk).as_bytes().to_vec();
+                Ok(Some(AuthData { method: METHOD_SHARED_KEY, data }))
+            }
+            Means::Certificate(credential, hashes) => {
+                let (credential, hashes, signed) =
+                    (Arc::clone(credential), *hashes, signed.whole());
+                match made.filter(|it| it.credential == credential && it.signed == signed) {
+                    Some(made) => Ok(made.auth.clone()),
+                    None => Err(Box::new(Work::Sign { credential, hashes, signed })),
+                }
+            }
+        }
     }
 
     /// Appends CERT payloads, our own certificate first; none where a key proves us.
@@ -270,28 +284,9 @@ impl OwnProof {
             }
         }
     }
-
-    /// Appends AUTH alone, where something stands between it and the certificates.
-    pub(crate) fn append_auth(
-        &self,
-        signed: &SignedOctets<'_>,
-        chain: &mut Chain,
-    ) -> Result<(), Refusal> {
-        let auth = match &self.by {
-            Means::Key(psk) => {
-                AuthData { method: METHOD_SHARED_KEY, data: signed.mac(psk).as_bytes().to_vec() }
-            }
-            Means::Certificate(credential, hashes) => {
-                let signature = credential.sign(*hashes, &signed.whole());
-                signature.map_err(|_| Refusal::NoCredential)?
-            }
-        };
-        push_auth(&auth, chain);
-        Ok(())
-    }
 }
 
-fn push_auth(auth: &AuthData, chain: &mut Chain) {
+pub(crate) fn push_auth(auth: &AuthData, chain: &mut Chain) {
     chain.push(PayloadType::AUTH, [&[auth.method, 0, 0, 0], auth.data.as_slice()].concat());
 }
 

@@ -24,6 +24,8 @@ use crate::fragment::{Fragment, Reassembly};
 use crate::half_open::{HalfOpen, HalfOpenTable};
 use crate::init::plain_message;
 use crate::initiate::{Initiation, LATE_MS, Stage};
+use crate::initiate_jobs::InitResults;
+use crate::job::Work;
 use crate::lease::Leases;
 use crate::protect::DirectionKeys;
 use crate::ready::Step;
@@ -92,6 +94,9 @@ pub struct Ike {
     pub(crate) offloads_jobs: bool,
     /// The number of jobs that were handed out and whose results have not come back.
     pub(crate) running_jobs: usize,
+    /// The queued jobs of [`initiations`](Self::initiations), at most one for each, with their tickets.
+    pub(crate) initiator_jobs: VecDeque<(IkeSpi, u64, Box<Work>)>,
+    pub(crate) last_ticket: u64,
     /// The IKE SA of every Child SA; SPIs reserved for exchanges under way included.
     pub(crate) child_owners: BTreeMap<Spi, IkeSpi>,
     /// The inner addresses that peers have for themselves.
@@ -171,6 +176,8 @@ impl Ike {
             login_writes: crate::eap::login_writes(),
             offloads_jobs: false,
             running_jobs: 0,
+            initiator_jobs: VecDeque::new(),
+            last_ticket: 0,
             child_owners: BTreeMap::new(),
             holdings: Holdings::default(),
             leases: Leases::default(),
@@ -463,6 +470,7 @@ impl Ike {
     /// longer than a lease lasts.
     #[must_use = "to be dropped where there is time"]
     pub fn clear(&mut self) -> impl Send + use<> {
+        self.initiator_jobs.clear();
         let half_open = (take(&mut self.initiations), take(&mut self.initiation_timers));
         let departed = (take(&mut self.departed), take(&mut self.departed_until));
         let leases = take(&mut self.leases);
@@ -596,7 +604,8 @@ impl Ike {
             return self.counters.count(Refusal::Malformed);
         };
         if header.exchange == ExchangeType::IkeSaInit {
-            return self.handle_init_response(now, datagram, (&header, &outer));
+            let results = InitResults::default();
+            return self.handle_init_response(now, datagram, (&header, &outer), results);
         }
         if let Some(mut sa) = self.sas.remove(&own) {
             let fate = if !sa.fits(&header) {

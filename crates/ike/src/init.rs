@@ -160,7 +160,7 @@ impl Ike {
             return;
         }
         let private = PrivateKey::generate(suite.group, &mut self.random);
-        let work = Work::Agree { private, public: request.ke.public.to_vec() };
+        let work = Work::Agree { private: private.into(), public: request.ke.public.to_vec() };
         let (datagram, spi_i) = (datagram.clone(), header.spi_i);
         let init = PendingInit { datagram, spi_i, suite, number, source, until: now };
         let spi_r = self.draw_ike_spi();

@@ -11,10 +11,12 @@
 //! committed before it leaves: a successor repeats the identical request and carries on.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use holdfast_crypto::{Group, PrivateKey};
 use holdfast_ipsec::{Selectors, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
+use holdfast_pki::AuthData;
 
 use crate::Refusal;
 use crate::algorithm::{IkeSuite, choose_ike};
@@ -25,9 +27,11 @@ use crate::codec::{
     emit_selectors,
 };
 use crate::config::{Connection, Identity};
-use crate::credentials::OwnProof;
+use crate::credentials::{OwnProof, push_auth};
 use crate::fragment::Reassembly;
 use crate::init::{InitExtras, plain_message};
+use crate::initiate_jobs::{InitResults, Response, Waiting};
+use crate::job::Work;
 use crate::keys::{IkeKeys, Nonces, skeyseed};
 use crate::nat::Nat;
 use crate::protect::{DirectionKeys, IvSource};
@@ -79,6 +83,7 @@ pub(crate) struct Initiation {
     pub(crate) at: Nanos,
     /// It is not to be. Should the peer make it yet, it is closed there.
     pub(crate) given_up: bool,
+    pub(crate) waiting: Option<Box<Waiting>>,
 }
 
 impl Initiation {
@@ -138,7 +143,7 @@ pub(crate) enum Stage {
 #[derive(Debug)]
 pub(crate) struct Init {
     nonce: Vec<u8>,
-    private: PrivateKey,
+    private: Arc<PrivateKey>,
     cookie: Option<Vec<u8>>,
     request: Vec<u8>,
     detours: u8,
@@ -240,7 +245,7 @@ impl Ike {
         let group = group.ok_or(IkeError::CannotBegin("its connection has no proposal"))?;
         let spi = self.draw_ike_spi();
         let nonce = self.draw_nonce();
-        let private = PrivateKey::generate(group, &mut self.random);
+        let private = PrivateKey::generate(group, &mut self.random).into();
         let path = Path { local: dial.local, local_port: dial.local_port, remote: dial.peer };
         let (cookie, request) = (None, Vec::new());
         let mut init = Init { nonce, private, cookie, request, detours: 0, refused: None };
@@ -248,10 +253,10 @@ impl Ike {
         self.counters.begun += 1;
         let at = now.plus_ms(self.config.retransmit.wait_ms(0).unwrap_or_default());
         let stage = Stage::Init(Box::new(init));
-        self.put_initiation(
-            spi,
-            Initiation { dial, asked_for: None, key, path, stage, attempt: 0, at, given_up: false },
-        );
+        let (asked_for, attempt, given_up, waiting) = (None, 0, false, None);
+        let begun =
+            Initiation { dial, asked_for, key, path, stage, attempt, at, given_up, waiting };
+        self.put_initiation(spi, begun);
         self.flush(now);
         Ok(())
     }
@@ -325,20 +330,32 @@ impl Ike {
         now: Nanos,
         datagram: &Datagram,
         (header, outer): (&Header, &Contents<'_>),
+        results: InitResults,
     ) {
         let spi = IkeSpi(header.spi_i);
         let expected = header.message_id == 0 && !header.from_initiator;
-        let Some(mut begun) = self.take_initiation(spi).filter(|_| expected) else {
+        let Some(mut begun) = expected.then(|| self.take_initiation(spi)).flatten() else {
             return self.counters.count(Refusal::UnexpectedResponse);
         };
         let lacks_credential = self.lacks_credential(now, &begun.dial.connection, outer);
-        if let Stage::Init(init) = &mut begun.stage {
+        if let Stage::Init(init) = &mut begun.stage
+            && begun.waiting.is_none()
+        {
             if header.spi_r == 0 {
                 self.take_detour(spi, (&begun.dial, begun.path), init, outer);
             } else if lacks_credential {
                 self.counters.count(Refusal::NoCredential);
                 init.refused = Some(Refusal::NoCredential);
-            } else if let Some(auth) = self.agree_init(now, &begun, (datagram, header, outer)) {
+            } else if let Some(auth) =
+                self.agree_init(now, &begun, (datagram, header, outer), &results)
+            {
+                let auth = match auth {
+                    Ok(auth) => auth,
+                    Err(work) => {
+                        let response = Response::Init(datagram.clone(), results);
+                        return self.wait_for_job(spi, begun, response, work);
+                    }
+                };
                 let port = self.config.nat_traversal_port;
                 begun.path = after_nat_detection(begun.path, auth.nat, port);
                 self.step.datagrams.extend(begun.path.carry(&auth.messages));
@@ -350,7 +367,7 @@ impl Ike {
                 self.counters.count(Refusal::BadResponse);
             }
         } else {
-            // Our IKE_AUTH request is under way: this is a repetition.
+            // An earlier response is being used, so this is a repetition.
             self.counters.count(Refusal::UnexpectedResponse);
         }
         self.put_initiation(spi, begun);
@@ -375,7 +392,7 @@ impl Ike {
         if let Some(cookie) = contents.notify(NotifyType::COOKIE) {
             init.cookie = Some(cookie.data.to_vec());
         } else if let Some(group) = group.filter(|group| *group != init.private.group()) {
-            init.private = PrivateKey::generate(group, &mut self.random);
+            init.private = PrivateKey::generate(group, &mut self.random).into();
         } else {
             if contents.notify(NotifyType::NO_PROPOSAL_CHOSEN).is_some() {
                 init.refused = Some(Refusal::NoProposal);
@@ -391,13 +408,14 @@ impl Ike {
         proposals.is_some_and(|all| all.iter().any(|proposal| proposal.groups.contains(&group)))
     }
 
-    /// The peer chose: derives the keys and prepares IKE_AUTH.
+    /// Derives the keys and prepares IKE_AUTH, or returns the job that must run first. Returns `None` for a bad response.
     fn agree_init(
         &mut self,
         now: Nanos,
         begun: &Initiation,
         (datagram, header, contents): (&Datagram, &Header, &Contents<'_>),
-    ) -> Option<Auth> {
+        results: &InitResults,
+    ) -> Option<Result<Auth, Box<Work>>> {
         let Stage::Init(init) = &begun.stage else { return None };
         if contents.unknown_critical.is_some() {
             return None;
@@ -415,11 +433,26 @@ impl Ike {
         if !exact || suite.group != group || ke.group != group.transform_id() {
             return None;
         }
-        let shared = init.private.agree(ke.public).ok()?;
         let nonce_r = contents.nonce().ok()?.to_vec();
+        let Some(shared) = &results.shared else {
+            let private = Arc::clone(&init.private);
+            return Some(Err(Box::new(Work::Agree { private, public: ke.public.to_vec() })));
+        };
         let nonces = Nonces { i: &init.nonce, r: &nonce_r };
-        let seed = skeyseed(suite.prf, nonces, &shared);
+        let seed = skeyseed(suite.prf, nonces, shared);
         let keys = IkeKeys::derive(&suite, &seed, nonces, header.spi_i, header.spi_r).ok()?;
+        let signed = SignedOctets {
+            prf: suite.prf,
+            p: &keys.pi,
+            message: &init.request,
+            nonce: &nonce_r,
+            id: &own.identity.emit(),
+            intermediate: &[],
+        };
+        let proof = match own.auth(&signed, results.signature.as_ref()) {
+            Ok(proof) => proof?,
+            Err(work) => return Some(Err(work)),
+        };
         let local = self.config.local_end(begun.path);
         let inbound = self.draw_spi_of_ways(&connection);
         let inbound = inbound.unwrap_or_else(|| self.draw_spi());
@@ -442,9 +475,9 @@ impl Ike {
             (&begun.dial, begun.path),
             (&connection, &own),
             &mut auth,
-            (header, init),
+            (header, &proof),
         )?;
-        Some(auth)
+        Some(Ok(auth))
     }
 
     fn auth_request(
@@ -452,20 +485,11 @@ impl Ike {
         (dial, path): (&Dial, Path),
         (connection, own): (&Connection, &OwnProof),
         auth: &mut Auth,
-        (header, init): (&Header, &Init),
+        (header, proof): (&Header, &AuthData),
     ) -> Option<Vec<Vec<u8>>> {
-        let id = own.identity.emit();
-        let signed = SignedOctets {
-            prf: auth.suite.prf,
-            p: &auth.keys.pi,
-            message: &init.request,
-            nonce: &auth.nonce_r,
-            id: &id,
-            intermediate: &[],
-        };
         let mut chain = Chain::new();
         // In the order of section 1.2 and appendix C.2.
-        chain.push(PayloadType::ID_I, id.clone());
+        chain.push(PayloadType::ID_I, own.identity.emit());
         own.append_certificates(&mut chain);
         if self.is_first_contact(dial.peer.ip()) {
             chain.notify(&Notify::new(NotifyType::INITIAL_CONTACT, &[]));
@@ -476,7 +500,7 @@ impl Ike {
         if let Some(identity) = &dial.identity {
             chain.push(PayloadType::ID_R, identity.emit());
         }
-        own.append_auth(&signed, &mut chain).ok()?;
+        push_auth(proof, &mut chain);
         connection.sync_support().append(&mut chain);
         if connection.transport && self.is_between_hosts(&dial.selectors, path) {
             use_transport(&mut chain);

@@ -4,12 +4,13 @@ use holdfast_ipsec::{ChildSaParameters, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 
 use crate::algorithm::{ChildRequest, ChildSuite, choose_child};
-use crate::auth::{Authenticated, SignedOctets};
+use crate::auth::{Authenticated, FAILED, SignedOctets, Stop};
 use crate::behind::Footing;
 use crate::codec::{Chain, Contents, ExchangeType, Header, Malformed, Notify, NotifyType};
 use crate::config::{Connection, Identity};
 use crate::credentials::PeerProof;
 use crate::initiate::{Auth, Initiation, Stage};
+use crate::initiate_jobs::{AuthResponse, Response};
 use crate::keys::{ChildKeys, Nonces};
 use crate::protect::{DirectionKeys, IvSource};
 use crate::sa::{IkeSa, Path, Phase, Seed, Task};
@@ -35,6 +36,7 @@ impl Ike {
         let mut opened = None;
         if let Stage::Auth(auth) = &mut begun.stage
             && expected
+            && begun.waiting.is_none()
             && auth.spi_r == header.spi_r
         {
             let keys = DirectionKeys::new(&auth.suite, &auth.keys, false);
@@ -45,14 +47,42 @@ impl Ike {
             self.counters.count(Refusal::UnexpectedResponse);
         }
         let Some((first, content)) = opened else { return self.put_initiation(spi, begun) };
-        match Contents::parse(first, &content, 0) {
-            Ok(contents) if begun.given_up => {
-                self.close_late(now, spi, &begun, (datagram, &contents));
+        let response =
+            AuthResponse { datagram: datagram.clone(), first, content, verdicts: Vec::new() };
+        self.judge_auth_response(now, spi, begun, response);
+    }
+
+    /// Verifies the peer's proof and acts on it, unless a job must run first.
+    pub(crate) fn judge_auth_response(
+        &mut self,
+        now: Nanos,
+        spi: IkeSpi,
+        begun: Initiation,
+        response: AuthResponse,
+    ) {
+        let contents = Contents::parse(response.first, &response.content, 0).ok();
+        let contents = contents.filter(|it| begun.given_up || it.unknown_critical.is_none());
+        let (Some(contents), Stage::Auth(auth)) = (contents, &begun.stage) else {
+            return self.give_up(spi, begun, Refusal::BadResponse);
+        };
+        let proof = self.connection(&begun.dial.connection).map(|connection| {
+            let wanted = begun.dial.identity.as_ref();
+            verify(auth, &connection, wanted, (&response, &contents, self.unix_s(now)))
+        });
+        let proof = match proof {
+            None => Err(Refusal::UnknownIdentity),
+            Some(Ok(proven)) => Ok(proven),
+            Some(Err(Stop::Refused((_, refusal)))) => Err(refusal),
+            Some(Err(Stop::Needs(work))) => {
+                drop(contents);
+                return self.wait_for_job(spi, begun, Response::Auth(response), work);
             }
-            Ok(contents) if contents.unknown_critical.is_none() => {
-                self.conclude(now, spi, begun, (datagram, &contents));
-            }
-            _ => self.give_up(spi, begun, Refusal::BadResponse),
+        };
+        let message = (&response.datagram, &contents);
+        if begun.given_up {
+            self.close_late(now, spi, &begun, message, proof.ok().map(|(proof, _)| proof));
+        } else {
+            self.conclude(now, spi, begun, message, proof);
         }
     }
 
@@ -63,13 +93,10 @@ impl Ike {
         spi: IkeSpi,
         begun: &Initiation,
         (datagram, contents): (&Datagram, &Contents<'_>),
+        proof: Option<Authenticated>,
     ) {
         let Stage::Auth(auth) = &begun.stage else { return };
-        let unix_s = self.unix_s(now);
-        let proof = self.connection(&begun.dial.connection).and_then(|connection| {
-            verify(auth, &connection, begun.dial.identity.as_ref(), (contents, unix_s)).ok()
-        });
-        let Some((proof, _)) = proof else {
+        let Some(proof) = proof else {
             self.tell_unproven(spi, auth, (datagram, contents));
             return self.forget_begun(spi, begun);
         };
@@ -91,13 +118,12 @@ impl Ike {
         spi: IkeSpi,
         begun: Initiation,
         (datagram, contents): (&Datagram, &Contents<'_>),
+        proof: Result<(Authenticated, usize), Refusal>,
     ) {
         let Some(connection) = self.connection(&begun.dial.connection) else {
             return self.give_up(spi, begun, Refusal::UnknownIdentity);
         };
         let Stage::Auth(auth) = &begun.stage else { return };
-        let wanted = begun.dial.identity.as_ref();
-        let proof = verify(auth, &connection, wanted, (contents, self.unix_s(now)));
         let (proof, key) = match proof {
             Ok(proven) => proven,
             Err(unproven) => {
@@ -271,14 +297,15 @@ fn verify(
     auth: &Auth,
     connection: &Connection,
     wanted: Option<&Identity>,
-    (contents, unix_s): (&Contents<'_>, u64),
-) -> Result<(Authenticated, usize), Refusal> {
-    let unproven = |_| Refusal::AuthenticationFailed;
+    (response, contents, unix_s): (&AuthResponse, &Contents<'_>, u64),
+) -> Result<(Authenticated, usize), Stop> {
+    let failed = (FAILED, Refusal::AuthenticationFailed);
+    let unproven = |_| failed;
     let id = contents.id_r().map_err(unproven)?;
     let identity = Identity::parse(id).map_err(unproven)?;
     let meant = |wanted: &Identity| *wanted == identity;
     if !wanted.is_none_or(meant) || !connection.remote_identity.as_ref().is_none_or(meant) {
-        return Err(Refusal::AuthenticationFailed);
+        return Err(failed.into());
     }
     let signed = SignedOctets {
         prf: auth.suite.prf,
@@ -289,7 +316,12 @@ fn verify(
         intermediate: &[],
     };
     let peer = PeerProof::of(contents, &identity, signed, unix_s).map_err(unproven)?;
-    Authenticated::verify(connection, &mut peer.ok_or(Refusal::AuthenticationFailed)?)
+    let mut peer = peer.ok_or(failed)?;
+    peer.verdicts.clone_from(&response.verdicts);
+    if let Some(work) = peer.missing_work(connection) {
+        return Err(Stop::Needs(Box::new(work)));
+    }
+    Authenticated::verify(connection, &mut peer).map_err(|refusal| (FAILED, refusal).into())
 }
 
 fn refusal_of(contents: &Contents<'_>) -> Refusal {

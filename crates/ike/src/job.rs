@@ -42,6 +42,8 @@ pub(crate) const fn cost_of(group: Group) -> u32 {
 #[derive(Debug)]
 pub struct Job {
     ike: IkeSpi,
+    /// Set if we are the initiator; see [`crate::initiate_jobs`].
+    ticket: Option<u64>,
     work: Box<Work>,
 }
 
@@ -49,13 +51,14 @@ pub struct Job {
 #[derive(Debug)]
 pub struct JobResult {
     ike: IkeSpi,
+    ticket: Option<u64>,
     output: Box<Output>,
 }
 
 #[derive(Debug)]
 pub(crate) enum Work {
     /// The key exchange of IKE_SA_INIT.
-    Agree { private: PrivateKey, public: Vec<u8> },
+    Agree { private: Arc<PrivateKey>, public: Vec<u8> },
     /// The key exchange of IKE_INTERMEDIATE.
     Encapsulate { kem: Kem, public: Vec<u8>, seed: SecretBytes },
     /// The check of the peer's certificate path, revocation status and signature.
@@ -75,7 +78,7 @@ pub(crate) enum Work {
 pub(crate) type Exchanged = Option<(Vec<u8>, SecretBytes)>;
 
 #[derive(Debug)]
-enum Output {
+pub(crate) enum Output {
     Agreed(Exchanged),
     Encapsulated(Exchanged),
     Verified(Arc<Trust>, Result<(), Refusal>),
@@ -166,7 +169,7 @@ impl Job {
                 Output::Signed(Signature { credential, signed, auth })
             }
         };
-        JobResult { ike: self.ike, output: Box::new(output) }
+        JobResult { ike: self.ike, ticket: self.ticket, output: Box::new(output) }
     }
 }
 
@@ -183,15 +186,22 @@ impl Ike {
         if self.running_jobs >= RUNNING_MAX {
             return None;
         }
-        let (ike, work) = self.half_open.next_job()?;
+        // Our own initiations are few, and a flood of clients must not delay them.
+        let own = self.initiator_jobs.pop_front().map(|(ike, it, work)| (ike, Some(it), work));
+        let (ike, ticket, work) =
+            own.or_else(|| self.half_open.next_job().map(|(ike, work)| (ike, None, work)))?;
         self.running_jobs += 1;
-        Some(Job { ike, work })
+        Some(Job { ike, ticket, work })
     }
 
     /// Continues the exchange that waited for a job. Does nothing if its half-open IKE SA is gone.
     pub fn job_done(&mut self, now: Nanos, result: JobResult) {
         self.running_jobs = self.running_jobs.saturating_sub(1);
         let spi = result.ike;
+        if let Some(ticket) = result.ticket {
+            self.resume_response(now, spi, ticket, *result.output);
+            return self.flush(now);
+        }
         let computed = self.half_open.get_mut(spi).map(|half_open| &mut half_open.computed);
         let waiting = computed.and_then(|it| it.waiting.take().map(|request| (it, request)));
         match (*result.output, waiting) {
@@ -215,6 +225,9 @@ impl Ike {
     /// Drops a result that cannot be used now, for example without a lease. The peer's retransmission starts a new job.
     pub fn discard_result(&mut self, result: &JobResult) {
         self.running_jobs = self.running_jobs.saturating_sub(1);
+        if let Some(ticket) = result.ticket {
+            return drop(self.take_waiting(result.ike, ticket));
+        }
         self.half_open.take_pending(result.ike);
         if let Some(half_open) = self.half_open.get_mut(result.ike) {
             half_open.computed.waiting = None;

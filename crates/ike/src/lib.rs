@@ -62,6 +62,7 @@ mod informational;
 mod init;
 mod initiate;
 mod initiate_auth;
+mod initiate_jobs;
 mod intermediate;
 mod job;
 mod keys;

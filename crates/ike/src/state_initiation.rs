@@ -79,7 +79,17 @@ impl In<'_> {
         dial.local = local;
         // Should the peer refuse this key, every one is tried.
         let (attempt, at, given_up) = (0, self.now, false);
-        Ok(Initiation { dial, asked_for: None, key: 0, path, stage, attempt, at, given_up })
+        Ok(Initiation {
+            dial,
+            asked_for: None,
+            key: 0,
+            path,
+            stage,
+            attempt,
+            at,
+            given_up,
+            waiting: None,
+        })
     }
 
     fn dial(&mut self) -> Read<Dial> {

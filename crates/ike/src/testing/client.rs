@@ -618,7 +618,13 @@ impl Client {
         }
         if self.config.eap.is_none() {
             own.append_certificates(&mut chain);
-            own.append_auth(&signed, &mut chain).ok()?;
+            let auth = own.auth(&signed, None).unwrap_or_else(|work| match *work {
+                crate::job::Work::Sign { credential, hashes, signed } => {
+                    credential.sign(hashes, &signed).ok()
+                }
+                _ => None,
+            });
+            crate::credentials::push_auth(&auth?, &mut chain);
         }
         self.config.sync.append(&mut chain);
         if self.config.transport {

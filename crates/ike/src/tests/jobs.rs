@@ -5,11 +5,16 @@ use crate::testing::certificates::{
     AUTHORITY, CLIENT, GATEWAY_RSA, OTHER_AUTHORITY, credential, trust,
 };
 use crate::testing::{ClientConfig, Pair};
-use crate::{Identity, Job, LocalAuth, Refusal, RemoteAuth};
+use crate::{Identity, Job, LocalAuth, Outcome, Refusal, RemoteAuth};
 
 /// Returns a pair that needs four jobs: two key exchanges, the client's certificate, and the gateway's signature.
 fn pair() -> Pair {
-    let proposal = "aes256gcm16-prfsha256-curve25519-ke1_mlkem768";
+    let mut pair = unconnected_pair("aes256gcm16-prfsha256-curve25519-ke1_mlkem768");
+    pair.client.connect(pair.now);
+    pair
+}
+
+fn unconnected_pair(proposal: &str) -> Pair {
     let mut config = config();
     config.credentials = vec![credential(GATEWAY_RSA).unwrap()];
     config.connections[0].local_auth = LocalAuth::Certificate;
@@ -24,7 +29,6 @@ fn pair() -> Pair {
     client.offer(proposal);
     let mut pair = Pair::new(config, client, 4100);
     pair.gateway.offload_jobs();
-    pair.client.connect(pair.now);
     pair
 }
 
@@ -123,4 +127,47 @@ fn a_verdict_does_not_count_for_a_different_request() {
     pair.gateway.answer_auth(pair.now, request);
     run_jobs(&mut pair, 1);
     assert_eq!(pair.gateway.counters().refused(Refusal::CertificateIdentity), 1);
+}
+
+/// Returns a pair whose gateway initiates, with three jobs: the key exchange, its signature, and the peer's certificate.
+fn initiating_pair() -> Pair {
+    let mut pair = unconnected_pair("aes256gcm16-prfsha256-curve25519");
+    pair.gateway.dial(pair.now, "road", super::CLIENT.into()).unwrap();
+    pair
+}
+
+fn is_dialled(pair: &mut Pair) -> bool {
+    pair.run_ms(100);
+    matches!(pair.gateway.poll_outcome(), Some(Outcome::Dialled { .. }))
+}
+
+#[test]
+fn an_initiator_offloads_the_work_that_responses_cause_and_survives_discarded_results() {
+    let mut pair = initiating_pair();
+    for jobs in [2, 1] {
+        // The response to the retransmitted request starts again with its first job.
+        let result = next_job(&mut pair).run();
+        pair.gateway.discard_result(&result);
+        for _ in 0..jobs {
+            let job = next_job(&mut pair);
+            pair.run_ms(1_000);
+            assert!(pair.gateway.poll_job().is_none() && pair.gateway.sas().count() == 0);
+            pair.gateway.job_done(pair.now, job.run());
+        }
+    }
+    assert!(is_dialled(&mut pair));
+    assert_agreement(&mut pair);
+}
+
+#[test]
+fn an_initiator_ignores_the_verdict_on_a_response_that_it_has_dropped() {
+    let mut pair = initiating_pair();
+    run_jobs(&mut pair, 2);
+    let stale = next_job(&mut pair).run();
+    pair.gateway.discard_result(&stale);
+    let current = next_job(&mut pair).run();
+    pair.gateway.job_done(pair.now, stale);
+    assert!(!is_dialled(&mut pair));
+    pair.gateway.job_done(pair.now, current);
+    assert!(is_dialled(&mut pair));
 }
