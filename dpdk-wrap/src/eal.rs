@@ -200,7 +200,7 @@ impl Drop for RegisteredThread {
     }
 }
 
-/// Returns the locked file, or `None` where it cannot be had: the process then starts without waiting for others.
+/// Returns the locked file, or `None` if the lock cannot be taken. The process then starts without waiting for others.
 fn wait_for_turn(path: &Path) -> Option<fs::File> {
     let file = fs::File::open(path)
         .or_else(|_| fs::File::create_new(path))

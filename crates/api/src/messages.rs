@@ -468,8 +468,8 @@ pub struct MemberInfo {
     #[prost(uint64, optional, tag = "66")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unready_sas: Option<u64>,
-    /// What has never answered its health probes: a whole network (`outside`, `inside`), or only the hosts on one
-    /// (`gateway`, `targets`).
+    /// The destinations that have never answered this member's health probes: a whole network (`outside`, `inside`), or
+    /// only the hosts on a network (`gateway`, `targets`).
     #[prost(string, repeated, tag = "67")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unverified: Vec<String>,

@@ -7,7 +7,8 @@ use serde::Serialize;
 /// Asks for [`Settings`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SettingsRequest {
-    /// Keys as they are; otherwise each is shown as a digest, which stands for the key in a later change.
+    /// Whether to show keys in clear. Otherwise each key is shown as a digest, which stands for the key in a later
+    /// change.
     #[prost(bool, tag = "1")]
     pub with_keys: bool,
 }
@@ -57,8 +58,8 @@ pub struct ChangeSettings {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ConfirmSettings {}
 
-/// Has the member read its own file again and apply what was edited there. The answer comes once the edits are in
-/// force or refused.
+/// Makes the member reread its own file and apply the edits in it. The answer comes once the edits are in force or
+/// refused.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ReloadSettings {}
 

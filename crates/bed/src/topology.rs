@@ -139,7 +139,7 @@ impl Topology {
     /// When the machine refuses; what was made so far is removed again.
     pub fn build(prefix: &str, size: Size) -> Result<Self, BedError> {
         let create = |name: String| Namespace::create(&format!("{prefix}{name}"));
-        // The first one alone: it may have to set up the directory of all namespaces.
+        // The first namespace is created alone, because that may have to set up the directory of all namespaces.
         let wires = create("wires".to_owned())?;
         let topology = Self {
             wires,

@@ -66,8 +66,8 @@ pub const SETTINGS_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of one setting with its name. It has to fit into one command, beside the note and the owner.
 pub const SETTING_BYTES_MAX: usize = COMMAND_BYTES_MAX - 512;
 
-/// Users whose last withdrawal is remembered. One change withdraws at most half as many, and the SAs of older
-/// withdrawals were closed within seconds.
+/// The number of users whose last login revocation is remembered. One change revokes at most half as many, and the SAs
+/// of older revocations were closed within seconds.
 pub const WITHDRAWALS_MAX: usize = SETTINGS_MAX;
 
 /// Bytes of the note on a change: a line for the operator.

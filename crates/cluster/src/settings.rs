@@ -137,9 +137,9 @@ pub struct Settings {
     /// The latest revision goes back unless it is confirmed.
     is_on_trial: bool,
     revisions: VecDeque<Revision>,
-    /// The unconfirmed revisions before the latest one, which are taken back together with it.
+    /// The unconfirmed revisions before the latest one, which are rolled back together with it.
     earlier_trial: Option<EarlierTrial>,
-    /// For each user, the last revision that removed the user or changed the password and did not spare the user.
+    /// For each user, the last revision that removed the user or changed the password without `--keep-connected`.
     withdrawals: BTreeMap<String, u64>,
 }
 
@@ -148,7 +148,7 @@ pub struct Settings {
 struct EarlierTrial {
     /// The first of the revisions.
     first: u64,
-    /// The edits that take all of them back.
+    /// The edits that roll all of these revisions back.
     undo: Vec<SettingEdit>,
 }
 
@@ -220,7 +220,7 @@ impl Settings {
         Some(latest.occasion.confirm_within_s)
     }
 
-    /// Returns the first revision that is taken back if nobody confirms the latest one.
+    /// Returns the first revision that is rolled back if nobody confirms the latest one.
     #[must_use]
     pub fn first_on_trial(&self) -> Option<u64> {
         let first = self.earlier_trial.as_ref().map_or(self.generation, |earlier| earlier.first);
@@ -378,7 +378,7 @@ impl Settings {
         Ok(vec![Effect::SettingsChanged])
     }
 
-    /// Returns the edits that take back the whole trial of which `latest` is the last revision.
+    /// Returns the edits that roll back the whole trial of which `latest` is the last revision.
     fn way_back(&self, latest: &Revision) -> Vec<SettingEdit> {
         let earlier = self.earlier_trial.iter().flat_map(|earlier| &earlier.undo);
         let edits = merged(latest.undo.iter().chain(earlier));

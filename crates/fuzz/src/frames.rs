@@ -79,7 +79,7 @@ fn packet_from(side: Side, packet: &[u8]) -> Vec<u8> {
     }
 }
 
-/// ARP, replies to health probes, and from the common address ESP and errors.
+/// Returns whether a frame may be sent: ARP, a reply to a health probe, or ESP or an error from the common address.
 fn may_leave(sent: &[u8]) -> bool {
     let Ok(link) = ethernet::View::parse(sent) else { return false };
     if link.ether_type() != ethernet::TYPE_IPV4 {

@@ -10,7 +10,7 @@ use crate::job::cost_of;
 use crate::sa::IkeSa;
 use crate::{Datagram, Ike};
 
-/// The cost of all peers' requests in a second, in the unit of [`cost_of`]. One peer gets half: a fifth of a core.
+/// The budget per second for all peers' requests, in the unit of [`cost_of`]. One peer gets half: a fifth of a core.
 const COST_PER_SECOND: u32 = 4_000;
 /// The cost that each peer may cause in a second, whatever others do: a few rekeys in the largest group.
 const GUARANTEED_COST: u32 = 128;

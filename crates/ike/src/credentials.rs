@@ -181,7 +181,8 @@ impl<'a> PeerProof<'a> {
         verdict
     }
 
-    /// Returns the job that must run before this proof can be judged for a connection without public-key work.
+    /// Returns the job that must run first, if any, so that checking this proof for a connection needs no public-key
+    /// work.
     pub(crate) fn missing_work(&self, connection: &Connection) -> Option<Work> {
         let RemoteAuth::Certificate(trust) = &connection.remote_auth else { return None };
         let is_known = self.verdicts.iter().any(|(known, _)| Arc::ptr_eq(known, trust));

@@ -287,7 +287,7 @@ impl Ike {
                 {
                     rounds.waiting = Some((path, *header));
                 }
-                // The question is charged to this address, so it must be the verified one.
+                // The authentication request is charged to this address, so the address must be the verified one.
                 let verified = self.half_open.get(spi).map(|half_open| half_open.remote);
                 let peer = verified.filter(|it| it.ip() != path.remote.ip()).unwrap_or(path.remote);
                 let question = Box::new(question);

@@ -139,7 +139,7 @@ pub(crate) enum Seen<'a> {
 /// The table's verdict on a new IKE_SA_INIT request.
 pub(crate) enum Admission {
     Accept,
-    /// This entry must go first.
+    /// The request is accepted once this entry has been evicted.
     Evict(IkeSpi),
     Refuse,
 }

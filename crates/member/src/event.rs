@@ -216,16 +216,16 @@ pub enum MemberEvent {
         /// By which station.
         by: MacAddr,
     },
-    /// This member has found a fault of its own, or a fault has gone.
+    /// This member has detected a local fault, or such a fault has cleared.
     HealthChanged {
         /// The fault.
         fault: Fault,
-        /// Whether it is there now.
+        /// Whether the fault is present now.
         present: bool,
     },
     /// This member stops leading, so that the others elect a member that can serve.
     SteppedDown {
-        /// Why it cannot serve.
+        /// The fault that keeps this member from serving.
         fault: Fault,
     },
     /// A handover was asked for.

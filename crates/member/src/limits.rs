@@ -480,19 +480,21 @@ pub const SESSIONS_COUNTED_MAX: usize = 4_096;
 /// The pause between health probes while any member is in doubt, before half a lease is added: 50 ms by default.
 pub const HEALTH_PROBE_FAST_MS: u64 = 38;
 
-/// The outcomes kept of each probed path. At the fast rate they are the window in which loss is measured.
+/// The number of outcomes kept for each probed path. At the fast rate they are the window in which loss is measured.
 pub const HEALTH_PROBES_KEPT: usize = 60;
 
-/// A path is in doubt while so many of its newest probes include both lost and answered ones.
+/// A path is in doubt while its most recent probes, this many, include both lost and answered ones.
 pub const HEALTH_PROBES_IN_DOUBT: usize = 16;
 
-/// Probes in a row that must be lost for silence. With fewer, a dead port would be confused with a short outage.
+/// The number of consecutive lost probes after which a port is silent. With fewer, a short outage would look like a
+/// dead port.
 pub const HEALTH_PROBES_LOST: usize = 6;
 
 /// Probes in a row that must be answered before a silent port is healthy again.
 pub const HEALTH_PROBES_RECOVERED: u32 = 6;
 
-/// The same for probes to hosts, which are sent less often. Recovery takes about as long as with members.
+/// The number of consecutive answers from hosts before a silent port is healthy again. Hosts are probed less often, so
+/// recovery takes about as long as with members.
 pub const HEALTH_HOST_PROBES_RECOVERED: u32 = 3;
 
 /// Probes that a port must lose on an average path while another member loses none on its best one. If both ports
@@ -505,26 +507,26 @@ pub const HEALTH_LOSS_PERCENT: usize = 10;
 /// Repeated gaps, summed over all paths, that distinguish steady loss from one outage.
 pub const HEALTH_LOSS_GAPS: usize = 5;
 
-/// Hosts on each network among which a member looks for one that answers its probes.
+/// The number of hosts on each network among which a member looks for one that answers its probes.
 pub const HEALTH_HOSTS_MAX: usize = 3;
 
-/// Child SAs whose peers are considered for that, where there is no gateway.
+/// The number of Child SAs whose peers are considered as hosts to probe, if there is no gateway.
 pub const HEALTH_PEERS_LOOKED_AT: usize = 16;
 
-/// The least pause between probes to a host that answers.
+/// The minimum interval between probes to a host that answers.
 pub const HEALTH_HOST_PAUSE_MS: u64 = 200;
 
 /// The pause between probes to hosts that have never answered one.
 pub const HEALTH_UNANSWERED_HOST_MS: u64 = 2_000;
 
-/// For so long after an overload lost probes do not count. The shell reports an overload every 100 ms.
+/// Lost probes do not count for this long after an overload. The daemon reports an overload every 100 ms.
 pub const HEALTH_OVERLOAD_MS: u64 = 300;
 
 /// Health reviews, [`BULLETIN_MS`] apart, that must find a write unfinished before a disk is unhealthy.
 pub const HEALTH_SLOW_REVIEWS: u32 = 4;
 
-/// Reviews that must find one entry uncommitted, or gaps in the lease, before a leader suspects its link. The others
-/// need this long to report a stalled disk or a longer round trip of their own.
+/// The number of reviews that must find one entry uncommitted, or gaps in the lease, before a leader suspects its link.
+/// The other members need this long to report a stalled disk or a longer round trip of their own.
 pub const HEALTH_STUCK_REVIEWS: u32 = 7;
 
 /// Reviews for which a fault of the disk or the replication link is held against a member without new evidence.
@@ -536,26 +538,29 @@ pub const HEALTH_LAPSE_MS: u64 = 25;
 /// Reviews for which health checks must fail here and pass elsewhere: members notice a dead service up to 2 s apart.
 pub const HEALTH_CHECKS_DIFFER_REVIEWS: u32 = 10;
 
-/// How often the pause between failed handovers doubles, for an owner that still carries some traffic.
+/// The maximum number of times that the pause between failed handovers doubles, for an owner that still carries
+/// traffic.
 pub const UNFIT_DOUBLINGS_MAX: u32 = 5;
 
-/// How long an owner waits to hear whether the other members have lost the same resource.
+/// The time that an owner waits to learn whether the other members have lost the same resource.
 pub const SHARED_FAULT_MS: u64 = 1_250;
 
-/// A fault that the previous owner had and that appears so soon after a takeover is taken to move with the ownership.
+/// If the previous owner's fault appears on the new owner within this time, the fault is assumed to follow the
+/// ownership.
 pub const FAULT_FOLLOWS_MS: u64 = 5_000;
 
-/// How long the ownership does not return to a member when a fault that stops all traffic moves with the ownership.
+/// The time for which the ownership does not return to a member, if a fault that stops all traffic follows the
+/// ownership.
 pub const STAY_DEAD_MS: u64 = 30_000;
 
-/// The same for a fault that lets some traffic pass, where each move would disturb it.
+/// Like [`STAY_DEAD_MS`], for a fault that lets some traffic pass. Each handover would disturb that traffic.
 pub const STAY_DEGRADED_MS: u64 = 3_600_000;
 
-/// A member that was lost so often within [`LOSSES_REMEMBERED_MS`] is a problem in `status`.
+/// `status` reports a member that was lost this many times within [`LOSSES_REMEMBERED_MS`].
 pub const LOSSES_REPEATED: usize = 3;
 
-/// How long a loss of a member is remembered.
+/// The time for which the loss of a member is remembered.
 pub const LOSSES_REMEMBERED_MS: u64 = 300_000;
 
-/// The losses that are counted of each member at most.
+/// The maximum number of losses that are counted for each member.
 pub const LOSSES_KEPT: usize = 100;

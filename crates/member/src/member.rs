@@ -122,8 +122,8 @@ impl Member {
         Ok(member)
     }
 
-    /// Tells the time, in seconds since 1970, by which certificates and drain deadlines are judged: the clock of a machine
-    /// may be set while it runs.
+    /// Sets the time, in seconds since 1970, against which certificates and drain deadlines are checked. The system
+    /// clock may be changed while the member runs.
     pub const fn set_clock(&mut self, now: Nanos, unix_s: u64) {
         self.ike.set_clock(now, unix_s);
     }

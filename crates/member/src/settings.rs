@@ -61,7 +61,7 @@ pub(crate) struct Verdict {
 /// Who waits for a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Requester {
-    /// An operator of this member, with what the operator is told in addition if the change succeeds.
+    /// An operator of this member, with a remark that is appended to the answer if the change succeeds.
     Operator(u64, String),
     /// Another member, for its operator: the number is that member's.
     Member(MemberId, u64),
@@ -98,7 +98,7 @@ pub(crate) struct Keeper {
     proposal: Option<(Option<u64>, Nanos, bool)>,
     /// The revision on trial, and when it goes back.
     trial: Option<(u64, Nanos)>,
-    /// Revisions that this member saw coming, as a proposal or as the end of a trial, and does not use yet.
+    /// Revisions that this member saw as a proposal or as the end of a trial, and does not use yet.
     watched: BTreeSet<u64>,
     orders: order::Orders,
     plans: plan::Plans,
@@ -496,11 +496,11 @@ impl Member {
     }
 }
 
-/// The advice that comes with a refusal whose cause passes by itself.
+/// The advice that comes with a temporary refusal.
 const TRY_AGAIN: &str = "try again in a moment";
 
 impl RefusedReply {
-    /// Returns whether a change of the shared configuration was refused for a cause that passes by itself.
+    /// Returns whether a change of the shared configuration was refused for a temporary reason.
     #[must_use]
     pub fn is_temporary(&self) -> bool {
         // An owner's refusal reaches other members without its kind.

@@ -60,7 +60,8 @@ pub(crate) struct Succession {
     agreement: Agreement,
     /// When it is next looked whether another member should own.
     next_succession: Nanos,
-    /// When an owner that still serves may next hand over: to a preferred member, or because of a partial fault.
+    /// The earliest time at which an owner that still serves may hand over, to a preferred member or for a partial
+    /// fault.
     next_optional_handover: Nanos,
     /// Handovers that have failed since the last one succeeded.
     failed_handovers: u32,
@@ -70,7 +71,7 @@ pub(crate) struct Succession {
     storage_failure: Option<StorageFailure>,
     /// The member that the last handover failed with.
     failed_successor: Option<MemberId>,
-    /// Since when this leader's disk or replication link has kept it from serving.
+    /// The time since which this leader's disk or replication link has kept it from serving.
     trouble_since: Option<Nanos>,
 }
 
@@ -114,19 +115,19 @@ impl Succession {
         self.health.set_port(side, up);
     }
 
-    /// More frames arrive than the workers can process, so lost probes say nothing about the network.
+    /// Records that more frames arrive than the workers can process, so lost probes say nothing about the network.
     pub(crate) const fn note_overload(&mut self, now: Nanos, side: Side) {
         self.health.note_overload(now, side);
     }
 
-    /// Another member has died, or has failed as the owner.
+    /// Records that another member has died, or has failed as the owner.
     pub(crate) fn note_lost(&mut self, now: Nanos, member: MemberId) {
         if self.fellows.probes(member) {
             self.health.losses.lose(now, member);
         }
     }
 
-    /// Returns whether what this member hears on a side says anything about its neighbours.
+    /// Returns whether this member's port on a side works well enough to judge whether its neighbours answer.
     pub(crate) fn hears_neighbours(&self, side: Side) -> bool {
         let deaf = [Fault::Silent(side), Fault::HostsSilent(side)];
         self.health.is_up(side) && !deaf.into_iter().any(|it| self.health.faults().contains(it))
@@ -339,7 +340,7 @@ impl Member {
         }
     }
 
-    /// Takes what another member's bulletin means for this member's probes and its count of losses.
+    /// Updates this member's probes and its count of lost members from another member's status message.
     fn note_health_of(&mut self, now: Nanos, from: MemberId, news: &Bulletin, more: &Particulars) {
         // An earlier release neither answers probes nor says that it stops on purpose.
         let Some(report) = &more.health else { return };
@@ -360,7 +361,7 @@ impl Member {
         }
     }
 
-    /// Tells the others that this member stops on purpose, so that they do not count it as lost.
+    /// Notifies the other members that this member stops on purpose, so that they do not count it as lost.
     pub(crate) fn say_leaving(&mut self) {
         for to in self.replica.configuration().members() {
             if self.succession.fellows.probes(to) {
@@ -461,14 +462,14 @@ impl Member {
         if let Some((to, cause)) = chosen {
             let pause_ms = match cause {
                 HandoverCause::Takeback => self.config.succession.hold_down_ms,
-                // Each attempt stops the traffic for a moment, and some still passes.
+                // Each attempt interrupts the traffic that still passes despite the fault.
                 HandoverCause::Unhealthy(fault) if fault.is_partial() => {
                     limits::UNFIT_RETRY_MS
                         << self.succession.failed_handovers.min(limits::UNFIT_DOUBLINGS_MAX)
                 }
                 _ => limits::UNFIT_RETRY_MS,
             };
-            // A long pause must not keep an owner that stops serving altogether.
+            // The long pause must not delay the handover of an owner that stops serving altogether.
             self.succession.next_succession = now.plus_ms(pause_ms.min(limits::UNFIT_RETRY_MS));
             self.succession.next_optional_handover = now.plus_ms(pause_ms);
             self.begin_handover(now, to, cause, None);

@@ -75,7 +75,7 @@ impl Writes {
 }
 
 impl Replica {
-    /// Returns the numbers of the newest batch that somebody waits for, and of the newest up to which nobody waits.
+    /// Returns the number of the newest write batch that is waited for, and the number up to which no batch is pending.
     ///
     /// A snapshot from the leader is left out: reading it takes long on a good disk too.
     #[must_use]

@@ -185,7 +185,7 @@ pub struct Plan {
     pub interval_us: u64,
     /// What goes wrong, by the time it begins.
     pub faults: Vec<Fault>,
-    /// What is tried afterwards on another cluster.
+    /// The drill that runs afterwards on a separate cluster.
     pub drill: Option<Drill>,
 }
 

@@ -68,8 +68,8 @@ impl Faults {
         self.disks.get(&number).ok_or(BedError::Interrupted)
     }
 
-    /// Does `fault` to `member`. Returns when it began and, for a slow or stalled disk, the guard whose drop ends it.
-    /// Handovers are asked for elsewhere.
+    /// Injects `fault` into `member`. Returns the start time and, for a slow or stalled disk, a guard that ends the
+    /// fault when it is dropped. Handovers are requested elsewhere.
     ///
     /// # Errors
     /// When the bed cannot.

@@ -67,7 +67,7 @@ const REPLAYS_MAX: usize = 200;
 /// A second kill waits so long for a successor.
 const SUCCESSOR_LIMIT: Duration = Duration::from_secs(10);
 const BEFORE_MS: u64 = 50;
-/// The pause between two looks at the members' status during a partial fault.
+/// The interval between two checks of the members' status during a partial fault.
 const STATUS_PAUSE: Duration = Duration::from_millis(100);
 /// Each download: some seconds, so that faults meet it in its middle.
 const DOWNLOAD_BYTES: u64 = 4 << 20;
@@ -140,7 +140,7 @@ fn name_of(fault: Option<Fault>) -> String {
 /// The cluster's reaction to a partial fault, as the healthy members report it.
 #[derive(Debug, Default)]
 struct Reaction {
-    /// A status was not OK and named the sick member.
+    /// A status was not OK and named the faulty member.
     reported: bool,
     /// The time until another member owned the address, or until the fault ended.
     owned_ms: f64,
@@ -228,7 +228,7 @@ impl Storm {
         Ok(())
     }
 
-    /// One fault from begin to end. Returns whether the cluster became whole again.
+    /// Runs one fault from start to end. Returns whether all members recovered.
     fn turn(
         &mut self,
         turn: Turn,
@@ -330,7 +330,7 @@ impl Storm {
         Ok(false)
     }
 
-    /// Lets a partial fault of member `sick` last, and watches what the other members say.
+    /// Waits while member `sick` has a partial fault, and watches the status of the other members.
     fn watch(&mut self, fault: Fault, sick: u8, lasts: Duration) -> Result<Reaction, BedError> {
         if let (Fault::SlowDisk | Fault::StalledDisk, Some(client)) = (fault, self.clients.last()) {
             // Only a write can reveal the state of a disk.

@@ -13,7 +13,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The only promise that depends on the machine's speed.
+/// The name of the only guarantee that depends on the machine's speed.
 pub const SERVICE_IN_TIME: &str = "service back within its limit";
 
 /// One fault that happened.

@@ -215,7 +215,7 @@ pub enum WorkerEvent {
         /// Its destination.
         destination: IpAddr,
     },
-    /// The flow table evicted an established TCP connection, or had no room for one. Paced.
+    /// The flow table evicted an established TCP connection, or had no room for one. This event is rate-limited.
     FlowTableFull,
     /// ESP for an SPI nobody here knows. Paced, so not every packet.
     UnknownSpi {

@@ -1,4 +1,4 @@
-//! The SPIs of the established IKE SAs, by which a worker tells their messages from a flood with made-up SPIs.
+//! The SPIs of the established IKE SAs. A worker uses them to distinguish real messages from a flood with made-up SPIs.
 
 use std::sync::Arc;
 

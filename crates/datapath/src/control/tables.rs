@@ -42,7 +42,7 @@ pub struct TargetEntry {
     pub mac: Option<MacAddr>,
     /// It keeps its connections and gets no new ones.
     pub draining: bool,
-    /// The flows that stay with it.
+    /// The flows that stay with this target.
     pub keeps: Keeps,
     /// How packets reach it.
     pub way: Way,
@@ -318,7 +318,7 @@ pub struct Tables {
     /// Packets from inside that none of those takes, and that are to get an SA: they are told of by
     /// [`WorkerEvent::Awaited`](crate::WorkerEvent::Awaited).
     pub awaited: Arc<Spd<()>>,
-    /// Who is behind which addresses, by packets towards them.
+    /// The peer identity behind each inner address, looked up as for packets towards the peer.
     pub identities: Spd<Behind>,
     /// SAs that may stand in for those in [`spd`](Self::spd).
     pub siblings: Siblings,

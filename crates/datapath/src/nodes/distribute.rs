@@ -454,7 +454,7 @@ impl<P: Port> Nodes<P> {
             entry.connections.add_one();
             return Some(entry);
         }
-        // A peer is told by its identity, so that more addresses, more Child SAs and rekeys give it no more room.
+        // A peer is recognized by its identity, so more addresses, more Child SAs and rekeys give it no more room.
         let peer = Spread::Identity.hash(&flow, seed, &tables.identities) as u32;
         let inserted = flows.insert((connection, hash), (peer, role), chosen, now);
         let loses_established = inserted == Inserted::EvictedEstablished
@@ -471,7 +471,8 @@ impl<P: Port> Nodes<P> {
             }
             Inserted::Refused => {
                 counters.add(Metric::Untracked, 1);
-                // The later segments will be taken for an inherited connection, and the SYN must go where they will.
+                // Later segments will be treated as a connection from before a failover, so the SYN must go to the same
+                // target.
                 let later = Arrival { opens: !is_tcp, ..arrival };
                 return tables.targets.choose(None, &later).map(|(_, entry)| entry);
             }

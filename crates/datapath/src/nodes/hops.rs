@@ -6,7 +6,7 @@ use crate::state::flows::{FlowTable, TARGETS_MAX, TargetNumber};
 use holdfast_packet::ethernet::{self, HEADER_LEN};
 
 /// By the flow table's numbers of the targets. Only what most packets need: targets that take their
-/// packets as they are, keep all their flows, and whose station is known.
+/// packets as they are, keep all their flows, and whose MAC address is known.
 #[derive(Debug)]
 pub(crate) struct Hops {
     generation: u64,

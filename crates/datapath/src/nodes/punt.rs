@@ -35,7 +35,7 @@ impl<P: Port> Nodes<P> {
         self.punt(context, class, levels, frame);
     }
 
-    /// Punts an ARP or ND message that says where `address` is.
+    /// Punts an ARP or ND message that gives the MAC address of `address`.
     pub(crate) fn punt_neighbour(
         &mut self,
         context: &Context<'_>,
@@ -76,7 +76,7 @@ impl<P: Port> Nodes<P> {
         self.punt(context, class, address_levels(source, protocol.into()), frame);
     }
 
-    /// Punts an ICMP error about the path to a peer. Only the controller knows whether it can be true.
+    /// Punts an ICMP error about the path to a peer. Only the controller can check whether the error is plausible.
     pub(crate) fn punt_path_report(&mut self, context: &Context<'_>, frame: &[u8]) {
         self.punt(context, PuntClass::Icmp, address_levels(source_of(frame), 0), frame);
     }

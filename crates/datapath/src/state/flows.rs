@@ -2,7 +2,7 @@
 //!
 //! A set-associative table: the flow's hash names a set of [`WAYS`] slots; a flow lives in one of
 //! them or nowhere. So a lookup is bounded, a removal leaves no tombstone, and when a set is full
-//! [`eviction`] chooses the flow that gives way. A flow that lost its entry is distributed anew,
+//! [`eviction`] chooses the flow to evict. A flow that lost its entry is distributed again,
 //! which gives the same target while the set of targets is as it was at its beginning.
 //!
 //! ```text
@@ -35,12 +35,12 @@ pub(crate) const TARGETS_MAX: usize = 1 << 16;
 /// A UDP stream or a half-closed TCP connection that was silent for this long is evicted as readily as a closed one.
 const QUIET_S: u64 = 120;
 
-/// Last seen counts in 2^19 ns, about half a millisecond, modulo 2^32: twenty-six days. A flow that was
+/// The last-seen time counts in 2^19 ns, about half a millisecond, modulo 2^32: twenty-six days. A flow that was
 /// silent for just as long may be taken for one just seen, and keeps its target.
 const TICK_NS_LOG: u32 = 19;
 
-/// The lowest bit of last seen. Every lookup sets it along with the time, and the first packet of a flow or a SYN clears
-/// it. The table thus knows which flows got past their first packet without any work on the fast path.
+/// The lowest bit of the last-seen time. Every lookup sets the bit along with the time, and the first packet of a flow
+/// or a SYN clears it. The table thus knows which flows got past their first packet without any work on the fast path.
 const REPEATED: u32 = 1;
 
 /// Close times count in 2^12 ticks, about two seconds.
@@ -157,7 +157,7 @@ impl<K: Key> Set<K> {
         self.seen.get(way).map_or(0, |seen| ticks(now).wrapping_sub(*seen))
     }
 
-    /// Returns how much would be lost with the flow in a slot.
+    /// Returns the cost of evicting the flow in a slot.
     fn worth(&self, way: usize, now: Nanos) -> Worth {
         let (Some(&seen), Some(&closed)) = (self.seen.get(way), self.closed.get(way)) else {
             return Worth::Brief;
@@ -172,7 +172,7 @@ impl<K: Key> Set<K> {
         }
     }
 
-    /// Returns a slot that is empty or holds an expired flow, at best one of those from `preferred` on.
+    /// Returns a slot that is empty or holds an expired flow. The search starts at `preferred`.
     fn free(&self, preferred: usize, now: Nanos) -> Option<usize> {
         let ways = || (0..WAYS).map(|way| (way + preferred) % WAYS);
         let empty = ways().find(|way| self.tags.get(*way) == Some(&0));
@@ -209,7 +209,7 @@ pub struct FlowInfo {
 /// What [`FlowTable::insert`] did to make room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Inserted {
-    /// Nothing: a slot was free or held a forgotten flow.
+    /// No eviction was needed: a slot was free or held an expired flow.
     Room,
     /// A living flow was evicted because its set is full.
     Evicted,

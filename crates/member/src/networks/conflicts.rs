@@ -13,7 +13,7 @@ use holdfast_packet::{MacAddr, Nanos, Side};
 use std::fmt;
 use std::net::IpAddr;
 
-/// The origin of the news that an IP address is at a MAC address.
+/// The kind of message that mapped an IP address to a MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
     /// A reply, which a proxy may send for another host.
@@ -54,7 +54,7 @@ struct Rival {
 #[derive(Debug, Clone, Copy)]
 struct Displaced {
     mac: MacAddr,
-    /// It gets the traffic back if it answers before this moment.
+    /// This MAC address gets the traffic back if it answers before this time.
     until: Nanos,
     /// Whether it was in conflict with the MAC address that replaced it.
     was_in_conflict: bool,
@@ -65,7 +65,7 @@ struct Displaced {
 pub(super) struct Contest {
     rival: Option<Rival>,
     displaced: Option<Displaced>,
-    /// A rival causes no probe before this moment. Rivals answer probes too, so there would be no end to them.
+    /// A rival triggers no probe before this time. Rivals answer probes too, so probing would otherwise never end.
     next_probe: Nanos,
 }
 

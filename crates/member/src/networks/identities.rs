@@ -1,5 +1,5 @@
-//! The identity behind each peer's inner addresses. Workers share their flow tables among peers by it, and may spread
-//! connections by it. It comes from the replicated records alone, so that every member has the same.
+//! The identity behind each peer's inner addresses. Workers use it to share their flow tables among peers, and
+//! optionally for target affinity. It is derived only from the replicated records, so it is the same on every member.
 
 use holdfast_cluster::{ChildRecord, State};
 use holdfast_crypto::PrfAlgorithm;
@@ -28,7 +28,7 @@ impl Identities {
         &self.policies
     }
 
-    /// Adds a Child SA. Of those for the same addresses the one with the highest `age` counts.
+    /// Adds a Child SA. If several Child SAs cover the same addresses, the one with the highest `age` counts.
     pub(super) fn add(
         &mut self,
         child: &ChildRecord,

@@ -52,7 +52,7 @@ pub(crate) enum Heard {
     Back,
     /// Nobody here needs it.
     Ignored,
-    /// A second host has turned out to answer for it. The MAC address in use stays.
+    /// A second host also answers for the address. The MAC address in use is kept.
     Conflict,
 }
 
@@ -254,7 +254,8 @@ impl Neighbours {
         self.entries.get(&address)?.conflict(now)
     }
 
-    /// Returns the addresses for which two hosts answer. A member that does not ask would not learn when that ends.
+    /// Returns the addresses for which two hosts answer. A member that sends no requests returns none, because it would
+    /// not learn when a conflict ends.
     pub(crate) fn in_conflict(&self, now: Nanos) -> impl Iterator<Item = IpAddr> {
         let asked = self.entries.iter().filter(|_| self.asking != Asking::Never);
         asked.filter_map(move |(address, entry)| entry.conflict(now).map(|_| *address))
@@ -538,7 +539,7 @@ mod tests {
         answer(&mut neighbours, &[OTHER], 1_100);
         assert_eq!(neighbours.mac(PEER), Some(OTHER));
         assert_eq!(neighbours.conflict(Nanos::from_ms(1_100), PEER), None);
-        // The former host comes back much later, and is the second host now.
+        // The previous host comes back much later, and is the second host now.
         answer(&mut neighbours, &[OTHER], 60_000);
         answer(&mut neighbours, &[MAC, OTHER], 70_000);
         assert_eq!(neighbours.conflict(Nanos::from_secs(70), PEER), Some((OTHER, MAC, false)));

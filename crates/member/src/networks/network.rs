@@ -70,7 +70,8 @@ impl Member {
         }
         if packet.operation == arp::Operation::Reply && packet.target == self.prober_address(side) {
             self.on_host_reply(side, packet.source.into());
-            // Where neighbours are, the owner finds out by its own requests, which come from the cluster's address.
+            // The owner learns its neighbours' MAC addresses from its own requests, which come from the cluster's
+            // address.
             let is_only_probe =
                 self.config.is_on_link(side) && self.asking(now, side) != Asking::Rarely;
             if is_only_probe || arp::is_prober_address(packet.target) {
@@ -219,7 +220,8 @@ impl Member {
         self.succession.note_neighbours_told();
     }
 
-    /// What the owner tells the standbys; nothing of a side whose port has failed, where all seem silent.
+    /// Returns the neighbours that the owner reports to the standbys. A side whose port has failed is left out, because
+    /// all neighbours seem silent there.
     pub(crate) fn neighbours_to_tell(&mut self) -> Vec<Neighbour> {
         let mut told = Vec::new();
         for side in Side::ALL {

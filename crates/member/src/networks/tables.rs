@@ -298,12 +298,12 @@ impl TablesKeeper {
         &self.maglev
     }
 
-    /// Returns which flows stay with each target, as the workers were last told.
+    /// Returns which flows stay with each target, as last published to the workers.
     pub(crate) const fn retention(&self) -> &Retention {
         &self.retention
     }
 
-    /// Returns what the last publication has for the log.
+    /// Returns the log events that publishing the tables has produced.
     pub(crate) fn take_events(&mut self) -> Vec<MemberEvent> {
         self.retention.take_events()
     }
@@ -386,7 +386,8 @@ impl TablesKeeper {
         Way::Marked(marker)
     }
 
-    /// Tells the workers whether an IKE SA exists, so that a flood cannot use up the rate limit for its messages.
+    /// Publishes to the workers whether an IKE SA exists, so that a flood cannot use up the rate limit for its
+    /// messages.
     pub(crate) fn note_ike_sa(&mut self, spi: IkeSpi, exists: bool) {
         // A removal can wait for the next generation that is published anyway.
         self.dirty |= self.ike_spis.set(spi.0, exists) && exists;

@@ -317,7 +317,8 @@ impl Member {
         let heirs = self.replica.configuration().voters.iter().copied();
         let heirs: Vec<_> =
             heirs.filter(|id| *id != own && !self.replica.is_witness(*id)).collect();
-        // A standby that is far from this member too is the cause, and the ones that depend on it are not.
+        // If a standby is also far from this member, only that standby is reported, and not the others that depend on
+        // it.
         let limit_ns = self.config.timing.round_trip_ns_max();
         let is_far = |id: &MemberId| self.apart_ns(now, own, *id).is_some_and(|ns| ns > limit_ns);
         let has_culprit = heirs.iter().any(is_far);

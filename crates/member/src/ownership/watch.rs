@@ -21,7 +21,7 @@ use holdfast_replica::Timing;
 /// member may have a better machine.
 const STARVED_MS: u64 = 1_000;
 
-/// With half a lease added, this is a little over a third of the time that the reply to a health probe may take.
+/// A worker is late after this time plus half a lease, which is a little over a third of the health probe timeout.
 const LATE_MS: u64 = 25;
 
 /// What the system says of a worker's thread.

@@ -59,7 +59,7 @@ struct Waiting {
     /// What the owner has answered, before the log told the same here: what the operator asks for next has to be
     /// built upon it.
     done: Option<DoneReply>,
-    /// What the operator is told in addition if the order succeeds.
+    /// A remark that is appended to the operator's answer if the request succeeds.
     remark: String,
 }
 
@@ -180,7 +180,7 @@ impl Member {
         Ok(())
     }
 
-    /// Has the owner take a step, which may be this member. `remark` is appended to a positive answer.
+    /// Asks the owner, which may be this member, to take a step. `remark` is appended to a positive answer.
     fn order_settings(
         &mut self,
         now: Nanos,
@@ -349,7 +349,7 @@ impl Member {
     }
 }
 
-/// Returns a clause that tells the operator what a change does to the running trial, if there is one.
+/// Returns a clause for the operator that describes the effect of a change on the running trial, if there is one.
 fn effect_on_trial(settings: &Settings, wish: &SettingsWish, level: u32) -> Option<String> {
     let (first, latest) = settings.first_on_trial().zip(settings.revisions().next_back())?;
     let named = |last: u64| match last == first {

@@ -43,9 +43,9 @@ pub enum EditKind {
 /// The plans in preparation.
 #[derive(Debug, Default)]
 pub(super) struct Plans {
-    /// Plans that the shell is reading, by operator, each with whether it spares users.
+    /// Plans whose configuration the daemon is parsing, by operator, each with whether users stay connected.
     reading: BTreeMap<u64, (SettingsPlan, bool)>,
-    /// Plans whose SAs are counted, the first one first.
+    /// Plans whose SAs are being counted, in the order in which they are served.
     counting: VecDeque<Count>,
     /// The earliest time for the next slice.
     due: Nanos,
@@ -87,7 +87,7 @@ impl Count {
                     self.decodings_left = self.decodings_left.saturating_sub(1);
                     budget.spend(limits::CLOSING_STEPS.saturating_add(self.index.rename_steps));
                     let ike = holdfast_ike::IkeSpi(spi.0);
-                    // It may go on under another name.
+                    // The SA may survive under a renamed connection.
                     (usize::from(!goes_on(now, ike, record.state.as_bytes(), &self.connections)), 0)
                 }
                 Forbidden::Connection | Forbidden::User => (1, 0),
@@ -103,7 +103,7 @@ impl Count {
 }
 
 impl Member {
-    /// Has the shell read the configuration that `edits` would lead to.
+    /// Asks the daemon to parse the configuration that `edits` would lead to.
     pub(crate) fn begin_plan(&mut self, operator: u64, edits: &[SettingEdit], spares_users: bool) {
         let plans = &mut self.settings.plans;
         if plans.reading.len().saturating_add(plans.counting.len()) >= limits::PLANS_MAX {
@@ -126,7 +126,7 @@ impl Member {
         self.output(Output::ReadSettings { purpose, settings });
     }
 
-    /// Begins to count SAs once the shell has read what the configuration would be.
+    /// Begins to count SAs once the daemon has parsed the resulting configuration.
     pub(super) fn on_plan_read(
         &mut self,
         operator: u64,

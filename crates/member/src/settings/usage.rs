@@ -43,7 +43,7 @@ impl Sweep {
     }
 
     fn begin(&mut self, withdrawn: Withdrawn) {
-        // A pass under way is finished first. If every change began it anew, a stream of changes would keep it from
+        // A running pass is finished first. If every change restarted the pass, a stream of changes would keep it from
         // ever reaching the last SAs.
         let behind = self.pass.take().and_then(|pass| pass.behind);
         self.pass = Some(Pass { behind, index: None, is_outdated: behind.is_some() });
@@ -51,8 +51,8 @@ impl Sweep {
         self.withdrawn.users.extend(withdrawn.users);
     }
 
-    /// Returns whether there is work. A standby only looks for users whose withdrawal the log does not record: it has
-    /// to note their SAs now, because it could not tell them from later logins when it takes over.
+    /// Returns whether there is work. A standby only looks for users whose withdrawal the log does not record. It has
+    /// to note their SAs now, because after a takeover it could not distinguish them from later logins.
     fn has_work(&self, is_owner: bool) -> bool {
         match is_owner {
             true => self.pass.is_some() || !self.condemned.is_empty(),
@@ -205,7 +205,7 @@ impl Member {
                 }
                 Forbidden::Connection => {
                     budget.spend(limits::CLOSING_STEPS.saturating_add(index.rename_steps));
-                    // It may go on under another name.
+                    // The SA may survive under a renamed connection.
                     if !self.ike.has_connection(ike) {
                         drop(self.ike.delete_ike(now, ike));
                     }

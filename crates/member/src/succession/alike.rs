@@ -239,7 +239,7 @@ impl Sheet {
         let takeover = (takeover.takeback, takeover.hold_down_ms, takeover.idle_ms);
         // Who finishes checksums depends on the ports that each member has.
         let tunnel = format!("{:?}", TunnelRules { finish_checksums: false, ..*tunnel });
-        // As before where the option is off, for members of an earlier release.
+        // The option is left out while it is off, so that members of an earlier release compute the same digest.
         let tunnel = tunnel.replace(", fail_open: false", "");
         sections.extend([
             plain(Section::Addresses, &config.shared_addresses(addresses)),

@@ -44,7 +44,7 @@ const REASON_BYTES_MAX: usize = 256;
 pub(crate) enum MemberMessage {
     /// How the sender is. To everybody, at every change and now and then.
     Bulletin(Bulletin, Particulars),
-    /// The sender stops on purpose. Only members whose bulletins have a health report are sent this.
+    /// The sender stops on purpose. This is sent only to members whose status messages include a health report.
     Leaving,
     /// The owner asks the receiver to take over: keep what arrives from now on, and answer.
     Offer {
@@ -126,7 +126,7 @@ pub(crate) struct Particulars {
     pub(crate) sent: Option<Nanos>,
     /// The usual round trip from the sender to each other member, in nanoseconds.
     pub(crate) round_trips_ns: BTreeMap<MemberId, u64>,
-    /// Outside, inside: whether the sender hears nobody there. Only earlier releases act on this.
+    /// For outside and inside, whether the sender receives nothing on that network. Only earlier releases act on this.
     pub(crate) deaf: [bool; 2],
     /// The results of the sender's probes; `None` from a release that sends none.
     pub(crate) health: Option<Box<HealthReport>>,
@@ -162,12 +162,13 @@ pub struct Fitness {
     pub warm: bool,
     /// It would speak for other addresses than the owner: `[addresses]` of their files differ.
     pub addresses_differ: bool,
-    /// What its results show to be wrong.
+    /// The faults that the member has detected in itself.
     pub faults: Faults,
-    /// Outside, inside: whether one of its probes has been answered there. An unverified member is fit, but a verified
-    /// one is preferred to it.
+    /// For outside and inside, whether one of the member's probes has been answered on that network. An unverified
+    /// member is fit, but a verified member is preferred to it.
     pub verified: [bool; 2],
-    /// Outside, inside: the gateways or targets have never answered its probes, so losing them would go unnoticed.
+    /// For outside and inside, whether the gateways or targets have never answered the member's probes. Losing them
+    /// would then go unnoticed.
     pub hosts_unverified: [bool; 2],
 }
 
@@ -190,20 +191,21 @@ impl Fitness {
         self.is_able() && !self.addresses_differ && self.faults.is_empty()
     }
 
-    /// It can serve, if perhaps badly or under other addresses.
+    /// Returns whether the member can serve at all, even if it is degraded or its `[addresses]` differ from the
+    /// owner's.
     #[must_use]
     pub fn is_able(&self) -> bool {
         let runs = self.outside_up && self.inside_up && self.stalled_workers == 0;
         runs && self.warm && self.faults.allow_service()
     }
 
-    /// Returns whether one of its probes has been answered on a side.
+    /// Returns whether one of the member's probes has been answered on a side.
     #[must_use]
     pub fn is_verified(&self, side: Side) -> bool {
         self.verified.get(side.index()).copied().unwrap_or(false)
     }
 
-    /// Returns whether it is verified on every side on which `other` is.
+    /// Returns whether this member is verified on every side on which `other` is.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         Side::ALL.into_iter().all(|side| self.is_verified(side) || !other.is_verified(side))
     }

@@ -33,11 +33,11 @@ pub(crate) struct Fellows {
     round_trips: BTreeMap<MemberId, RoundTrips>,
     /// How far each says it is from the others, in nanoseconds.
     told_round_trips: BTreeMap<MemberId, BTreeMap<MemberId, u64>>,
-    /// What each said last of its probes, by this member's clock.
+    /// Each member's latest health report, with its times converted to this member's clock.
     reports: BTreeMap<MemberId, HealthReport>,
-    /// The scopes in which each has ever reported an answer, outside and inside.
+    /// The scopes in which each member has ever reported an answer, outside and inside.
     worked: BTreeMap<MemberId, [[bool; 3]; 2]>,
-    /// When each last reported each fault.
+    /// The time at which each member last reported each fault.
     faults_seen: BTreeMap<(MemberId, Fault), Nanos>,
     /// How many Child SAs each has yet to make ready.
     unready_sas: BTreeMap<MemberId, u64>,
@@ -66,7 +66,7 @@ impl Fellows {
         Some(fellow.bulletin.fitness)
     }
 
-    /// Returns how each member is that has not been silent for long.
+    /// Returns the fitness of each member that was heard recently.
     pub(crate) fn all_fitness(&self, now: Nanos) -> impl Iterator<Item = (MemberId, Fitness)> {
         self.known.keys().filter_map(move |id| Some((*id, self.fitness(now, *id)?)))
     }
@@ -106,7 +106,7 @@ impl Fellows {
     ) {
         self.told_round_trips.insert(from, particulars.round_trips_ns);
         if let (Some(mut report), Some(sent)) = (particulars.health, particulars.sent) {
-            // The whole round trip, because the delay may all be in this direction.
+            // The whole round trip is subtracted, because all of the delay may be in this direction.
             let delay_ns = self.round_trip_ns(now, from).unwrap_or(0);
             report.rebase(sent, Nanos(now.0.saturating_sub(delay_ns)));
             let worked = self.worked.entry(from).or_default().iter_mut().flatten();
@@ -141,7 +141,7 @@ impl Fellows {
         reports.filter(move |(id, _)| self.fitness(now, *id).is_some())
     }
 
-    /// Returns the answers that each of the others gets on a side.
+    /// Returns the probe answers that each of the other members reports for a side.
     pub(crate) fn answers(&self, now: Nanos, side: Side) -> Vec<Answers> {
         self.reports(now).filter_map(|(_, it)| it.answers.get(side.index()).copied()).collect()
     }

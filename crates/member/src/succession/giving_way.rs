@@ -40,7 +40,7 @@ impl Member {
             Some((to, HandoverCause::Unhealthy(fault)))
         };
         let for_silence = |side: Side| {
-            // An owner whose neighbours answer it is working, whatever becomes of its probes.
+            // An owner whose neighbours answer it is working, even if its probes are lost.
             if !health.was_never_answered(side) || self.networks.any_answers(side) {
                 return None;
             }
@@ -118,7 +118,7 @@ impl Member {
         let stores = |id: MemberId| {
             let has_disk =
                 !fellows.fitness(now, id).is_some_and(|it| it.faults.contains(Fault::Disk));
-            // Over a bad link of ours no follower looks prompt, so then their own word must do.
+            // If this leader's link is bad, every follower looks slow, so only the followers' own reports count then.
             id != own
                 && has_disk
                 && (fault != Fault::Disk || health.follows_promptly(id))
@@ -150,8 +150,8 @@ impl Member {
 
 /// Returns how long a fault must last before the owner hands over for it; `None` for those that it steps down for.
 ///
-/// Probes and health checks were compared with other members' results already. The other faults may hit all members a
-/// moment apart, as when a router restarts, so the owner waits to hear how the others fare.
+/// Probes and health checks were already compared with other members' results. The other faults may hit all members a
+/// moment apart, as when a router restarts, so the owner waits for the other members' reports.
 const fn patience_ms(fault: Fault, cannot_run_checks: bool) -> Option<u64> {
     match fault {
         Fault::Silent(_) | Fault::HostsSilent(_) | Fault::LargeFramesLost(_) | Fault::Lossy(_) => {

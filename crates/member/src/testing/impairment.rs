@@ -2,16 +2,16 @@
 
 use super::random::Random;
 
-/// What is wrong with a port or link.
+/// The kind of damage to a port or link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Damage {
-    /// It loses so many frames of a thousand.
+    /// The link loses this many frames per thousand.
     Loss(u64),
-    /// It delays each frame by so many microseconds.
+    /// The link delays each frame by this many microseconds.
     Delay(u64),
-    /// It drops frames of more than so many bytes.
+    /// The link drops frames that are longer than this many bytes.
     LargerThan(usize),
-    /// It passes only frames between members, as a switch without its uplink does.
+    /// The link passes only frames between members, as a switch without its uplink does.
     MembersOnly,
 }
 
@@ -52,7 +52,7 @@ impl Impairment {
     }
 }
 
-/// What an impairment sees of a frame or message.
+/// The properties of a frame or message that an impairment acts on.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Crossing {
     pub(super) len: usize,

@@ -156,7 +156,7 @@ fn a_takeover_moves_no_connection_of_a_drained_target_nor_of_a_silent_one() {
     assert_lawful(&mut world);
 }
 
-/// Tells every member the result of a target's health check.
+/// Reports the result of a target's health check to every member.
 fn set_check(world: &mut World, target: u64, serves: bool) {
     for member in [1, 2, 3].map(MemberId) {
         world.target_says(member, TargetId(target), TargetEvent::Checked { serves });
@@ -167,7 +167,8 @@ fn set_check(world: &mut World, target: u64, serves: bool) {
 fn udp_flows_leave_a_target_whose_service_is_down_and_do_not_come_back() {
     let mut world = calling(Setup::default());
     let before = placement(&mut world);
-    // The check says so of t1, and holdfast-target of t2. Only the owner is told, as if the standbys had just started.
+    // The check reports t1 as down, and holdfast-target reports t2. Only the owner gets these reports, as if the
+    // standbys had just started.
     let first = owner(&world);
     world.target_says(first, TargetId(1), TargetEvent::Checked { serves: false });
     for second in 0..33 {

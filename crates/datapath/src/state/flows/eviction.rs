@@ -1,4 +1,4 @@
-//! The choice of the flow that gives way when a set of the flow table is full.
+//! The choice of the flow to evict when a set of the flow table is full.
 //!
 //! 1. Brief flows go first, whichever peer they belong to.
 //! 2. Otherwise a stream goes: one of the same peer, or of a peer that holds more than an equal share of the table and
