@@ -183,7 +183,7 @@ pub struct Parts {
     pub statistics: crate::stats::Writer,
     /// Reads the shared configuration and the member's file.
     pub settings: SettingsReader,
-    /// A number derived from this cluster's CA certificates, by which a reload detects that they have changed.
+    /// A number derived from this cluster's CA certificates, used to refuse certificates of another cluster.
     pub settings_seed: u64,
     /// What the guardian of this process is told; `None` where it cannot have one.
     pub ward: Option<Ward>,
