@@ -251,11 +251,10 @@ impl Reach {
         }
         // Probes count only from where the other member's answers begin, and those answers must reach well into the
         // silence. Otherwise a gateway that fails or returns for all would blame the member that notices first or last.
+        let enough = self.losses_for_silence(scope);
         let confirms = |streak: &Streak| {
             let lost = self.lost_since(scope, streak.since);
-            let middle = lost.get(limits::HEALTH_PROBES_LOST / 2);
-            lost.len() >= limits::HEALTH_PROBES_LOST
-                && middle.is_some_and(|it| *it <= streak.latest)
+            lost.len() >= enough && lost.get(enough / 2).is_some_and(|it| *it <= streak.latest)
         };
         let is_assumed = mutated(Mutation::SilenceUnconfirmed) && self.is_silent(scope);
         if others.iter().any(confirms) || is_assumed {
@@ -265,10 +264,29 @@ impl Reach {
         }
     }
 
+    /// Returns how many probes in a row a scope must lose to be silent. While the port also loses small probes to every
+    /// member, a few lost probes to hosts or of full size may be chance.
+    fn losses_for_silence(&self, scope: Scope) -> usize {
+        let answered = self.tracks(scope).filter_map(Track::answered).max().unwrap_or(Nanos::ZERO);
+        let small = self.tracks.iter().filter(|(path, _)| matches!(path, Path::Small(_)));
+        let expected = small.map(|(_, track)| track).filter(|track| track.should_answer());
+        let least_lost = expected.map(|track| track.tally(answered).lost).min();
+        if scope != Scope::All && least_lost.is_some_and(|lost| lost > 0) {
+            limits::HEALTH_PROBES_LOST_AMID_LOSS
+        } else {
+            limits::HEALTH_PROBES_LOST
+        }
+    }
+
+    /// Returns whether enough members answer to tell whose port loses the probes between two of them.
+    fn is_decided_by_members(&self) -> bool {
+        self.expected(Scope::Large).count() > 1
+    }
+
     fn judge_loss(&mut self, window: Nanos, others: &[Answers]) {
         let fault = Fault::Lossy(self.side);
         // Hosts are probed seldom and may lose nothing by chance, so they count only where few members can be asked.
-        let is_decided_by_members = self.expected(Scope::Large).count() > 1;
+        let is_decided_by_members = self.is_decided_by_members();
         let counted = self.tracks.iter().filter(|(path, track)| {
             track.should_answer() && !(is_decided_by_members && **path == Path::Hosts)
         });
@@ -294,10 +312,13 @@ impl Reach {
     /// A streak of another member is evidence by the number of probes that this port lost meanwhile on a path of the
     /// same kind. Hosts are probed much less often than members, so the two kinds must not be compared with each other.
     fn is_worse_than(&self, others: &[Answers]) -> bool {
+        // After a loss this port asks its host twice as often as the others do. Where hosts are the only evidence, that
+        // is accepted so that loss is found in seconds.
+        let discount = if self.is_decided_by_members() { 2 } else { 1 };
         let evidence = |[all, hosts, large]: &Answers| {
             let members = large.or(all.filter(|_| all != hosts));
-            self.lost_during(members, |path| path != Path::Hosts)
-                + self.lost_during(*hosts, |path| path == Path::Hosts)
+            let to_hosts = self.lost_during(*hosts, |path| path == Path::Hosts) / discount;
+            self.lost_during(members, |path| path != Path::Hosts).max(to_hosts)
         };
         let strong = others.iter().map(evidence).filter(|it| *it >= limits::HEALTH_LOSS_EVIDENCE);
         strong.sum::<usize>() >= (others.len() / 2 + 1) * limits::HEALTH_LOSS_EVIDENCE
