@@ -490,8 +490,11 @@ pub const HEALTH_PROBES_IN_DOUBT: usize = 16;
 /// dead port.
 pub const HEALTH_PROBES_LOST: usize = 6;
 
-/// The number of probes to hosts, or of full size, that must be lost in a row while other probes are lost as well.
+/// The number of probes that must be lost in a row for silence on a port that is lossy anyway.
 pub const HEALTH_PROBES_LOST_AMID_LOSS: usize = 24;
+
+/// The time before a silence in which lost probes show that a port is lossy anyway.
+pub const HEALTH_LOSS_REMEMBERED_MS: u64 = 500;
 
 /// Probes in a row that must be answered before a silent port is healthy again.
 pub const HEALTH_PROBES_RECOVERED: u32 = 6;

@@ -264,14 +264,21 @@ impl Reach {
         }
     }
 
-    /// Returns how many probes in a row a scope must lose to be silent. While the port also loses small probes to every
-    /// member, a few lost probes to hosts or of full size may be chance.
+    /// Returns how many probes in a row a scope must lose to be silent. On a port that also loses small probes to every
+    /// member, a short silence may be chance.
     fn losses_for_silence(&self, scope: Scope) -> usize {
         let answered = self.tracks(scope).filter_map(Track::answered).max().unwrap_or(Nanos::ZERO);
+        let loses_too = |track: &Track| match scope {
+            // These probes are part of the silence itself, so the time before it counts.
+            Scope::All => {
+                let before = answered.minus_ms(limits::HEALTH_LOSS_REMEMBERED_MS);
+                track.lost_after(before).any(|sent| sent < answered)
+            }
+            Scope::Hosts | Scope::Large => track.lost_after(answered).next().is_some(),
+        };
         let small = self.tracks.iter().filter(|(path, _)| matches!(path, Path::Small(_)));
-        let expected = small.map(|(_, track)| track).filter(|track| track.should_answer());
-        let least_lost = expected.map(|track| track.tally(answered).lost).min();
-        if scope != Scope::All && least_lost.is_some_and(|lost| lost > 0) {
+        let small = small.map(|(_, track)| track).filter(|track| track.should_answer());
+        if small.map(loses_too).min() == Some(true) {
             limits::HEALTH_PROBES_LOST_AMID_LOSS
         } else {
             limits::HEALTH_PROBES_LOST
