@@ -490,11 +490,15 @@ pub const HEALTH_PROBES_IN_DOUBT: usize = 16;
 /// dead port.
 pub const HEALTH_PROBES_LOST: usize = 6;
 
-/// The number of probes that must be lost in a row for silence on a port that is lossy anyway.
-pub const HEALTH_PROBES_LOST_AMID_LOSS: usize = 24;
+/// The further probes that must be lost for each recent gap in the replies of the member with the fewest gaps. After one
+/// short outage, a dead port is still found within a second.
+pub const HEALTH_PROBES_PER_GAP: usize = 3;
 
-/// The time before a silence in which lost probes show that a port is lossy anyway.
-pub const HEALTH_LOSS_REMEMBERED_MS: u64 = 500;
+/// The time before a silence in which gaps count for [`HEALTH_PROBES_PER_GAP`].
+pub const HEALTH_GAPS_REMEMBERED_MS: u64 = 1_000;
+
+/// The most probes that must be lost in a row for silence, however lossy the port is.
+pub const HEALTH_PROBES_LOST_MAX: usize = 24;
 
 /// Probes in a row that must be answered before a silent port is healthy again.
 pub const HEALTH_PROBES_RECOVERED: u32 = 6;
@@ -504,7 +508,8 @@ pub const HEALTH_PROBES_RECOVERED: u32 = 6;
 pub const HEALTH_HOST_PROBES_RECOVERED: u32 = 3;
 
 /// Probes that a port must lose on an average path while another member loses none on its best one. If both ports
-/// were equally lossy, that would happen about once in 1000 comparisons, so most other members must confirm it.
+/// were equally lossy, that would happen about once in 1000 comparisons, so the evidence of all other members
+/// must add up to this much for each member of their majority.
 pub const HEALTH_LOSS_EVIDENCE: usize = 7;
 
 /// The share of lost probes from which a port is lossy.

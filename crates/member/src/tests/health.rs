@@ -105,6 +105,34 @@ fn an_owner_whose_port_is_slow_lossy_or_selective_is_replaced() {
 }
 
 #[test]
+fn a_port_that_delays_frames_in_one_direction_is_not_taken_for_a_lossy_one() {
+    let mut world = settled();
+    let slow = Impairment { damage: Damage::Delay(150_000), directions: Directions::Sending };
+    world.impair(ONE, Network::Outside, Some(slow));
+    let took = takeover_ms(&mut world, ONE);
+    assert!(took <= 1_000, "{took} ms");
+}
+
+#[test]
+fn a_dead_port_is_found_within_a_second_after_a_short_outage_or_after_members_were_isolated() {
+    for is_isolated in [false, true] {
+        let mut world = settled();
+        if is_isolated {
+            world.isolate_ports();
+            assert_stays(&mut world, 2_000);
+        } else {
+            world.impair(ONE, Network::Outside, Some(Impairment::DEAD));
+            assert_stays(&mut world, 260);
+            world.impair(ONE, Network::Outside, None);
+            assert_stays(&mut world, 300);
+        }
+        world.impair(ONE, Network::Outside, Some(Impairment::DEAD));
+        let took = takeover_ms(&mut world, ONE);
+        assert!(took <= 1_000, "isolated: {is_isolated}, {took} ms");
+    }
+}
+
+#[test]
 fn a_standby_with_a_dead_port_is_not_ready_and_does_not_take_over() {
     let mut world = settled();
     world.impair(TWO, Network::Outside, Some(Impairment::DEAD));

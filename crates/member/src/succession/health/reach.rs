@@ -264,25 +264,24 @@ impl Reach {
         }
     }
 
-    /// Returns how many probes in a row a scope must lose to be silent. On a port that also loses small probes to every
-    /// member, a short silence may be chance.
+    /// Returns how many probes in a row a scope must lose to be silent. On a port that loses probes to every member
+    /// anyway, a short silence may be chance.
     fn losses_for_silence(&self, scope: Scope) -> usize {
         let answered = self.tracks(scope).filter_map(Track::answered).max().unwrap_or(Nanos::ZERO);
-        let loses_too = |track: &Track| match scope {
-            // These probes are part of the silence itself, so the time before it counts.
-            Scope::All => {
-                let before = answered.minus_ms(limits::HEALTH_LOSS_REMEMBERED_MS);
-                track.lost_after(before).any(|sent| sent < answered)
+        let more_for = |(path, small): (&Path, &Track)| {
+            let Path::Small(member) = path else { return None };
+            // If the members are silent too, the silence of all paths is judged without delay.
+            if scope == Scope::Hosts && small.lost_after(answered).next().is_some() {
+                return Some(limits::HEALTH_PROBES_LOST_MAX);
             }
-            Scope::Hosts | Scope::Large => track.lost_after(answered).next().is_some(),
+            // A path that is dead or slow has no gaps.
+            let since = answered.minus_ms(limits::HEALTH_GAPS_REMEMBERED_MS);
+            let both = [Some(small), self.tracks.get(&Path::Large(*member))].into_iter().flatten();
+            Some(both.map(|it| it.tally(since).gaps * limits::HEALTH_PROBES_PER_GAP).sum())
         };
-        let small = self.tracks.iter().filter(|(path, _)| matches!(path, Path::Small(_)));
-        let small = small.map(|(_, track)| track).filter(|track| track.should_answer());
-        if small.map(loses_too).min() == Some(true) {
-            limits::HEALTH_PROBES_LOST_AMID_LOSS
-        } else {
-            limits::HEALTH_PROBES_LOST
-        }
+        let expected = self.tracks.iter().filter(|(_, track)| track.should_answer());
+        let more = expected.filter_map(more_for).min().unwrap_or(0);
+        limits::HEALTH_PROBES_LOST_MAX.min(limits::HEALTH_PROBES_LOST + more)
     }
 
     /// Returns whether enough members answer to tell whose port loses the probes between two of them.
