@@ -43,6 +43,8 @@ setpriv --reuid=nobody --regid=holdfast --clear-groups holdfast target drain web
 ! setpriv --reuid=nobody --regid=nogroup --clear-groups holdfast status
 told "one group may look, another one may rule, and nobody else"
 
+# The exporter keeps a sample for a second, and its first one may be from before the daemon answered.
+for _ in $(seq 100); do get /metrics | grep -q 'holdfast_owner 1' && break; sleep 0.2; done
 get /metrics | grep 'holdfast_owner 1'
 get /metrics | grep 'holdfast_connection_peers{connection="road"} 0'
 get /metrics | grep 'holdfast_port_bytes_total{'
