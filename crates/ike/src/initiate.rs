@@ -167,6 +167,8 @@ pub(crate) struct Auth {
     pub(crate) fragmentation: bool,
     pub(crate) fragments: Option<Reassembly>,
     pub(crate) sealed: u64,
+    /// The request is known to carry INITIAL_CONTACT. This is not recorded, so a successor assumes that it does not.
+    pub(crate) has_initial_contact: bool,
     /// The very octets, for repetition.
     pub(crate) messages: Vec<Vec<u8>>,
 }
@@ -468,6 +470,7 @@ impl Ike {
             fragmentation: contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some(),
             fragments: None,
             sealed: 0,
+            has_initial_contact: self.is_first_contact(begun.dial.peer.ip()),
             messages: Vec::new(),
         };
         self.child_owners.insert(auth.inbound, IkeSpi(header.spi_i));
@@ -491,7 +494,7 @@ impl Ike {
         // In the order of section 1.2 and appendix C.2.
         chain.push(PayloadType::ID_I, own.identity.emit());
         own.append_certificates(&mut chain);
-        if self.is_first_contact(dial.peer.ip()) {
+        if auth.has_initial_contact {
             chain.notify(&Notify::new(NotifyType::INITIAL_CONTACT, &[]));
         }
         if let Some(authorities) = &self.announcement.request {

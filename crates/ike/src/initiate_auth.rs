@@ -155,7 +155,7 @@ impl Ike {
                 self.install(now, &mut sa, &connection, (parameters, suite, None));
                 self.forget_unanswered(now, &connection, sa.authenticated.identity());
                 if let Some(old) = begun.dial.replaces {
-                    self.replace(now, old);
+                    self.replace(now, old, auth.has_initial_contact);
                 }
                 self.outcomes.push_back(begun.stands(spi));
             }
@@ -225,14 +225,14 @@ impl Ike {
     }
 
     /// The old IKE SA is deleted at the peer with its own keys, or its record when those are not there.
-    fn replace(&mut self, now: Nanos, old: IkeSpi) {
+    fn replace(&mut self, now: Nanos, old: IkeSpi, had_initial_contact: bool) {
         let Some(mut sa) = self.sas.remove(&old) else {
             self.step.gone.insert(old);
             return;
         };
-        if sa.footing == Footing::Lost && self.is_first_contact(sa.path.remote.ip()) {
-            // INITIAL_CONTACT has said it. Beside another IKE SA of the peer it could not: then its place is
-            // searched for, so that it can be told by name.
+        if sa.footing == Footing::Lost && had_initial_contact {
+            // INITIAL_CONTACT has deleted it at the peer. Otherwise its Message ID is searched for, so that a Delete
+            // can be sent.
             return self.discard(now, sa);
         }
         sa.phase = Phase::Closing;

@@ -117,6 +117,7 @@ impl In<'_> {
             sealed: self.cursor.u64()?,
             messages: self.messages()?,
             fragments: None,
+            has_initial_contact: false,
         })
     }
 }

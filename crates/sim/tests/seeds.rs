@@ -52,6 +52,13 @@ fn a_member_with_a_slow_link_does_not_block_elections() {
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
+/// A successor completed a new IKE SA, assumed that its request had carried INITIAL_CONTACT, and dropped the old one.
+#[test]
+fn a_replaced_ike_sa_is_deleted_at_the_peer_unless_initial_contact_was_sent() {
+    let outcome = run(&Plan::new(41_001_531).keep(&[0, 1, 2, 5, 6, 7, 10, 11]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}
+
 /// A member was stopped when its file was put right, and went on with the old one.
 #[test]
 fn a_file_that_was_put_right_counts_for_a_stopped_member_too() {
