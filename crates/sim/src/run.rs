@@ -281,6 +281,10 @@ impl<'a> Run<'a> {
                 if served(&self.world) { "no answer to a peer's IKE" } else { "no traffic" };
             self.failures.push(format!("{missing} {LIVENESS_MS} ms after healing"));
         }
+        if self.plan.loses_history() && self.is_well() {
+            // A member that was restarted just now still has the lost history. The verdict compares the states.
+            self.world.run_until(LIVENESS_MS, states_agree);
+        }
         if self.plan.setup.shared_settings
             && self.is_well()
             && let Err(failure) = self.judge_configuration()
@@ -305,6 +309,13 @@ impl<'a> Run<'a> {
             failures: self.failures,
         }
     }
+}
+
+fn states_agree(world: &World) -> bool {
+    let running = world.nodes().filter(|(_, node)| node.life() == Life::Running);
+    let mut states = running.map(|(_, node)| node.member().state());
+    let Some(first) = states.next() else { return true };
+    states.all(|it| it.applied() == first.applied() && it.hash() == first.hash())
 }
 
 fn log(world: &mut World) -> Vec<String> {

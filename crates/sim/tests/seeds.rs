@@ -59,6 +59,13 @@ fn a_replaced_ike_sa_is_deleted_at_the_peer_unless_initial_contact_was_sent() {
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
+/// The run ended before a restarted member had heard of the new history, which had the same length as its own.
+#[test]
+fn states_are_compared_after_a_restarted_member_has_left_a_lost_history() {
+    let outcome = run(&Plan::new(43_001_257).keep(&[13, 14, 15, 16, 17]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}
+
 /// A member was stopped when its file was put right, and went on with the old one.
 #[test]
 fn a_file_that_was_put_right_counts_for_a_stopped_member_too() {
