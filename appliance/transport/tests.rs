@@ -153,7 +153,11 @@ fn a_member_that_goes_is_noticed_and_found_again_when_it_is_back() {
         (a.transport.local_address().unwrap(), b.transport.local_address().unwrap());
     drop(b);
     run_until(&mut [&mut a], |ends| ends[0].happened.contains(&TransportEvent::Down(2)));
-    run_until(&mut [&mut a], |ends| !ends[0].transport.connected(2));
+    // The lanes close one after the other, and one that is still up would accept the snapshot.
+    run_until(&mut [&mut a], |ends| {
+        let mut lanes = ends[0].transport.dialled.values();
+        lanes.all(|lane| !matches!(lane.state, DialState::Up { .. }))
+    });
 
     a.happened.clear();
     a.send(2, Lane::Snapshot, b"into the void");
