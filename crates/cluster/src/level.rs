@@ -12,7 +12,7 @@
 //! nobody, and nobody waits for it.
 
 /// What this release can read and write.
-pub const LEVEL: u32 = SAFE_OPERATIONS;
+pub const LEVEL: u32 = ACCESS_RULES;
 
 /// What operators get with the levels above `from`, up to `to`.
 pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
@@ -30,6 +30,7 @@ pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (ACCOUNTS, "RADIUS accounts, ML-KEM for Child SAs"),
         (COMMON_ADDRESSES, "several common addresses"),
         (SAFE_OPERATIONS, "drain deadlines, safer configuration changes"),
+        (ACCESS_RULES, "most specific connection wins, revocation ends sessions"),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
@@ -86,6 +87,9 @@ pub const COMMON_ADDRESSES: u32 = 13;
 
 /// Drains with a deadline, and the replicated facts that make configuration changes safe.
 pub const SAFE_OPERATIONS: u32 = 14;
+
+/// IKE records say what a peer proved and who vouched for it, and a peer gets the most specific connection.
+pub const ACCESS_RULES: u32 = 15;
 
 /// Returns the level from which every member can parse the shared option `name`, such as `tunnel.fail_open`.
 #[must_use]

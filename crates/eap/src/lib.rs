@@ -24,6 +24,7 @@
 mod authenticator;
 mod guesses;
 mod mschapv2;
+mod name;
 mod octets;
 mod packet;
 pub mod radius;
@@ -39,6 +40,7 @@ pub use authenticator::{
 };
 pub use guesses::Guesses;
 pub use mschapv2::PasswordHash;
+pub use name::normal_name;
 pub use tls::{Heard, Pieces};
 
 /// Why something of this crate could not be done.

@@ -75,8 +75,16 @@ impl Success {
     #[must_use]
     pub fn save(&self, all_read_the_second: bool) -> SecretBytes {
         let mut out = Vec::with_capacity(2 * CAPACITY);
-        let Terms { address, address_v6, class, session_timeout_s, idle_timeout_s, interim_s, dns } =
-            &self.terms;
+        let Terms {
+            address,
+            address_v6,
+            class,
+            session_timeout_s,
+            idle_timeout_s,
+            interim_s,
+            dns,
+            ..
+        } = &self.terms;
         // Members that do not read it have no configuration in which a certificate would do.
         let is_second = match self.proof {
             Proof::Password => false,

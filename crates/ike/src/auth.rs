@@ -5,14 +5,14 @@ use holdfast_eap::Proof;
 use holdfast_eap::radius::Cause;
 use holdfast_packet::Nanos;
 use holdfast_pki::METHOD_SHARED_KEY;
-use subtle::ConstantTimeEq;
 
+pub(crate) use crate::access::Authenticated;
 use crate::account::Account;
 use crate::codec::{
     Chain, Contents, Encrypted, ExchangeType, Header, Notify, NotifyType, PayloadType,
 };
-use crate::config::{Connection, Identity, IkeConfig, Unique};
-use crate::credentials::{OwnProof, PeerProof, RemoteAuth};
+use crate::config::{Connection, IkeConfig, Unique};
+use crate::credentials::OwnProof;
 use crate::half_open::{Fingerprint, HalfOpen, Request};
 use crate::job::Work;
 use crate::keys::Nonces;
@@ -25,19 +25,6 @@ use crate::sync::SyncSupport;
 use crate::{Datagram, Ike, IkeSpi, Outcome, Refusal};
 
 const KEY_PAD: &[u8] = b"Key Pad for IKEv2";
-
-/// Proof that a peer showed who it is. An established IKE SA cannot be made without one, and there are
-/// four ways to get one: [`verify`](Self::verify) an AUTH payload, check the one that ends [`eap`](crate::eap), have
-/// it from the IKE SA that is being rekeyed (a clone), or read it from a record that was committed because of one of
-/// these.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Authenticated {
-    pub(crate) identity: Identity,
-    pub(crate) connection: String,
-    /// By what the key is known that the peer has, or whom its certificate is from; records of the first releases have
-    /// none.
-    pub(crate) key_mark: Option<SecretBytes>,
-}
 
 /// What an AUTH payload covers.
 #[derive(Clone, Copy, Debug)]
@@ -67,51 +54,6 @@ impl SignedOctets<'_> {
     pub(crate) fn whole(&self) -> Vec<u8> {
         let id = self.prf.prf(self.p.as_bytes(), &[self.id]);
         [self.message, self.nonce, id.as_bytes(), self.intermediate].concat()
-    }
-}
-
-impl Authenticated {
-    /// Checks an AUTH payload in the way that a connection wants, and tells the number of the key that fits, or 0 for
-    /// a certificate.
-    pub(crate) fn verify(
-        connection: &Connection,
-        peer: &mut PeerProof<'_>,
-    ) -> Result<(Self, usize), Refusal> {
-        let key = match &connection.remote_auth {
-            RemoteAuth::Psk if peer.method == METHOD_SHARED_KEY => {
-                let fits = |psk: &SecretBytes| {
-                    bool::from(peer.signed.mac(psk).as_bytes().ct_eq(peer.data))
-                };
-                let key = connection.keys().position(|(psk, _)| !psk.is_empty() && fits(psk));
-                key.ok_or(Refusal::AuthenticationFailed)?
-            }
-            RemoteAuth::Certificate(trust) if peer.method != METHOD_SHARED_KEY => {
-                peer.convinces(trust)?;
-                0
-            }
-            _ => return Err(Refusal::AuthenticationMethod),
-        };
-        let proof = Self {
-            identity: peer.identity.clone(),
-            connection: connection.name.clone(),
-            key_mark: Some(connection.key_mark(peer.identity)),
-        };
-        Ok((proof, key))
-    }
-
-    /// Reads back what [`verify`](Self::verify) once proved, from a committed record.
-    pub(crate) const fn from_committed_record(identity: Identity, connection: String) -> Self {
-        Self { identity, connection, key_mark: None }
-    }
-
-    /// Who the peer is.
-    pub(crate) const fn identity(&self) -> &Identity {
-        &self.identity
-    }
-
-    /// The name of the connection it may use.
-    pub(crate) fn connection(&self) -> &str {
-        &self.connection
     }
 }
 
@@ -265,32 +207,6 @@ impl Ike {
         let Ok(answer) = keys.seal(&header.reply(), chain, None, &mut iv) else { return };
         self.step.datagrams.extend(path.carry(&answer));
         self.half_open.answer(now, spi, answer);
-    }
-
-    /// Verifies the peer and lets it in. One that proves itself in further rounds (section 2.16) has no AUTH here: what
-    /// it sent now is what [`admit`](Self::admit) goes by once it has.
-    fn authenticate(
-        &mut self,
-        now: Nanos,
-        spi: IkeSpi,
-        datagram: &Datagram,
-        header: &Header,
-        contents: &Contents<'_>,
-    ) -> Result<(), Stop> {
-        let syntax = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
-        let unix_s = self.unix_s(now);
-        let Some(half_open) = self.half_open.get_mut(spi) else { return Ok(()) };
-        let id_body = contents.id_i().map_err(|_| syntax)?;
-        let identity = Identity::parse(id_body).map_err(|_| syntax)?;
-        let signed = half_open.signed_by_peer(id_body);
-        // Without AUTH the peer asks for EAP, which no connection has.
-        let mut peer = PeerProof::of(contents, &identity, signed, unix_s)
-            .map_err(|_| syntax)?
-            .ok_or((FAILED, Refusal::AuthenticationMethod))?;
-        peer.verdicts.clone_from(&half_open.computed.verdicts);
-        let (proof, connection, key) = verify(&self.config.connections, half_open, &mut peer)?;
-        let connection = connection.with_key(key);
-        self.admit(now, spi, (datagram, header, contents), (proof, connection, key))
     }
 
     /// Establishes the IKE SA of a peer that has shown who it is, and makes its first Child SA if that can be.
@@ -498,37 +414,4 @@ impl HalfOpen {
         chain.push(PayloadType::ID_R, own.identity.emit());
         Ok((own, chain))
     }
-}
-
-/// Finds the connection that the peer proved to be for.
-fn verify<'a>(
-    connections: &'a [Connection],
-    half_open: &HalfOpen,
-    peer: &mut PeerProof<'_>,
-) -> Result<(Authenticated, &'a Connection, usize), Stop> {
-    let mut refused = (FAILED, Refusal::UnknownIdentity);
-    for connection in connections {
-        if !connection.admits(peer.identity) || !connection.is_at(half_open.own) {
-            continue;
-        }
-        if let Some(work) = peer.missing_work(connection) {
-            return Err(Stop::Needs(Box::new(work)));
-        }
-        let allowed = connection.ike_proposals.iter().any(|p| p.allows(&half_open.suite));
-        match Authenticated::verify(connection, peer) {
-            Ok((proof, key)) if allowed => return Ok((proof, connection, key)),
-            Ok(_) => refused = (NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden),
-            // The first connection that wanted such a proof tells most.
-            Err(refusal)
-                if matches!(
-                    refused.1,
-                    Refusal::UnknownIdentity | Refusal::AuthenticationMethod
-                ) =>
-            {
-                refused = (FAILED, refusal);
-            }
-            Err(_) => {}
-        }
-    }
-    Err(refused.into())
 }

@@ -14,14 +14,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use holdfast_eap::radius::Answer;
 use holdfast_eap::{
-    Authenticator, CertificateFault, Failure, Offer, PasswordHash, Proof, Reply, Success, User,
+    Authenticator, CertificateFault, Failure, Offer, PasswordHash, Reply, Success, User,
 };
 use holdfast_packet::Nanos;
-use holdfast_pki::METHOD_SHARED_KEY;
 use rand_core::Rng;
-use subtle::ConstantTimeEq;
 
-use crate::auth::{Authenticated, FAILED, Refused, Stop, auth_body};
+use crate::auth::{Refused, Stop, auth_body};
 use crate::codec::{Chain, Contents, Header, NotifyType, PayloadType};
 use crate::config::{Connection, Identity};
 use crate::credentials::RemoteAuth;
@@ -44,7 +42,7 @@ const RECORDED_OF_ONE_MAX: usize = 50;
 /// Octets of a first request that is recorded; the longest we know of names forty authorities.
 const FIRST_LEN_MAX: usize = 4_096;
 
-const SYNTAX: Refused = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
+pub(crate) const SYNTAX: Refused = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
 
 /// Returns an unspent budget for writing the records of logins: 1000 writes a second, and always two logins' worth for each
 /// source. The further logins of a source that has spent its share are served, but not replicated.
@@ -385,45 +383,6 @@ impl Ike {
         true
     }
 
-    /// Lets in a peer that has the MSK, with what it asked for in its first request.
-    fn last_round(
-        &mut self,
-        now: Nanos,
-        (datagram, header): (&Datagram, &Header),
-        contents: &Contents<'_>,
-    ) -> Result<(), Stop> {
-        let spi = IkeSpi(header.spi_r);
-        let auth = contents.auth().map_err(|_| SYNTAX)?;
-        let (method, data) = auth.ok_or((FAILED, Refusal::AuthenticationMethod))?;
-        let Some(half_open) = self.half_open.get(spi) else { return Ok(()) };
-        let Some(rounds) = &half_open.rounds else { return Ok(()) };
-        let Stage::Proven(success) = &rounds.stage else { return Ok(()) };
-        let (first, content) = rounds.first.clone();
-        let request = Contents::parse(first, &content, 0).map_err(|_| SYNTAX)?;
-        // Under the name of the first request, whatever the user is called (section 2.15).
-        let signed = half_open.signed_by_peer(request.id_i().map_err(|_| SYNTAX)?);
-        let is_right = bool::from(signed.mac(&success.msk).as_bytes().ct_eq(data));
-        if method != METHOD_SHARED_KEY || !is_right {
-            return Err((FAILED, Refusal::AuthenticationFailed).into());
-        }
-        let by_certificate = success.proof == Proof::Certificate;
-        let identity = match by_certificate {
-            true => Identity::of_certificate(&success.identity),
-            false => Identity::of_user(&success.identity),
-        };
-        let mut connections = self.config.connections.iter();
-        // Who has a password has not shown the certificate that another connection asks for.
-        let connection = connections.find(|connection| {
-            connection.takes_eap(half_open)
-                && (connection.offer() == Some(Offer::Certificates)) == by_certificate
-                && connection.admits(&identity)
-        });
-        let connection = connection.ok_or((FAILED, Refusal::UnknownIdentity))?.clone();
-        let key_mark = by_certificate.then(|| connection.key_mark(&identity));
-        let proof = Authenticated { identity, connection: connection.name.clone(), key_mark };
-        self.admit(now, spi, (datagram, header, &request), (proof, connection, 0))
-    }
-
     /// Sends answers whose time has come, and has the records of conversations removed that ended without a word.
     pub(crate) fn rounds_timeout(&mut self, now: Nanos) {
         while let Some((at, spi)) = self.withheld.first().copied()
@@ -476,14 +435,14 @@ impl<'a> Offers<'a> {
 
 impl Connection {
     /// Whether its peers prove themselves by EAP, with the algorithms that this one has and where it has arrived.
-    fn takes_eap(&self, half_open: &HalfOpen) -> bool {
+    pub(crate) fn takes_eap(&self, half_open: &HalfOpen) -> bool {
         self.offer().is_some()
             && self.is_at(half_open.own)
             && self.ike_proposals.iter().any(|it| it.allows(&half_open.suite))
     }
 
     /// By which methods of EAP its peers prove themselves, if they do.
-    const fn offer(&self) -> Option<Offer> {
+    pub(crate) const fn offer(&self) -> Option<Offer> {
         match self.remote_auth {
             RemoteAuth::Eap(offer) => Some(offer),
             RemoteAuth::EapTls(_) => Some(Offer::Certificates),
@@ -493,17 +452,6 @@ impl Connection {
 }
 
 impl Identity {
-    /// A user's name, as the name of a peer.
-    fn of_user(name: &str) -> Self {
-        if name.contains('@') { Self::Email(name.to_owned()) } else { Self::Fqdn(name.to_owned()) }
-    }
-
-    /// A name that stands in a certificate.
-    fn of_certificate(name: &str) -> Self {
-        let Ok(identity) = name.parse();
-        identity
-    }
-
     /// As a user would write it.
     pub(crate) fn plain(&self) -> String {
         match self {

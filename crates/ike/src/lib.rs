@@ -33,6 +33,7 @@
 //!   [`Ike::follow`] is told; answers go where the request came from (section 2.11).
 #![forbid(unsafe_code)]
 
+mod access;
 mod account;
 mod addresses;
 mod algorithm;

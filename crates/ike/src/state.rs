@@ -70,6 +70,8 @@ pub enum RecordFormat {
     Sixth,
     /// The seventh, without the account of a user.
     Seventh,
+    /// The seventh with accounts, but without the evidence of a login. Peers get connections by the previous rules.
+    Accounts,
     /// Every format of this release.
     Newest,
 }

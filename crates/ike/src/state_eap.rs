@@ -56,7 +56,7 @@ pub(crate) fn encode_rounds(
         }
         Stage::Proven(success) => {
             out.writer.u8(1);
-            out.bytes(success.save(known == RecordFormat::Newest).as_bytes());
+            out.bytes(success.save(known >= RecordFormat::Accounts).as_bytes());
         }
     }
     // At the end, and only where every member may come to own it.

@@ -46,7 +46,7 @@ impl Out {
         if sa.mobike {
             self.writer.u16(MOBIKE);
         }
-        if let Some(account) = sa.account.as_ref().filter(|_| known == RecordFormat::Newest) {
+        if let Some(account) = sa.account.as_ref().filter(|_| known >= RecordFormat::Accounts) {
             self.writer.u16(ACCOUNT);
             self.account(account);
         }

@@ -188,7 +188,8 @@ impl Member {
             self.exchanges.level = self.level();
             self.ike.set_connections(readable(self.config.connections(), self.exchanges.level));
             self.ike.set_record_format(match self.exchanges.level {
-                level::ACCOUNTS.. => RecordFormat::Newest,
+                level::ACCESS_RULES.. => RecordFormat::Newest,
+                level::ACCOUNTS.. => RecordFormat::Accounts,
                 level::ACCESS.. => RecordFormat::Seventh,
                 level::REDIRECTION.. => RecordFormat::Sixth,
                 _ => RecordFormat::Fourth,

@@ -421,6 +421,7 @@ fn terms(packet: &Packet<'_>) -> Terms {
         idle_timeout_s: number(IDLE_TIMEOUT).filter(|s| *s > 0),
         interim_s: number(ACCT_INTERIM_INTERVAL).filter(|s| *s > 0),
         dns: dns.chain(dns_v6).filter(|server| !server.is_unspecified()).take(DNS_MAX).collect(),
+        ..Terms::default()
     }
 }
 

@@ -90,4 +90,8 @@ pub struct Terms {
     pub interim_s: Option<u32>,
     /// DNS servers for it, in place of ours.
     pub dns: Vec<IpAddr>,
+    /// Whether the name is only the peer's claim: the server accepted the peer, but nothing ties its proof to the name.
+    pub is_name_unproven: bool,
+    /// The encoded certificate path of an EAP-TLS peer that the gateway verified itself; empty otherwise.
+    pub certificate_path: Vec<u8>,
 }

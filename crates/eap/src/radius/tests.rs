@@ -242,6 +242,7 @@ fn an_acceptance_brings_the_key_and_the_terms() {
                 idle_timeout_s: Some(9),
                 interim_s: Some(60),
                 dns: vec![[10, 0, 0, 53].into(), [10, 0, 0, 54].into(), [0xFD; 16].into(),],
+                ..Terms::default()
             },
         }
     );
