@@ -12,6 +12,7 @@
 pub(crate) mod certificates;
 mod check;
 mod commons;
+pub(crate) mod files;
 mod habits;
 pub(crate) mod key;
 mod mapped;

@@ -1,9 +1,9 @@
 //! The pre-shared keys of a `[[connection]]`: the present one, and the one before it while peers change over.
 
+use super::files::{SECRET_BYTES_MAX, read_secret};
 use super::key::{self, Readings};
 use super::read::{At, Section, text};
 use super::sections::{Home, path_in};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use zeroize::Zeroizing;
 
@@ -76,12 +76,7 @@ fn one(
 }
 
 fn key_file(path: &Path) -> Result<Readings, String> {
-    let fault = |error: std::io::Error| format!("{}: {error}", path.display());
-    let mode = std::fs::metadata(path).map_err(fault)?.permissions().mode();
-    if mode & 0o077 != 0 {
-        return Err(format!("{0} is open to others; chmod 600 {0}", path.display()));
-    }
-    let readings = key::of_file(&Zeroizing::new(std::fs::read(path).map_err(fault)?));
+    let readings = key::of_file(&read_secret(path, SECRET_BYTES_MAX)?);
     if readings.psk.is_empty() {
         return Err(format!("{} is empty", path.display()));
     }

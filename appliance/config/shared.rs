@@ -17,6 +17,7 @@
 mod own;
 
 use super::certificates::FILES;
+use super::files::{CERTIFICATE_BYTES_MAX, CRL_BYTES_MAX, SECRET_BYTES_MAX, read_bounded};
 use super::problem::ConfigError;
 use super::sections::{self, Home};
 use super::{Config, Problem, psk, text, users};
@@ -261,16 +262,13 @@ fn take_files_in(entry: &mut Table, folder: &Path) -> Result<(), String> {
         let Some(Value::String(file)) = entry.remove(in_file) else { continue };
         let path = folder.join(file);
         let fault = |what: &dyn std::fmt::Display| format!("{}: {what}", path.display());
-        let octets = Zeroizing::new(std::fs::read(&path).map_err(|error| fault(&error))?);
+        let octets = read_bounded(&path, SECRET_BYTES_MAX)?;
         let line = users::line_of(&octets).map_err(|what| fault(&what))?;
         entry.insert(as_text.to_owned(), Value::from(line.as_str()));
     }
     let mut take = |in_file: &str, as_text: &str, written: fn(&[u8]) -> String| {
-        let Some(Value::String(file)) = entry.remove(in_file) else { return Ok(()) };
-        let path = folder.join(file);
-        let octets =
-            std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        let octets = Zeroizing::new(octets);
+        let Some(Value::String(file)) = entry.remove(in_file) else { return Ok::<_, String>(()) };
+        let octets = read_bounded(&folder.join(file), size_limit(in_file))?;
         entry.insert(as_text.to_owned(), Value::String(written(&octets)));
         Ok(())
     };
@@ -278,6 +276,15 @@ fn take_files_in(entry: &mut Table, folder: &Path) -> Result<(), String> {
         take(in_file, as_octets, to_hex)?;
     }
     FILES.into_iter().try_for_each(|(in_file, as_text)| take(in_file, as_text, to_pem))
+}
+
+/// Returns the size limit of the file that `option` names.
+fn size_limit(option: &str) -> u64 {
+    match option {
+        _ if option.contains("psk") => SECRET_BYTES_MAX,
+        _ if option.contains("revo") || option.contains("crl") => CRL_BYTES_MAX,
+        _ => CERTIFICATE_BYTES_MAX,
+    }
 }
 
 fn to_pem(octets: &[u8]) -> String {

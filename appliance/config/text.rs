@@ -1,5 +1,6 @@
 //! The text of a configuration file, whatever program saved it.
 
+use super::files::{self, CONFIG_BYTES_MAX};
 use super::key::is_invisible;
 use super::problem::{ConfigError, Problem, place};
 use super::read::Problems;
@@ -12,9 +13,9 @@ use toml::de::DeTable;
 /// # Errors
 /// Why it cannot be read, or where it is something else: the remedy differs.
 pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
-    let octets = std::fs::read(path)
+    let mut bytes = files::read(path, CONFIG_BYTES_MAX)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
-    decode(octets)
+    decode(std::mem::take(&mut bytes))
         .map_err(|problem| ConfigError::Invalid { path: path.to_owned(), problems: vec![problem] })
 }
 
