@@ -28,11 +28,12 @@ const PACKET_BYTES_MAX: usize = 4_096;
 /// Datagrams of one socket taken before others get their turn.
 const DATAGRAMS_PER_TURN: usize = 64;
 
-/// The limit on outstanding Access-Requests, of which one source gets half. Accounting uses the other 256 identifiers.
-const ASKING_MAX: usize = 768;
+/// The limit on outstanding Access-Requests, of which one source gets half. It is more than IKE has half-open SAs, because
+/// each of them may wait for a second factor. Accounting uses the other 256 identifiers.
+const ASKING_MAX: usize = 2_048;
 /// The number of requests that may wait for an identifier: more than IKE has half-open SAs.
 const WAITING_MAX: usize = 2_048;
-/// The time after which IKE no longer waits for the answer to a request, in milliseconds.
+/// The time after which a request that still waits for an identifier is given up, in milliseconds.
 const WAITING_MS: u64 = 30_000;
 
 /// Sessions that the servers are told of before others get their turn.
@@ -94,6 +95,10 @@ impl RadiusSockets {
 
     /// Asks about a peer that is about to log in.
     pub fn ask(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, question: Question) {
+        // IKE repeats its question after it was reloaded. A second request would cause a second push notification.
+        if self.asking.source_of(ike).is_some() {
+            return;
+        }
         let waiting = (now.plus_ms(WAITING_MS), peer, question);
         let dropped = self.waiting.push(ike, Source::verified(peer.ip()), 1, waiting);
         self.unanswerable.extend(dropped.map(|ike| ike.0));
@@ -102,14 +107,18 @@ impl RadiusSockets {
 
     /// Sends the waiting requests for which there is room.
     fn ask_waiting(&mut self, now: Nanos) {
-        while !self.asking.is_full()
-            && let Some((ike, source, (until, peer, question))) =
-                self.waiting.pop_if(|source| self.asking.has_room_for(source))
+        while let Some((ike, source, (until, peer, question))) =
+            self.waiting.pop_if(|source| self.asking.admits(source))
         {
-            if now < until {
-                self.asking.insert(ike, source);
-                self.ask_now(now, ike, peer, question);
+            if now >= until {
+                self.unanswerable.push_back(ike.0);
+                continue;
             }
+            // Requests outlive the logins that were abandoned, so the table can fill up.
+            if let Some(evicted) = self.asking.insert(ike, source) {
+                self.client.cancel(evicted.0);
+            }
+            self.ask_now(now, ike, peer, question);
         }
     }
 
@@ -254,17 +263,36 @@ mod tests {
     use super::*;
     use holdfast_crypto::SecretBytes;
 
-    #[test]
-    fn one_source_cannot_use_all_radius_identifiers_and_its_questions_are_not_lost() {
-        let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    /// Returns the sockets towards a server that never answers, and a first question.
+    fn towards(silent: &std::net::UdpSocket) -> (RadiusSockets, Question) {
         let (access, secret) = (silent.local_addr().unwrap(), SecretBytes::new(vec![7; 16]));
         let poll = mio::Poll::new().unwrap();
         let registry = poll.registry().try_clone().unwrap();
-        let servers = vec![Server { access, accounting: None, secret }];
-        let mut radius = RadiusSockets::new("gateway".into(), servers, registry, 0);
+        let servers = vec![Server::new(access, secret)];
+        let radius = RadiusSockets::new("gateway".into(), servers, registry, 0);
         let (user_name, eap) = ("alice".to_owned(), vec![2, 1, 0, 5, 1]);
-        let question = Question { user_name, eap, conversation: None, is_for_tls: false };
-        for (ike, host) in (0..1_024).map(|ike| (ike, 1)).chain([(5_000, 2)]) {
+        (radius, Question { user_name, eap, conversation: None, is_for_tls: false })
+    }
+
+    #[test]
+    fn slow_logins_of_large_sources_do_not_keep_a_new_source_from_the_server() {
+        let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (mut radius, question) = towards(&silent);
+        let mut ask = |ike, host| {
+            radius.ask(Nanos::ZERO, IkeSpi(ike), ([192, 0, 2, host], 500).into(), question.clone());
+        };
+        (0..2_048).for_each(|ike| ask(ike, u8::try_from(ike % 128).unwrap()));
+        (0..2).for_each(|_| ask(5_000, 200));
+        assert_eq!(radius.client.tickets().filter(|ticket| *ticket == 5_000).count(), 1);
+        assert_eq!(radius.poll_answer(Nanos::ZERO), Some((IkeSpi(0), Answer::Silent)));
+        assert_eq!(radius.poll_answer(Nanos::ZERO), None);
+    }
+
+    #[test]
+    fn one_source_cannot_use_all_radius_identifiers_and_its_questions_are_not_lost() {
+        let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (mut radius, question) = towards(&silent);
+        for (ike, host) in (0..2_000).map(|ike| (ike, 1)).chain([(5_000, 2)]) {
             radius.ask(Nanos::ZERO, IkeSpi(ike), ([192, 0, 2, host], 500).into(), question.clone());
         }
         assert!(radius.client.tickets().any(|ticket| ticket == 5_000));
@@ -273,7 +301,7 @@ mod tests {
             radius.handle_timeout(now);
             while radius.poll_answer(now).is_some() {}
         }
-        assert_eq!(radius.client.counters().silent, 1_025, "every question was sent in its turn");
+        assert_eq!(radius.client.counters().silent, 2_001, "every question was sent in its turn");
         assert!(radius.asking.is_empty() && radius.waiting.is_empty());
     }
 }

@@ -7,7 +7,8 @@ use super::render::{self, Width};
 use super::settings::{Trial, change, entry_of, fetch, one, put, read_octets, text_of, written};
 use crate::config::line_of;
 use clap::{Args, Subcommand};
-use holdfast_api::ChangeSettings;
+use holdfast_api::{ChangeSettings, Settings};
+use holdfast_eap::normal_name;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
@@ -90,11 +91,13 @@ pub(super) fn run(
     match command {
         UserCommand::List(view) => view.show(screen, || list(socket, &view, width)),
         UserCommand::Remove { name, devices, trial } => {
-            text_of(&fetch(socket, false)?, LIST, &name)?;
+            let settings = fetch(socket, false)?;
+            let name = spelling(names(&settings), &name).unwrap_or(name);
+            text_of(&settings, LIST, &name)?;
             devices.change(socket, &name, None, &trial)
         }
         UserCommand::Add(UserArguments { name, password_file, trial }) => {
-            if entry_of(&fetch(socket, false)?, LIST, &name).is_ok() {
+            if let Some(name) = spelling(names(&fetch(socket, false)?), &name) {
                 return Err(Fault {
                     exit: Exit::Usage,
                     message: format!("there is a user {name:?} already"),
@@ -105,11 +108,24 @@ pub(super) fn run(
             put(socket, (LIST, &name), with_password(entry, &password_file)?, &trial)
         }
         UserCommand::Passwd { user: UserArguments { name, password_file, trial }, devices } => {
-            let entry = entry_of(&fetch(socket, false)?, LIST, &name)?;
+            let settings = fetch(socket, false)?;
+            let name = spelling(names(&settings), &name).unwrap_or(name);
+            let entry = entry_of(&settings, LIST, &name)?;
             let entry = with_password(entry, &password_file)?;
             devices.change(socket, &name, Some(&entry), &trial)
         }
     }
+}
+
+fn names(settings: &Settings) -> impl Iterator<Item = &str> {
+    settings.settings.iter().filter_map(|it| it.name.strip_prefix("user."))
+}
+
+/// Returns the configured spelling of the user that `name` means. As in a login, an exact spelling wins.
+fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<String> {
+    let normal = normal_name(name);
+    let similar = names.filter(|known| normal_name(known) == normal);
+    similar.max_by_key(|known| (*known == name, *known)).map(str::to_owned)
 }
 
 fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
@@ -124,9 +140,21 @@ fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
 
 fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
     let settings = fetch(socket, false)?;
-    let names = settings.settings.iter().filter_map(|it| it.name.strip_prefix("user."));
-    let mut rows: Vec<UserRow> = names.map(|name| UserRow { name: name.to_owned() }).collect();
+    let mut rows: Vec<UserRow> =
+        names(&settings).map(|name| UserRow { name: name.to_owned() }).collect();
     let picked = view.pick_rows(&mut rows, "user");
     let answer = Answer::new(render::users(&rows, width), &json!({ "users": rows }))?;
     Ok(picked.complete(answer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_find_a_user_by_the_normal_form_of_the_name() {
+        let find = |name| spelling(["Alice", "alice", "Bob"].into_iter(), name);
+        let found = ["Alice", "alice", r"OFFICE\bob", "carol"].map(find);
+        assert_eq!(found, [Some("Alice".into()), Some("alice".into()), Some("Bob".into()), None]);
+    }
 }

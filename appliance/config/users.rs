@@ -1,14 +1,15 @@
 //! `[[user]]` and `[[radius]]`: who logs in by name and password, and the servers that know others.
 
+use super::files::{SECRET_BYTES_MAX, read_secret};
 use super::key::as_saved_elsewhere;
-use super::read::{At, Section, flag, text};
+use super::read::{At, Section, flag, number, text};
 use super::sections::{Home, path_in};
 use super::{RADIUS_MAX, USERS_MAX, Users};
 use holdfast_crypto::SecretBytes;
-use holdfast_eap::PasswordHash;
-use holdfast_eap::radius::Server;
+use holdfast_eap::radius::{Server, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
+use holdfast_eap::{PasswordHash, normal_name};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use toml::de::DeValue;
 use zeroize::Zeroizing;
@@ -28,6 +29,7 @@ const PORT_ACCESS: u16 = 1_812;
 /// Every user with what its password is compared with.
 pub(super) fn users(file: &Section<'_, '_>, home: Home<'_>) -> Option<Users> {
     let mut users = Users::new();
+    let mut spellings = BTreeMap::new();
     let mut is_whole = true;
     for section in file.tables("user", USERS_MAX) {
         let (offset, problems) = (section.offset(), section.problems());
@@ -35,6 +37,10 @@ pub(super) fn users(file: &Section<'_, '_>, home: Home<'_>) -> Option<Users> {
             Some((name, password)) => {
                 if users.insert(name.clone(), password).is_some() {
                     problems.add(offset, format!("there are two users {name:?}"), "");
+                } else if let Some(other) = spellings.insert(normal_name(&name), name.clone()) {
+                    let what = format!("the users {other:?} and {name:?} count as the same name");
+                    let remedy = "remove or rename one: case and surrounding spaces are ignored";
+                    problems.fault(offset, what, remedy);
                 }
             }
             None => is_whole = false,
@@ -74,12 +80,14 @@ fn server(s: Section<'_, '_>, home: Home<'_>) -> Option<Server> {
     let address = s.required("address", with_port);
     let secret = line(&s, home, SECRET);
     let accounts = s.or("accounting", false, flag).value;
+    let timeout_s = s.or("timeout_s", TIMEOUT_S_DEFAULT, number(1, TIMEOUT_S_MAX.into())).value;
+    let trust_user_name = s.or("trust_user_name", false, flag).value;
     s.finish();
     let (_name, access) = (name?, address?.value);
     let accounting =
         accounts.then(|| SocketAddr::new(access.ip(), access.port().saturating_add(1)));
     let secret = SecretBytes::from(secret?.value.as_bytes());
-    Some(Server { access, accounting, secret })
+    Some(Server { access, accounting, secret, timeout_s, trust_user_name })
 }
 
 fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
@@ -119,11 +127,7 @@ fn line(
 }
 
 fn of_file(path: &Path) -> Result<Zeroizing<String>, String> {
-    let fault = |error: std::io::Error| format!("{}: {error}", path.display());
-    if std::fs::metadata(path).map_err(fault)?.permissions().mode() & 0o077 != 0 {
-        return Err(format!("{0} is open to others; chmod 600 {0}", path.display()));
-    }
-    let octets = Zeroizing::new(std::fs::read(path).map_err(fault)?);
+    let octets = read_secret(path, SECRET_BYTES_MAX)?;
     line_of(&octets).map_err(|what| format!("{}: {what}", path.display()))
 }
 
@@ -153,6 +157,7 @@ mod tests {
     use holdfast_eap::Offer;
     use holdfast_ike::RemoteAuth;
     use std::fs;
+    use std::os::unix::fs::PermissionsExt;
 
     const ALICE: &str = "[[user]]\nname = \"alice\"\npassword = \"hush\"\n";
     const SERVER: &str = "[[radius]]\nname = \"one\"\naddress = \"10.0.0.2\"\nsecret = \"s3\"\n";
@@ -189,6 +194,25 @@ mod tests {
         assert_eq!(server.accounting, "10.0.0.2:1813".parse().ok());
         let warnings = parse("eap", "").unwrap().warnings;
         assert!(warnings.iter().any(|it| it.to_string().contains("nobody can log in")));
+    }
+
+    #[test]
+    fn a_radius_server_has_a_timeout_and_may_be_trusted_with_names() {
+        let options = |more: &str| {
+            let config = parse("radius", &format!("{SERVER}{more}")).ok()?;
+            let server = config.traffic?.radius.remove(0);
+            Some((server.timeout_s, server.trust_user_name))
+        };
+        assert_eq!(options(""), Some((60, false)));
+        assert_eq!(options("timeout_s = 300\ntrust_user_name = true"), Some((300, true)));
+        assert_eq!([options("timeout_s = 0"), options("timeout_s = 301")], [None; 2]);
+    }
+
+    #[test]
+    fn two_spellings_of_one_user_name_start_but_are_reported() {
+        let config = parse("eap", &(ALICE.to_owned() + &ALICE.replace("alice", "Alice"))).unwrap();
+        assert_eq!(config.carrying().users.len(), 2);
+        assert!(config.warnings.iter().any(|it| it.to_string().contains("count as the same name")));
     }
 
     /// The example proves the gateway by key.
@@ -228,7 +252,7 @@ mod tests {
         assert_eq!(shown, "name = \"alice\"\npassword = \"hush hush\"\n");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
         assert!(of_file(&file).unwrap_err().contains("chmod 600"));
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
         assert_eq!(of_file(&file).map(|line| line.to_string()), Ok("hush hush".to_owned()));
     }
 

@@ -7,14 +7,18 @@
 //!             ├──────┴─> Certificate ─ as long as TLS takes ─────────> Success or Failure
 //!             └──────┴─> Relayed ─ as long as the server asks ───────> Success or Failure, as it says
 //! ```
+//!
+//! With [`Routing::ServerFirst`] a name that is not a local user's is relayed at once. The conversation returns to Password
+//! or Certificate if the peer turns out to be a local user or to want TLS, or if the server fails before the peer has
+//! answered a method.
 
 use holdfast_crypto::SecretBytes;
 use subtle::ConstantTimeEq;
 
-use crate::mschapv2::{NT_RESPONSE_LEN, PasswordHash, challenge_hash};
-use crate::octets::Reader;
+use crate::mschapv2::{CHALLENGE, FAILURE, PasswordHash, Response, SUCCESS, challenge_hash};
 use crate::packet::{self, Packet};
 use crate::radius::{Answer, Conversation, Terms};
+use crate::relay::Relay;
 use crate::tls;
 
 pub use crate::radius::Question;
@@ -26,17 +30,9 @@ const WRONG_PASSWORD_MS: u64 = 2_000;
 /// Requests in one conversation: EAP-TLS with long chains takes some thirty.
 const ROUNDS_MAX: u8 = 64;
 /// Octets of a name: what a RADIUS attribute holds.
-const NAME_MAX: usize = 253;
+pub(crate) const NAME_MAX: usize = 253;
 /// How we call ourselves to a peer, which does not look at it.
 const OUR_NAME: &[u8] = b"holdfast";
-
-/// First octets of what EAP-MSCHAPv2 carries.
-const CHALLENGE: u8 = 1;
-const RESPONSE: u8 = 2;
-const SUCCESS: u8 = 3;
-const FAILURE: u8 = 4;
-/// Octets of a response's value: the peer's challenge, eight zeros, the NT-Response, flags.
-const VALUE_LEN: u8 = 49;
 
 /// What peers may prove themselves by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +45,31 @@ pub enum Offer {
     Relay,
     /// Certificates, by EAP-TLS.
     Certificates,
+}
+
+/// The rule that decides whether the gateway or a RADIUS server authenticates a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Routing {
+    /// The offers alone decide, and every name that a server accepts counts as proven. Older members can continue only
+    /// such conversations.
+    ByMethod,
+    /// The offers decide, but a local user who declines MSCHAPv2 is not relayed.
+    LocalFirst,
+    /// The offers are for local users and for EAP-TLS. Every other peer is relayed.
+    ServerFirst,
+}
+
+/// The state of an unfinished conversation, as far as it explains why a peer might leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The peer has not answered the first request.
+    AwaitsIdentity,
+    /// The last step has failed for this reason, but the peer may still succeed.
+    Failing(Failure),
+    /// The gateway's own TLS handshake has begun.
+    Tls,
+    /// Nothing has gone wrong.
+    Underway,
 }
 
 /// Somebody with a password.
@@ -88,8 +109,6 @@ pub enum Reply {
         /// For the operator.
         reason: Failure,
     },
-    /// No RADIUS server answers. The peer gets no answer either: nobody has refused it (RFC 3579 section 2.1).
-    Silence,
 }
 
 /// How a conversation succeeded.
@@ -134,6 +153,10 @@ pub enum Failure {
     Rounds,
     /// The RADIUS server refused.
     Rejected,
+    /// No RADIUS server answered in time.
+    NoAnswer,
+    /// The only answers of the RADIUS server failed verification.
+    InvalidAnswer,
     /// The RADIUS server accepted without proof, or without a key.
     NoKey,
     /// So many passwords were wrong that this one was not looked at; see [`Guesses`](crate::Guesses).
@@ -175,9 +198,12 @@ pub struct Authenticator {
     pub(crate) offer: Offer,
     /// What there is for a peer that wants another method.
     pub(crate) other: Option<Offer>,
+    pub(crate) routing: Routing,
+    /// The reason why the RADIUS server did not take this peer, which is now offered our own methods.
+    pub(crate) server_failure: Option<Failure>,
     /// The name for a peer that gives none.
     pub(crate) known_as: String,
-    /// The name the peer gave, without any proof.
+    /// The name that the peer gave last, without any proof.
     pub(crate) claimed: String,
     /// Of the request that waits for its response.
     pub(crate) identifier: u8,
@@ -196,7 +222,7 @@ pub(crate) enum Stage {
         user: String,
         msk: SecretBytes,
     },
-    Relayed(Conversation),
+    Relayed(Relay),
     /// Whether TLS has begun.
     Certificate {
         is_begun: bool,
@@ -211,6 +237,8 @@ impl Authenticator {
         let new = Self {
             offer,
             other: None,
+            routing: Routing::ByMethod,
+            server_failure: None,
             known_as: known_as.to_owned(),
             claimed: String::new(),
             identifier,
@@ -226,6 +254,35 @@ impl Authenticator {
     #[must_use]
     pub fn or(self, other: Option<Offer>) -> Self {
         Self { other, ..self }
+    }
+
+    /// Returns the same conversation with another routing than [`Routing::ByMethod`].
+    #[must_use]
+    pub fn routed(self, routing: Routing) -> Self {
+        Self { routing, ..self }
+    }
+
+    /// Returns how far the conversation has come.
+    #[must_use]
+    pub fn progress(&self) -> Progress {
+        match &self.stage {
+            Stage::Identity => Progress::AwaitsIdentity,
+            Stage::Password { wrong: 1.., .. }
+            | Stage::Relayed(Relay { is_password_wrong: true, .. }) => {
+                Progress::Failing(Failure::Password)
+            }
+            Stage::Certificate { is_begun: true } => Progress::Tls,
+            _ => self.server_failure.map_or(Progress::Underway, Progress::Failing),
+        }
+    }
+
+    /// Returns the number of wrong passwords that were checked here, unless a right one has followed.
+    #[must_use]
+    pub const fn wrong_passwords(&self) -> u8 {
+        match self.stage {
+            Stage::Password { wrong, .. } => wrong,
+            _ => 0,
+        }
     }
 
     /// The name the peer gave; nobody has checked it.
@@ -256,17 +313,12 @@ impl Authenticator {
             return self.fail(Failure::Rounds);
         }
         match (&self.stage, packet.kind) {
-            (Stage::Identity, packet::IDENTITY) => self.identified(packet.data, random),
+            (Stage::Identity, packet::IDENTITY) => self.identified(packet.data, users, random),
             (
                 Stage::Password { wrong: 0, .. } | Stage::Certificate { is_begun: false },
                 packet::NAK,
-            ) => self.other_method(packet.data, random),
-            (Stage::Certificate { is_begun }, packet::TLS) => Reply::Ask(Question {
-                user_name: self.claimed.clone(),
-                eap: response.to_vec(),
-                conversation: is_begun.then(Conversation::default),
-                is_for_tls: true,
-            }),
+            ) => self.other_method(packet.data, users, random),
+            (Stage::Certificate { is_begun }, packet::TLS) => self.ask_tls(response, *is_begun),
             (Stage::Password { challenge, wrong }, packet::MSCHAPV2) => {
                 let (challenge, wrong) = (*challenge, *wrong);
                 self.password(packet.data, (challenge, wrong), users, random)
@@ -279,14 +331,11 @@ impl Authenticator {
                     terms: Terms::default(),
                     proof: Proof::Password,
                 })),
+                // The peer has not accepted our proof that we know the password.
+                Some(&FAILURE) => self.fail(Failure::Password),
                 _ => self.fail(Failure::Unexpected),
             },
-            (Stage::Relayed(conversation), _) => Reply::Ask(Question {
-                user_name: self.claimed.clone(),
-                eap: response.to_vec(),
-                conversation: Some(conversation.clone()),
-                is_for_tls: false,
-            }),
+            (Stage::Relayed(relay), _) => self.relayed(relay.clone(), &packet, users, random),
             _ => self.fail(Failure::Unexpected),
         }
     }
@@ -296,8 +345,13 @@ impl Authenticator {
         match answer {
             // That is no answer to a question.
             Answer::Noted => self.fail(Failure::Unexpected),
-            Answer::Silent => Reply::Silence,
-            Answer::Reject => self.fail(Failure::Rejected),
+            Answer::Silent | Answer::Lost if matches!(self.stage, Stage::Certificate { .. }) => {
+                self.fail(Failure::Certificate(CertificateFault::Tls))
+            }
+            Answer::Silent => self.server_failed(Failure::NoAnswer),
+            Answer::Lost => self.fail(Failure::NoAnswer),
+            Answer::Invalid => self.server_failed(Failure::InvalidAnswer),
+            Answer::Reject => self.server_failed(Failure::Rejected),
             Answer::Refuse(fault) => self.fail(Failure::Certificate(fault)),
             Answer::Alert { eap, fault } => match Packet::parse(&eap) {
                 Ok(packet) if packet.code == packet::REQUEST => {
@@ -310,31 +364,34 @@ impl Authenticator {
             Answer::Challenge { eap, conversation } => match Packet::parse(&eap) {
                 Ok(packet) if packet.code == packet::REQUEST => {
                     self.identifier = packet.identifier;
-                    self.stage = match self.stage {
-                        Stage::Certificate { .. } => Stage::Certificate { is_begun: true },
-                        _ => Stage::Relayed(conversation),
-                    };
+                    match &mut self.stage {
+                        Stage::Relayed(relay) => {
+                            relay.fallback = None;
+                            relay.note_request(&packet, conversation);
+                        }
+                        Stage::Certificate { is_begun } => *is_begun = true,
+                        _ => return self.fail(Failure::Unexpected),
+                    }
                     Reply::Request { packet: eap, wait_ms: 0 }
                 }
                 _ => self.fail(Failure::Malformed),
             },
-            // Who is let in by its name alone has proved nothing.
-            Answer::Accept { msk: Some(msk), user_name, terms }
-                if matches!(
-                    self.stage,
-                    Stage::Relayed(_) | Stage::Certificate { is_begun: true }
-                ) =>
-            {
-                Reply::Success(Box::new(Success {
-                    packet: packet::success(self.identifier),
-                    identity: user_name.unwrap_or_else(|| self.claimed.clone()),
-                    msk,
-                    terms,
-                    proof: match self.stage {
-                        Stage::Certificate { .. } => Proof::Certificate,
-                        _ => Proof::Server,
-                    },
-                }))
+            Answer::Accept { msk: Some(msk), user_name, mut terms } => {
+                let is_trusted = std::mem::take(&mut terms.trusts_user_name);
+                let proof = match &self.stage {
+                    Stage::Certificate { is_begun: true } => Proof::Certificate,
+                    Stage::Relayed(relay @ Relay { conversation: Some(_), .. }) => {
+                        terms.is_name_unproven |= self.routing != Routing::ByMethod
+                            && !is_trusted
+                            && !relay.proves_name(&self.claimed, user_name.as_deref());
+                        Proof::Server
+                    }
+                    // A peer that is accepted for its name alone has proved nothing.
+                    _ => return self.fail(Failure::NoKey),
+                };
+                let identity = user_name.unwrap_or_else(|| self.claimed.clone());
+                let packet = packet::success(self.identifier);
+                Reply::Success(Box::new(Success { packet, identity, msk, terms, proof }))
             }
             Answer::Accept { .. } => self.fail(Failure::NoKey),
         }
@@ -350,25 +407,33 @@ impl Authenticator {
         Packet { code: packet::REQUEST, identifier: self.identifier, kind, data }.emit()
     }
 
-    fn identified(&mut self, name: &[u8], random: [u8; 16]) -> Reply {
+    fn identified(
+        &mut self,
+        name: &[u8],
+        users: impl FnOnce(&str) -> Option<User>,
+        random: [u8; 16],
+    ) -> Reply {
         let Ok(name) = str::from_utf8(name) else { return self.fail(Failure::Malformed) };
         let name = if name.is_empty() { self.known_as.as_str() } else { name };
         if name.len() > NAME_MAX {
             return self.fail(Failure::Malformed);
         }
         self.claimed = name.to_owned();
-        self.begin_method(random)
+        let is_for_server = self.routing == Routing::ServerFirst
+            && !self.claimed.is_empty()
+            && (self.offer != Offer::Passwords || users(&self.claimed).is_none());
+        if is_for_server { self.relay(random) } else { self.begin_method(random) }
     }
 
-    /// The first request of what is offered.
+    /// Returns the first request of the offered method.
     fn begin_method(&mut self, random: [u8; 16]) -> Reply {
         match self.offer {
             Offer::Passwords | Offer::PasswordsOrRelay => {
                 self.stage = Stage::Password { challenge: random, wrong: 0 };
                 let data = [&[16][..], &random, OUR_NAME].concat();
-                self.mschapv2(CHALLENGE, &data, 0)
+                self.mschapv2((CHALLENGE, self.identifier.wrapping_add(1)), &data, 0)
             }
-            Offer::Relay => self.relay(),
+            Offer::Relay => self.relay(random),
             Offer::Certificates => {
                 self.stage = Stage::Certificate { is_begun: false };
                 self.identifier = self.identifier.wrapping_add(1);
@@ -377,51 +442,119 @@ impl Authenticator {
         }
     }
 
-    /// The peer wants one of these methods, and not the one it was asked for.
-    fn other_method(&mut self, wanted: &[u8], random: [u8; 16]) -> Reply {
+    /// Handles a Nak, which lists the methods that the peer wants instead.
+    fn other_method(
+        &mut self,
+        wanted: &[u8],
+        users: impl FnOnce(&str) -> Option<User>,
+        random: [u8; 16],
+    ) -> Reply {
         let other = self.other.take();
-        let is_wanted = other.is_some_and(|other| match other {
+        let is_wanted = |other: &Offer| match other {
             Offer::Certificates => wanted.contains(&packet::TLS),
             Offer::Passwords | Offer::PasswordsOrRelay => wanted.contains(&packet::MSCHAPV2),
             Offer::Relay => true,
-        });
-        match other.filter(|_| is_wanted) {
-            Some(other) => {
-                self.offer = other;
-                self.begin_method(random)
-            }
-            None if [Some(self.offer), other].contains(&Some(Offer::PasswordsOrRelay)) => {
-                self.relay()
-            }
-            None => self.fail(Failure::Method),
+        };
+        if let Some(other) = other.filter(is_wanted) {
+            self.offer = other;
+            return self.begin_method(random);
         }
+        if [Some(self.offer), other].contains(&Some(Offer::PasswordsOrRelay))
+            && (self.routing == Routing::ByMethod || users(&self.claimed).is_none())
+        {
+            return self.relay(random);
+        }
+        self.fail(self.server_failure.unwrap_or(Failure::Method))
     }
 
-    /// Begins with a RADIUS server, which wants to hear the name first. FreeRADIUS rejects an empty one.
-    fn relay(&self) -> Reply {
-        let response = Packet {
-            code: packet::RESPONSE,
-            identifier: self.identifier,
-            kind: packet::IDENTITY,
-            data: self.claimed.as_bytes(),
-        };
+    /// Begins with a RADIUS server, which wants the name first. FreeRADIUS rejects an empty name.
+    fn relay(&mut self, random: [u8; 16]) -> Reply {
         if self.claimed.is_empty() {
             return self.fail(Failure::Malformed);
         }
-        Reply::Ask(Question {
-            user_name: self.claimed.clone(),
-            eap: response.emit(),
-            conversation: None,
-            is_for_tls: false,
-        })
+        let name = self.claimed.clone();
+        let (code, identifier, kind) = (packet::RESPONSE, self.identifier, packet::IDENTITY);
+        let response = Packet { code, identifier, kind, data: name.as_bytes() };
+        self.ask_server(Relay::default(), &response, random)
     }
 
-    /// A request of EAP-MSCHAPv2 (draft-kamath-pppext-eap-mschapv2-00 section 2).
-    fn mschapv2(&mut self, code: u8, data: &[u8], wait_ms: u64) -> Reply {
+    /// Passes a response on to the RADIUS server, unless it shows that the peer is one for our own methods.
+    fn relayed(
+        &mut self,
+        relay: Relay,
+        response: &Packet<'_>,
+        users: impl FnOnce(&str) -> Option<User>,
+        random: [u8; 16],
+    ) -> Reply {
+        let has = |offer| {
+            self.routing == Routing::ServerFirst
+                && (self.offer == offer || self.other == Some(offer))
+        };
+        let (has_passwords, may_use_tls) =
+            (has(Offer::Passwords), has(Offer::Certificates) && !relay.has_method);
+        match response.kind {
+            packet::NAK if may_use_tls && response.data.first() == Some(&packet::TLS) => {
+                (self.offer, self.other) = (Offer::Certificates, None);
+                return self.begin_method(random);
+            }
+            // The server's Start is the same as ours, so the ClientHello suits our TLS as well.
+            packet::TLS if may_use_tls && relay.method == packet::TLS => {
+                (self.offer, self.other) = (Offer::Certificates, None);
+                self.stage = Stage::Certificate { is_begun: false };
+                return self.ask_tls(&response.emit(), false);
+            }
+            // Some clients give their user name only here. Their response fits the server's challenge.
+            packet::MSCHAPV2 if has_passwords => {
+                let name = Response::parse(response.data).ok().and_then(|it| it.name());
+                match (name.and_then(users), relay.challenge) {
+                    (Some(user), Some(challenge)) => {
+                        return self.password(
+                            response.data,
+                            (challenge, 0),
+                            |_| Some(user),
+                            random,
+                        );
+                    }
+                    (Some(_), None) => return self.fail(Failure::Password),
+                    (None, _) => {}
+                }
+            }
+            _ => {}
+        }
+        self.ask_server(relay, response, random)
+    }
+
+    fn ask_server(&mut self, mut relay: Relay, response: &Packet<'_>, random: [u8; 16]) -> Reply {
+        relay.note_response(response, &self.claimed);
+        relay.fallback =
+            (self.routing == Routing::ServerFirst && !relay.has_method).then_some(random);
+        let conversation = relay.conversation.clone();
+        self.stage = Stage::Relayed(relay);
+        let (user_name, eap) = (self.claimed.clone(), response.emit());
+        Reply::Ask(Question { user_name, eap, conversation, is_for_tls: false })
+    }
+
+    fn ask_tls(&self, response: &[u8], is_begun: bool) -> Reply {
+        let (user_name, eap) = (self.claimed.clone(), response.to_vec());
+        let conversation = is_begun.then(Conversation::default);
+        Reply::Ask(Question { user_name, eap, conversation, is_for_tls: true })
+    }
+
+    /// Offers our own methods if the peer can still change to them, because they must not depend on a RADIUS server.
+    fn server_failed(&mut self, failure: Failure) -> Reply {
+        let Stage::Relayed(Relay { fallback: Some(random), .. }) = self.stage else {
+            return self.fail(failure);
+        };
+        self.server_failure = Some(failure);
+        self.begin_method(random)
+    }
+
+    /// Returns an EAP-MSCHAPv2 request with this opcode and MS-CHAPv2-ID (draft-kamath-pppext-eap-mschapv2-00 section 2).
+    fn mschapv2(&mut self, (opcode, id): (u8, u8), data: &[u8], wait_ms: u64) -> Reply {
         self.identifier = self.identifier.wrapping_add(1);
         let len = u16::try_from(data.len()).unwrap_or(u16::MAX).saturating_add(4);
         let [high, low] = len.to_be_bytes();
-        let data = [&[code, self.identifier, high, low][..], data].concat();
+        let data = [&[opcode, id, high, low][..], data].concat();
         Reply::Request { packet: self.packet(packet::MSCHAPV2, &data), wait_ms }
     }
 
@@ -436,55 +569,32 @@ impl Authenticator {
             return self.fail(Failure::Password);
         }
         let Ok(response) = Response::parse(data) else { return self.fail(Failure::Malformed) };
+        self.claimed = String::from_utf8_lossy(response.name).into_owned();
         let challenge = challenge_hash(response.challenge, &ours, response.name);
-        let user = str::from_utf8(response.name).ok().and_then(users);
-        // The same work for a user that does not exist, whose password nothing is.
+        let user = response.name().and_then(users);
+        if let (None, Some(failure)) = (&user, self.server_failure.take()) {
+            return self.fail(failure);
+        }
+        // A user that does not exist causes the same work, but no password is right.
         let exists = u8::from(user.is_some());
         let nobody = || User { name: String::new(), password: PasswordHash::of_nobody() };
         let user = user.unwrap_or_else(nobody);
         let wanted = user.password.nt_response(challenge);
+        // Success and Failure repeat the MS-CHAPv2-ID of the response, not their own EAP identifier (RFC 1994 section 4.2).
         if bool::from(wanted.as_bytes().ct_eq(response.nt_response) & exists.ct_eq(&1)) {
             let proof = user.password.proof_of_ours(response.nt_response, challenge);
             let msk = user.password.msk(response.nt_response);
             self.stage = Stage::Proven { user: user.name, msk };
-            return self.mschapv2(SUCCESS, format!("{proof} M=OK").as_bytes(), 0);
+            return self.mschapv2((SUCCESS, response.id), format!("{proof} M=OK").as_bytes(), 0);
         }
         let wrong = wrong.saturating_add(1);
+        self.stage = Stage::Password { challenge: random, wrong };
         if wrong >= TRIES_MAX {
             return self.fail(Failure::Password);
         }
-        self.stage = Stage::Password { challenge: random, wrong };
-        let challenge = random.iter().fold(String::new(), |text, o| text + &format!("{o:02X}"));
-        // Android wants every field of it.
-        let text = format!("E=691 R=1 C={challenge} V=3 M=Wrong name or password");
-        self.mschapv2(FAILURE, text.as_bytes(), WRONG_PASSWORD_MS)
-    }
-}
-
-/// The peer's answer to a challenge.
-struct Response<'a> {
-    challenge: &'a [u8],
-    nt_response: &'a [u8],
-    /// Without the domain, which is not hashed (RFC 2759 section 8.2).
-    name: &'a [u8],
-}
-
-impl<'a> Response<'a> {
-    fn parse(data: &'a [u8]) -> Result<Self, crate::EapError> {
-        let mut reader = Reader::new(data);
-        let (code, _, len) = (reader.u8()?, reader.u8()?, reader.u16()?);
-        if code != RESPONSE || usize::from(len) != data.len() || reader.u8()? != VALUE_LEN {
-            return Err(crate::EapError::Malformed);
-        }
-        let challenge = reader.take(16)?;
-        reader.take(8)?;
-        let nt_response = reader.take(NT_RESPONSE_LEN)?;
-        reader.u8()?;
-        let name = reader.rest();
-        if name.len() > NAME_MAX {
-            return Err(crate::EapError::Malformed);
-        }
-        let domain = name.iter().position(|octet| *octet == b'\\').map_or(0, |at| at + 1);
-        Ok(Self { challenge, nt_response, name: name.get(domain..).unwrap_or_default() })
+        // Android requires every field.
+        let challenge = u128::from_be_bytes(random);
+        let text = format!("E=691 R=1 C={challenge:032X} V=3 M=Wrong name or password");
+        self.mschapv2((FAILURE, response.id), text.as_bytes(), WRONG_PASSWORD_MS)
     }
 }

@@ -1,122 +1,251 @@
-//! How passwords are slowed that are guessed over many conversations.
+//! Limits on guessing passwords over many conversations.
 //!
 //! ```text
-//!   one name from one network   three for nothing, then 2, 4, 8 s and so on apart, at last a minute
-//!   one name, one network       a second apart once there were many, and never more than 4 s late
+//!   one name from one site    three wrong passwords are free; then checks are 2, 4, 8 s apart, up to a minute
+//!   any names from one site   128 names may fail at once, then one more every 20 s; the same again for repeated failures
+//!   one name from all sites   after 20 wrong passwords, answers are delayed by up to 4 s
 //! ```
 //!
-//! Every answer waits for its turn, that to a right password too, so nobody learns more by asking at the same time. Whose
-//! turn is far away is refused unseen. Only who guesses a name from the same network can so keep its owner out, and for
-//! a minute at a time; all others wait for some seconds at worst, and who has logged in from a network before does not
-//! wait for what strangers do.
+//! A site is an IPv4 address or an IPv6 /48. A password that exceeds a limit is refused whether it is right or wrong. A
+//! user who has logged in from a network (an IPv4 address or an IPv6 /64) is exempt there from the last two limits.
+//!
+//! Many honest users can share a site behind a carrier-grade NAT. Right passwords therefore cost nothing, each user's
+//! first login pays for one name that failed, and clients that keep retrying an old password have a separate budget.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use holdfast_packet::Nanos;
+use sha1::{Digest, Sha1};
 
-/// Wrong passwords that cost nothing but what a conversation takes: people mistype.
+use crate::normal_name;
+
+/// The number of wrong passwords for one name from one site that cause no delay, because people mistype.
 const FREE: u32 = 3;
-/// The same for a whole network, or for a name wherever it is tried: an office in the morning.
-const FREE_OF_MANY: u32 = 20;
-/// Milliseconds between the first of those that have to wait, and between those that come after many.
+/// The same for one name from all sites together.
+const FREE_FOR_NAME: u32 = 20;
+/// The first and the longest pause between two checks for one name from one site, in milliseconds.
 const PAUSE_MS: u64 = 2_000;
 const PAUSE_MAX_MS: u64 = 60_000;
-/// The same where others may wait too.
-const PAUSE_OF_MANY_MS: u64 = 1_000;
-/// Milliseconds that an answer waits at most: peers send their requests again for longer, and give up some time later.
+/// The pause between two checks for one name from all sites, in milliseconds.
+const PAUSE_FOR_NAME_MS: u64 = 1_000;
+/// The longest delay of an answer, in milliseconds. Clients retransmit for longer than this.
 const WAIT_MAX_MS: u64 = 8_000;
-const WAIT_FOR_MANY_MAX_MS: u64 = 4_000;
-/// Milliseconds after the last wrong password when all are forgiven.
+const WAIT_FOR_NAME_MAX_MS: u64 = 4_000;
+/// The time without a wrong password after which the pauses start over, in milliseconds.
 const FORGIVEN_MS: u64 = 600_000;
-/// Networks, names and pairs of both that are remembered; some megabytes.
-const LINES_MAX: usize = 10_000;
+/// The size of each of a site's two budgets, and the time in which one unit is refilled, in milliseconds.
+const SITE_BURST: u64 = 128;
+const SITE_REFILL_MS: u64 = 20_000;
+/// The number of entries in each table of failures. All tables together take a few megabytes.
+const ENTRIES_MAX: usize = 10_000;
+/// The number of networks that are remembered for one user, and for all users.
+const KNOWN_OF_USER_MAX: usize = 16;
+const KNOWN_MAX: usize = 32_768;
 
-/// Who waits in one line.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Of {
-    Network(u128),
-    Name(String),
-    Both(u128, String),
-}
+/// A digest of a name's normal form, so that long names take no more memory.
+type Name = [u8; 20];
+/// The first address of a site or a network.
+type Prefix = u128;
 
+/// The recent wrong passwords for a name.
 #[derive(Clone, Copy, Debug, Default)]
 struct Line {
-    /// Wrong passwords since the last right one.
+    /// Wrong passwords since the last right one, unless they were forgiven.
     wrong: u32,
-    /// When the next answer may leave.
+    /// The same, including those that were forgiven.
+    total: u32,
+    /// The time at which the next answer may be sent.
     turn: Nanos,
-    /// When the last password came.
+    /// The time of the last password.
     heard: Nanos,
-    /// Whether one was right.
-    is_known: bool,
 }
 
-/// What is remembered of wrong passwords.
+impl Line {
+    fn at(self, now: Nanos) -> Self {
+        let is_forgiven = now.ms_since(self.heard) > FORGIVEN_MS;
+        Self { wrong: if is_forgiven { 0 } else { self.wrong }, heard: now, ..self }
+    }
+
+    /// Returns its rank in a [`Table`]: each wrong password makes a line outlast ten minutes of newer entries.
+    fn rank(&self) -> u64 {
+        self.heard
+            .ms()
+            .saturating_add(FORGIVEN_MS.saturating_mul(self.wrong.min(FREE_FOR_NAME).into()))
+    }
+}
+
+/// A token bucket, stored as the time in milliseconds at which it is full again.
+#[derive(Clone, Copy, Debug, Default)]
+struct Budget(u64);
+
+impl Budget {
+    const fn is_spent(self, now: Nanos) -> bool {
+        self.0.saturating_sub(now.ms()) > (SITE_BURST - 1) * SITE_REFILL_MS
+    }
+
+    fn charge(&mut self, now: Nanos) {
+        self.0 = self.0.max(now.ms()).saturating_add(SITE_REFILL_MS);
+    }
+}
+
+/// The budgets of one site.
+#[derive(Clone, Copy, Debug, Default)]
+struct Site {
+    /// Pays for the first wrong password of each name.
+    names: Budget,
+    /// Pays for the wrong passwords after the free ones.
+    repeats: Budget,
+}
+
+/// A bounded map that evicts the entry with the lowest rank. A flood of entries with one wrong password each therefore
+/// displaces only its own kind.
+#[derive(Debug, Default)]
+struct Table<K, V> {
+    entries: BTreeMap<K, (u64, V)>,
+    by_rank: BTreeSet<(u64, K)>,
+}
+
+impl<K: Copy + Ord, V: Copy> Table<K, V> {
+    fn get(&self, key: K) -> Option<V> {
+        self.entries.get(&key).map(|(_, value)| *value)
+    }
+
+    fn remove(&mut self, key: K) {
+        if let Some((rank, _)) = self.entries.remove(&key) {
+            self.by_rank.remove(&(rank, key));
+        }
+    }
+
+    fn put(&mut self, key: K, rank: u64, value: V, capacity: usize) {
+        self.remove(key);
+        // The new entry always gets in, or a full table would stop the counting.
+        if self.entries.len() >= capacity
+            && let Some((_, lowest)) = self.by_rank.pop_first()
+        {
+            self.entries.remove(&lowest);
+        }
+        self.entries.insert(key, (rank, value));
+        self.by_rank.insert((rank, key));
+    }
+}
+
+/// The record of recent wrong passwords.
 #[derive(Debug, Default)]
 pub struct Guesses {
-    lines: BTreeMap<Of, Line>,
-    by_age: BTreeSet<(Nanos, Of)>,
+    sites: Table<Prefix, Site>,
+    names: Table<Name, Line>,
+    /// Names that have failed at a site.
+    failing: Table<(Name, Prefix), Line>,
+    /// Users who have logged in from a network. Only right passwords add entries.
+    known: Table<(Name, Prefix), Line>,
 }
 
 impl Guesses {
-    /// A password for `name` came from `network`. Tells how many milliseconds its answer has to wait; `None` when its
-    /// turn is too far away, and it is to be refused whatever it was.
-    pub fn judge(&mut self, now: Nanos, network: u128, name: &str, is_right: bool) -> Option<u64> {
-        let both = Of::Both(network, name.to_owned());
-        let mut own = self.line(now, &both);
-        let turn = own.turn.max(now);
+    /// Counts a password for `name` that came from `address`, and returns the delay of its answer in milliseconds.
+    /// Returns `None` if the password must be refused whether it is right or wrong.
+    pub fn judge(
+        &mut self,
+        now: Nanos,
+        address: IpAddr,
+        name: &str,
+        is_right: bool,
+    ) -> Option<u64> {
+        let name: Name = Sha1::digest(normal_name(name)).into();
+        let (site, network) = prefixes(address);
+        let known = self.known.get((name, network));
+        let mut line = known.or_else(|| self.failing.get((name, site))).unwrap_or_default().at(now);
+        let turn = line.turn.max(now);
         let mut wait_ms = turn.ms_since(now);
         if wait_ms > WAIT_MAX_MS {
             return None;
         }
-        for of in [Of::Network(network), Of::Name(name.to_owned())] {
-            let mut line = self.line(now, &of);
-            let latest = now.plus_ms(WAIT_FOR_MANY_MAX_MS);
-            let turn = line.turn.clamp(now, latest);
-            if !own.is_known {
-                wait_ms = wait_ms.max(turn.ms_since(now));
-            }
-            if !is_right {
-                line.wrong = line.wrong.saturating_add(1);
-                let is_free = line.wrong < FREE_OF_MANY;
-                line.turn = if is_free { now } else { turn.plus_ms(PAUSE_OF_MANY_MS) };
-                self.keep(now, of, line);
-            }
+        if known.is_none() {
+            self.charge_site(now, (name, site), line.total, is_right)?;
+            wait_ms = wait_ms.max(self.wait_for_name(now, name, is_right));
         }
         if is_right {
-            own = Line { is_known: true, ..Line::default() };
-        } else {
-            own.wrong = own.wrong.saturating_add(1);
-            own.turn = turn.plus_ms(pause_ms(own.wrong));
+            self.failing.remove((name, site));
+            self.remember(now, name, network);
+            return Some(wait_ms);
         }
-        self.keep(now, both, own);
+        (line.wrong, line.total) = (line.wrong.saturating_add(1), line.total.saturating_add(1));
+        line.turn = turn.plus_ms(pause_ms(line.wrong));
+        match known {
+            Some(_) => self.known.put((name, network), line.rank(), line, KNOWN_MAX),
+            None => self.failing.put((name, site), line.rank(), line, ENTRIES_MAX),
+        }
         Some(wait_ms)
     }
 
-    /// What is known of a line, without what is forgiven.
-    fn line(&self, now: Nanos, of: &Of) -> Line {
-        let line = self.lines.get(of).copied().unwrap_or_default();
-        if now.ms_since(line.heard) > FORGIVEN_MS {
-            return Line { is_known: line.is_known, ..Line::default() };
+    /// Charges a site for a name that has had `total` wrong passwords there. Returns `None` if the budget is spent.
+    fn charge_site(
+        &mut self,
+        now: Nanos,
+        (name, prefix): (Name, Prefix),
+        total: u32,
+        is_right: bool,
+    ) -> Option<()> {
+        let mut site = self.sites.get(prefix).unwrap_or_default();
+        let budget = match total {
+            0 => &mut site.names,
+            1..FREE => return Some(()),
+            _ => &mut site.repeats,
+        };
+        if budget.is_spent(now) {
+            return None;
         }
-        line
+        if !is_right {
+            budget.charge(now);
+        } else if site.names.0 > now.ms() && self.networks_of(name).next().is_none() {
+            site.names.0 = site.names.0.saturating_sub(SITE_REFILL_MS);
+        } else {
+            return Some(());
+        }
+        self.sites.put(prefix, site.names.0.max(site.repeats.0), site, ENTRIES_MAX);
+        Some(())
     }
 
-    /// Remembers a line, and forgets the one that was silent for longest if there are too many.
-    fn keep(&mut self, now: Nanos, of: Of, line: Line) {
-        if let Some(before) = self.lines.insert(of.clone(), Line { heard: now, ..line }) {
-            self.by_age.remove(&(before.heard, of.clone()));
+    /// Returns the delay that the wrong passwords for a name from all sites cause.
+    fn wait_for_name(&mut self, now: Nanos, name: Name, is_right: bool) -> u64 {
+        let mut line = self.names.get(name).unwrap_or_default().at(now);
+        let turn = line.turn.clamp(now, now.plus_ms(WAIT_FOR_NAME_MAX_MS));
+        if !is_right {
+            line.wrong = line.wrong.saturating_add(1);
+            let is_free = line.wrong < FREE_FOR_NAME;
+            line.turn = if is_free { now } else { turn.plus_ms(PAUSE_FOR_NAME_MS) };
+            self.names.put(name, line.rank(), line, ENTRIES_MAX);
         }
-        self.by_age.insert((now, of));
-        while self.lines.len() > LINES_MAX
-            && let Some((_, oldest)) = self.by_age.pop_first()
+        turn.ms_since(now)
+    }
+
+    /// Notes a login. A user with many networks displaces only its own entries.
+    fn remember(&mut self, now: Nanos, name: Name, network: Prefix) {
+        self.known.remove((name, network));
+        if self.networks_of(name).count() >= KNOWN_OF_USER_MAX
+            && let Some((_, oldest)) = self.networks_of(name).min()
         {
-            self.lines.remove(&oldest);
+            self.known.remove((name, oldest));
         }
+        self.known.put((name, network), now.ms(), Line::default(), KNOWN_MAX);
+    }
+
+    /// Returns the rank and the prefix of each network from which a user has logged in.
+    fn networks_of(&self, name: Name) -> impl Iterator<Item = (u64, Prefix)> {
+        let entries = self.known.entries.range((name, 0)..=(name, Prefix::MAX));
+        entries.map(|((_, network), (rank, _))| (*rank, *network))
     }
 }
 
-/// Milliseconds between the answer to the last of so many wrong passwords and the next one.
+/// Returns the site and the network of an address.
+const fn prefixes(address: IpAddr) -> (Prefix, Prefix) {
+    match address {
+        IpAddr::V4(address) => (address.to_bits() as u128, address.to_bits() as u128),
+        IpAddr::V6(address) => (address.to_bits() >> 80 << 80, address.to_bits() >> 64 << 64),
+    }
+}
+
+/// Returns the milliseconds between the answer to the last of `wrong` passwords and the next answer.
 fn pause_ms(wrong: u32) -> u64 {
     match wrong.checked_sub(FREE) {
         None => 0,
@@ -126,34 +255,68 @@ fn pause_ms(wrong: u32) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
     use super::*;
 
-    /// How many passwords somebody can have looked at in a time who asks every 100 ms, by name, network and number.
-    fn looked_at(seconds: u64, of: impl Fn(u64) -> (u128, String)) -> u64 {
+    fn host(number: u64) -> IpAddr {
+        Ipv4Addr::from_bits(u32::try_from(number).unwrap()).into()
+    }
+
+    fn network_of_one_48(number: u64) -> IpAddr {
+        Ipv6Addr::new(0x2001, 0xdb8, 7, u16::try_from(number).unwrap(), 0, 0, 0, 1).into()
+    }
+
+    /// Returns how many passwords are checked in an hour for a guesser who sends one every second.
+    fn checked(of: impl Fn(u64) -> (IpAddr, String)) -> usize {
         let mut guesses = Guesses::default();
-        let mut looked_at = 0;
-        for number in 0..seconds * 10 {
-            let (network, name) = of(number);
-            let now = Nanos::from_ms(number * 100);
-            looked_at += u64::from(guesses.judge(now, network, &name, false).is_some());
-        }
-        looked_at
+        let is_checked = |second: &u64| {
+            let (address, name) = of(*second);
+            guesses.judge(Nanos::from_secs(*second), address, &name, false).is_some()
+        };
+        (0..3_600).filter(is_checked).count()
     }
 
     #[test]
     fn who_guesses_a_password_gets_one_a_minute_looked_at() {
-        let looked_at = looked_at(3_600, |_| (7, "alice".to_owned()));
-        assert!((60..70).contains(&looked_at), "{looked_at} in an hour");
+        let spelled = |number| format!("DOMAIN{number}\\Alice");
+        for checked in [
+            checked(|_| (host(7), "alice".to_owned())),
+            checked(|number| (host(7), spelled(number))),
+            checked(|number| (network_of_one_48(number), "alice".to_owned())),
+        ] {
+            assert!((60..70).contains(&checked), "{checked} in an hour");
+        }
+    }
+
+    #[test]
+    fn one_source_cannot_spray_a_password_over_many_names() {
+        assert_eq!(checked(|number| (host(7), format!("user{number}"))), 307);
+        assert_eq!(checked(|number| (network_of_one_48(number), format!("user{number}"))), 307);
+        // Each name has three free tries, and all further tries share one budget.
+        assert_eq!(checked(|number| (host(7), format!("user{}", number % 100))), 300 + 292);
+    }
+
+    #[test]
+    fn a_guesser_with_one_account_cannot_refill_its_budget_by_logging_in() {
+        let mut guesses = Guesses::default();
+        let is_checked = |number: &u64| {
+            let _ = guesses.judge(Nanos::ZERO, network_of_one_48(*number), "mallory", true);
+            let name = format!("user{number}");
+            guesses.judge(Nanos::ZERO, network_of_one_48(0), &name, false).is_some()
+        };
+        assert_eq!((0..1_000).filter(is_checked).count(), 128);
+        assert_eq!(guesses.known.entries.len(), KNOWN_OF_USER_MAX);
     }
 
     #[test]
     fn people_who_mistype_do_not_wait_longer_than_a_minute() {
         let mut guesses = Guesses::default();
-        let mut judge = |s, right| guesses.judge(Nanos::from_secs(s), 7, "alice", right);
+        let mut judge = |s, right| guesses.judge(Nanos::from_secs(s), host(7), "alice", right);
         assert_eq!([judge(1, false), judge(1, false), judge(1, false)], [Some(0); 3]);
         assert_eq!(judge(1, false), Some(2_000));
-        assert_eq!(judge(3, true), Some(4_000), "nor does the right one tell anything sooner");
-        assert_eq!(judge(4, false), Some(0), "it begins anew after that");
+        assert_eq!(judge(3, true), Some(4_000), "the right password is not answered sooner");
+        assert_eq!(judge(4, false), Some(0), "a right password resets the pauses");
         for s in 100..200 {
             let _ = judge(s, false);
         }
@@ -162,29 +325,56 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_kept_out_by_what_others_do_elsewhere() {
+    fn honest_users_behind_one_nat_get_in_beside_clients_with_old_passwords() {
         let mut guesses = Guesses::default();
-        let _ = guesses.judge(Nanos::ZERO, 1, "known", true);
-        // One name from everywhere, and every name from one network, the user's own.
-        for number in 0..100_000_u64 {
-            let now = Nanos::from_ms(number);
-            let _ = guesses.judge(now, 1_000 + u128::from(number), "alice", false);
-            let _ = guesses.judge(now, 2, &format!("user{number}"), false);
+        // The first 100 clients and every third one after them have an old password, which they try five times.
+        for number in 0..1_000 {
+            let (now, name) = (Nanos::from_ms(number), format!("user{number}"));
+            if number < 100 || number % 3 == 0 {
+                (0..5).for_each(|_| _ = guesses.judge(now, host(7), &name, false));
+                continue;
+            }
+            if number % 10 == 1 {
+                assert_eq!(guesses.judge(now, host(7), &name, false), Some(0), "{name} mistypes");
+            }
+            assert_eq!(guesses.judge(now, host(7), &name, true), Some(0), "{name}");
         }
-        let now = Nanos::from_secs(100);
-        assert_eq!(guesses.judge(now, 3, "alice", true), Some(4_000));
-        assert_eq!(guesses.judge(now, 2, "bob", true), Some(4_000));
-        assert_eq!(guesses.judge(now, 2, "bob", true), Some(0), "now it is known there");
-        assert_eq!(guesses.judge(now, 4, "carol", true), Some(0));
     }
 
     #[test]
-    fn it_does_not_grow_without_end() {
+    fn nobody_is_kept_out_by_what_others_do_elsewhere() {
         let mut guesses = Guesses::default();
-        for number in 0..30_000 {
-            let name = number.to_string();
-            let _ = guesses.judge(Nanos::from_ms(number), number.into(), &name, false);
+        let _ = guesses.judge(Nanos::ZERO, host(2), "bob", true);
+        // One name is tried from everywhere, and every name from bob's network.
+        for number in 0..1_000 {
+            let now = Nanos::from_ms(number);
+            let _ = guesses.judge(now, host(1_000 + number), "alice", false);
+            let _ = guesses.judge(now, host(2), &format!("user{number}"), false);
         }
-        assert_eq!((guesses.lines.len(), guesses.by_age.len()), (LINES_MAX, LINES_MAX));
+        let now = Nanos::from_secs(1);
+        assert_eq!(guesses.judge(now, host(3), "alice", true), Some(4_000));
+        assert_eq!(guesses.judge(now, host(2), "bob", true), Some(0), "he is known there");
+        assert_eq!(guesses.judge(now, host(2), "carol", true), None, "she is not");
+        assert_eq!(guesses.judge(now, host(4), "carol", true), Some(0));
+    }
+
+    #[test]
+    fn a_flood_neither_grows_the_tables_nor_flushes_a_guesser_or_a_known_user() {
+        let (mut guesses, now) = (Guesses::default(), Nanos::from_secs(1));
+        let _ = guesses.judge(now, host(2), "bob", true);
+        for number in 0..200 {
+            let _ = guesses.judge(now, host(1), "alice", false);
+            let _ = guesses.judge(now, host(2), &format!("user{number}"), false);
+        }
+        let now = now.plus_secs(1);
+        for number in 100..10_500 {
+            let _ = guesses.judge(now, host(number), &number.to_string(), false);
+        }
+        let Guesses { sites, names, failing, .. } = &guesses;
+        let sizes = [sites.entries.len(), names.entries.len(), failing.by_rank.len()];
+        assert_eq!(sizes, [ENTRIES_MAX; 3]);
+        assert_eq!(guesses.judge(now, host(1), "alice", false), None);
+        assert_eq!(guesses.judge(now, host(2), "another name", false), None);
+        assert_eq!(guesses.judge(now, host(2), "bob", true), Some(0));
     }
 }

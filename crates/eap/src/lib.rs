@@ -16,7 +16,8 @@
 //! * [`Authenticator::save`] after each [`Reply::Request`] gives all of the conversation: another process that
 //!   [restores](Authenticator::restore) it goes on in the middle. TLS cannot be saved: it is for whoever has it to say
 //!   [that it is gone](CertificateFault::Interrupted).
-//! * A user that does not exist costs the same work and gets the same answers as a wrong password.
+//! * A user that does not exist costs the same work and gets the same answers as a wrong password. With
+//!   [`Routing::ServerFirst`], however, a peer can tell whether a name is checked here or at the RADIUS server.
 //! * Whatever does not belong into the conversation ends it; the transport below is reliable, so nothing strays in.
 //! * What a RADIUS server says counts only with a valid Message-Authenticator (CVE-2024-3596).
 #![forbid(unsafe_code)]
@@ -28,6 +29,7 @@ mod name;
 mod octets;
 mod packet;
 pub mod radius;
+mod relay;
 mod state;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -36,11 +38,13 @@ mod tests;
 mod tls;
 
 pub use authenticator::{
-    Authenticator, CertificateFault, Failure, Offer, Proof, Question, Reply, Success, User,
+    Authenticator, CertificateFault, Failure, Offer, Progress, Proof, Question, Reply, Routing,
+    Success, User,
 };
 pub use guesses::Guesses;
 pub use mschapv2::PasswordHash;
-pub use name::normal_name;
+pub use name::{UserNames, normal_name};
+pub use state::SuccessFormat;
 pub use tls::{Heard, Pieces};
 
 /// Why something of this crate could not be done.

@@ -1,4 +1,4 @@
-//! The arithmetic of MS-CHAP-V2 (RFC 2759) and of the keys that come of it (RFC 3079).
+//! The response and the arithmetic of MS-CHAP-V2 (RFC 2759) and of the keys that come of it (RFC 3079).
 
 use des::Des;
 use des::cipher::{Array, BlockCipherEncrypt, KeyInit};
@@ -6,12 +6,60 @@ use holdfast_crypto::SecretBytes;
 use md4::Md4;
 use sha1::{Digest, Sha1};
 
+use crate::EapError;
+use crate::authenticator::NAME_MAX;
+use crate::octets::Reader;
+
+/// The opcodes of EAP-MSCHAPv2.
+pub(crate) const CHALLENGE: u8 = 1;
+pub(crate) const RESPONSE: u8 = 2;
+pub(crate) const SUCCESS: u8 = 3;
+pub(crate) const FAILURE: u8 = 4;
+/// The length of a response's value: the peer's challenge, eight zeros, the NT-Response and the flags.
+const VALUE_LEN: u8 = 49;
+
+/// The peer's answer to a challenge.
+#[derive(Clone, Copy)]
+pub(crate) struct Response<'a> {
+    /// The MS-CHAPv2-ID.
+    pub(crate) id: u8,
+    pub(crate) challenge: &'a [u8],
+    pub(crate) nt_response: &'a [u8],
+    /// The user name without its domain, which is not hashed (RFC 2759 section 8.2).
+    pub(crate) name: &'a [u8],
+}
+
+impl<'a> Response<'a> {
+    pub(crate) fn parse(data: &'a [u8]) -> Result<Self, EapError> {
+        let mut reader = Reader::new(data);
+        let (opcode, id, len) = (reader.u8()?, reader.u8()?, reader.u16()?);
+        if opcode != RESPONSE || usize::from(len) != data.len() || reader.u8()? != VALUE_LEN {
+            return Err(EapError::Malformed);
+        }
+        let challenge = reader.take(16)?;
+        reader.take(8)?;
+        let nt_response = reader.take(NT_RESPONSE_LEN)?;
+        reader.u8()?;
+        let name = reader.rest();
+        if name.len() > NAME_MAX {
+            return Err(EapError::Malformed);
+        }
+        let domain = name.iter().position(|byte| *byte == b'\\').map_or(0, |at| at + 1);
+        Ok(Self { id, challenge, nt_response, name: name.get(domain..).unwrap_or_default() })
+    }
+
+    /// Returns the user name if it is valid UTF-8.
+    pub(crate) fn name(self) -> Option<&'a str> {
+        str::from_utf8(self.name).ok()
+    }
+}
+
 /// MD4 over the password in UTF-16. Who has it can log in, so it is kept like the password itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PasswordHash(SecretBytes);
 
 /// Octets of an NT-Response.
-pub(crate) const NT_RESPONSE_LEN: usize = 24;
+const NT_RESPONSE_LEN: usize = 24;
 
 impl PasswordHash {
     /// Hashes a password as a user types it.

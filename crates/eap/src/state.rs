@@ -5,14 +5,20 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use holdfast_crypto::SecretBytes;
 
 use crate::EapError;
-use crate::authenticator::{Authenticator, Offer, Proof, Stage, Success};
+use crate::authenticator::{Authenticator, Failure, Offer, Proof, Routing, Stage, Success};
 use crate::octets::{Reader, put};
 use crate::radius::{Conversation, Terms};
+use crate::relay::Relay;
 
 /// The first format.
 const VERSION: u8 = 1;
-/// Of a success that has more than the first format tells.
+/// The format of a conversation that is routed by name, and of a success with all terms of a RADIUS server.
 const VERSION_2: u8 = 2;
+/// The format of a success that says whether the name is proven, and has the certificate path.
+const VERSION_3: u8 = 3;
+/// The values of [`Authenticator::server_failure`], by their numbers in a record.
+const SERVER_FAILURES: [Option<Failure>; 4] =
+    [None, Some(Failure::Rejected), Some(Failure::NoAnswer), Some(Failure::InvalidAnswer)];
 /// Every offer with what there is beside it, by its number in a record. Members that know the first three alone have no
 /// configuration with another one.
 const OFFERS: [(Offer, Option<Offer>); 9] = [
@@ -29,15 +35,37 @@ const OFFERS: [(Offer, Option<Offer>); 9] = [
 /// Room for a conversation, so that the buffer never grows and leaves copies of keys behind.
 const CAPACITY: usize = 2_048;
 
+/// The newest format of a saved [`Success`] that every member can read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SuccessFormat {
+    /// The name, the key, the addresses, the session timeout and the classes.
+    Basic,
+    /// Also the kind of proof and the other terms of a RADIUS server.
+    Accounts,
+    /// Also [`Terms::is_name_unproven`] and [`Terms::certificate_path`].
+    Evidence,
+}
+
 impl Authenticator {
-    /// All of the conversation, the keys among it.
+    /// Serializes the conversation, including its keys. Older members can read it if it has [`Routing::ByMethod`].
     #[must_use]
     pub fn save(&self) -> SecretBytes {
         let mut out = Vec::with_capacity(CAPACITY);
         let offer = OFFERS.iter().position(|known| *known == (self.offer, self.other));
         // One that is not among them is nothing that `or` is called with.
         let offer = offer.and_then(|number| u8::try_from(number).ok()).unwrap_or(u8::MAX);
-        out.extend([VERSION, offer, self.identifier, self.rounds]);
+        let is_routed = self.routing != Routing::ByMethod;
+        out.extend([
+            if is_routed { VERSION_2 } else { VERSION },
+            offer,
+            self.identifier,
+            self.rounds,
+        ]);
+        if is_routed {
+            let failure = (0..).zip(SERVER_FAILURES).find(|(_, it)| *it == self.server_failure);
+            out.push(u8::from(self.routing == Routing::ServerFirst));
+            out.push(failure.map_or(0, |(number, _)| number));
+        }
         put(&mut out, self.known_as.as_bytes());
         put(&mut out, self.claimed.as_bytes());
         match &self.stage {
@@ -51,9 +79,17 @@ impl Authenticator {
                 put(&mut out, user.as_bytes());
                 put(&mut out, msk.as_bytes());
             }
-            Stage::Relayed(Conversation { server, state }) => {
-                out.extend([3, *server]);
-                put(&mut out, state);
+            Stage::Relayed(relay) => {
+                // A conversation is saved only after a request, so the server has answered.
+                let Conversation { server, state } = relay.conversation.clone().unwrap_or_default();
+                out.extend([3, server]);
+                put(&mut out, &state);
+                if is_routed {
+                    out.push(relay.method);
+                    put_optional(&mut out, relay.challenge);
+                    let flags = [relay.is_password_wrong, relay.has_method, relay.has_claimed_name];
+                    out.extend(flags.map(u8::from));
+                }
             }
             Stage::Certificate { is_begun } => out.extend([4, u8::from(*is_begun)]),
         }
@@ -70,11 +106,10 @@ impl Authenticator {
 }
 
 impl Success {
-    /// All of it, for who goes on with the peer. Where some only read the first format, they do without what that has
-    /// not.
+    /// Serializes the login result for the next owner, without the fields that `known` does not have.
     #[must_use]
-    pub fn save(&self, all_read_the_second: bool) -> SecretBytes {
-        let mut out = Vec::with_capacity(2 * CAPACITY);
+    pub fn save(&self, known: SuccessFormat) -> SecretBytes {
+        let mut out = Vec::with_capacity(2 * CAPACITY + self.terms.certificate_path.len());
         let Terms {
             address,
             address_v6,
@@ -83,22 +118,24 @@ impl Success {
             idle_timeout_s,
             interim_s,
             dns,
-            ..
+            is_name_unproven,
+            certificate_path,
+            trusts_user_name: _,
         } = &self.terms;
-        // Members that do not read it have no configuration in which a certificate would do.
-        let is_second = match self.proof {
-            Proof::Password => false,
-            Proof::Certificate => true,
-            Proof::Server => all_read_the_second,
+        let version = match (self.proof, known) {
+            (Proof::Password, _) | (Proof::Server, SuccessFormat::Basic) => VERSION,
+            (_, SuccessFormat::Evidence) => VERSION_3,
+            // Members that cannot read this version have no configuration in which a certificate would do.
+            _ => VERSION_2,
         };
-        out.push(if is_second { VERSION_2 } else { VERSION });
+        out.push(version);
         put(&mut out, &self.packet);
         put(&mut out, self.identity.as_bytes());
         put(&mut out, self.msk.as_bytes());
         put_optional(&mut out, address.map(|address| address.octets()));
         put_optional(&mut out, address_v6.map(|address| address.octets()));
         put_optional(&mut out, session_timeout_s.map(u32::to_be_bytes));
-        if is_second {
+        if version >= VERSION_2 {
             out.push(match self.proof {
                 Proof::Password => 0,
                 Proof::Certificate => 1,
@@ -108,6 +145,11 @@ impl Success {
             put_optional(&mut out, interim_s.map(u32::to_be_bytes));
             let addresses = dns.iter().map(ToString::to_string).collect::<Vec<_>>();
             put(&mut out, addresses.join(" ").as_bytes());
+        }
+        if version >= VERSION_3 {
+            out.push(u8::from(*is_name_unproven));
+            out.extend(u32::try_from(certificate_path.len()).unwrap_or(u32::MAX).to_be_bytes());
+            out.extend(certificate_path);
         }
         for class in class {
             put(&mut out, class);
@@ -127,7 +169,7 @@ impl Success {
 fn read_success(saved: &[u8]) -> Result<Success, EapError> {
     let mut reader = Reader::new(saved);
     let version = reader.u8()?;
-    if !matches!(version, VERSION | VERSION_2) {
+    if !matches!(version, VERSION..=VERSION_3) {
         return Err(EapError::State);
     }
     let packet = reader.counted()?.to_vec();
@@ -137,7 +179,7 @@ fn read_success(saved: &[u8]) -> Result<Success, EapError> {
     let session_timeout_s = optional(&mut reader)?.map(u32::from_be_bytes);
     let mut terms = Terms { address, address_v6, session_timeout_s, ..Terms::default() };
     let mut proof = Proof::Password;
-    if version == VERSION_2 {
+    if version >= VERSION_2 {
         proof = match reader.u8()? {
             0 => Proof::Password,
             1 => Proof::Certificate,
@@ -149,6 +191,11 @@ fn read_success(saved: &[u8]) -> Result<Success, EapError> {
         let addresses = reader.text()?;
         let addresses = addresses.split_ascii_whitespace().map(str::parse);
         terms.dns = addresses.collect::<Result<_, _>>().map_err(|_| EapError::State)?;
+    }
+    if version >= VERSION_3 {
+        terms.is_name_unproven = reader.u8()? != 0;
+        let len = usize::try_from(u32::from_be_bytes(reader.array()?)).unwrap_or(usize::MAX);
+        terms.certificate_path = reader.take(len)?.to_vec();
     }
     while !reader.is_empty() {
         terms.class.push(reader.counted()?.to_vec());
@@ -171,18 +218,33 @@ fn optional<const N: usize>(reader: &mut Reader<'_>) -> Result<Option<[u8; N]>, 
 
 fn read(saved: &[u8]) -> Result<Authenticator, EapError> {
     let mut reader = Reader::new(saved);
-    if reader.u8()? != VERSION {
-        return Err(EapError::State);
-    }
+    let is_routed = match reader.u8()? {
+        VERSION => false,
+        VERSION_2 => true,
+        _ => return Err(EapError::State),
+    };
     let (offer, other) = OFFERS.get(usize::from(reader.u8()?)).copied().ok_or(EapError::State)?;
     let (identifier, rounds) = (reader.u8()?, reader.u8()?);
+    let (mut routing, mut server_failure) = (Routing::ByMethod, None);
+    if is_routed {
+        routing = if reader.u8()? == 0 { Routing::LocalFirst } else { Routing::ServerFirst };
+        server_failure = *SERVER_FAILURES.get(usize::from(reader.u8()?)).ok_or(EapError::State)?;
+    }
     let (known_as, claimed) = (reader.text()?, reader.text()?);
     let stage = match reader.u8()? {
         0 => Stage::Identity,
         1 => Stage::Password { wrong: reader.u8()?, challenge: reader.array()? },
         2 => Stage::Proven { user: reader.text()?, msk: reader.counted()?.into() },
         3 => {
-            Stage::Relayed(Conversation { server: reader.u8()?, state: reader.counted()?.to_vec() })
+            let (server, state) = (reader.u8()?, reader.counted()?.to_vec());
+            let conversation = Some(Conversation { server, state });
+            let mut relay = Relay { conversation, ..Relay::default() };
+            if is_routed {
+                (relay.method, relay.challenge) = (reader.u8()?, optional(&mut reader)?);
+                [relay.is_password_wrong, relay.has_method, relay.has_claimed_name] =
+                    reader.array::<3>()?.map(|flag| flag != 0);
+            }
+            Stage::Relayed(relay)
         }
         4 => Stage::Certificate { is_begun: reader.u8()? != 0 },
         _ => return Err(EapError::State),
@@ -190,5 +252,15 @@ fn read(saved: &[u8]) -> Result<Authenticator, EapError> {
     if !reader.is_empty() {
         return Err(EapError::State);
     }
-    Ok(Authenticator { offer, other, known_as, claimed, identifier, rounds, stage })
+    Ok(Authenticator {
+        offer,
+        other,
+        routing,
+        server_failure,
+        known_as,
+        claimed,
+        identifier,
+        rounds,
+        stage,
+    })
 }

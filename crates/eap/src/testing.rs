@@ -1,31 +1,53 @@
-//! A peer that proves itself by a password, for tests.
+//! A strict EAP peer for tests.
+
+#![allow(clippy::expect_used, clippy::panic, reason = "a test peer reports by panicking")]
 
 use holdfast_crypto::SecretBytes;
 
 use crate::mschapv2::{PasswordHash, challenge_hash};
 use crate::packet::{self, Packet};
+use crate::tls::START;
 
-/// The other end of a conversation. It panics over requests that no peer would understand.
+/// The other end of a conversation. It panics on every request that RFC 3748, RFC 2759 or RFC 5216 does not allow.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// What it answers to the request for its name.
+    /// The name in its Identity response.
     pub identity: String,
-    /// The name beside its password, perhaps with a domain.
+    /// The name in its MSCHAPv2 response, which may have a domain.
     pub name: String,
-    /// Passwords, of which it tries the next one whenever it may.
+    /// The passwords that it tries, one after another.
     pub passwords: Vec<PasswordHash>,
     /// Its own challenge.
     pub challenge: [u8; 16],
-    /// The key it has in the end.
+    /// The key that it has in the end.
     pub msk: Option<SecretBytes>,
-    /// The proof it expects of us.
-    pub expected: String,
-    /// The key that TLS would give it, if it has a certificate: it wants no other method then.
+    /// The key that TLS would give it, if it has a certificate. Such a peer declines every other method.
     pub certificate: Option<SecretBytes>,
+    /// The state of the conversation, which decides what the peer accepts next.
+    pub progress: Progress,
+}
+
+/// The part of a conversation that a [`Peer`] has seen.
+#[derive(Clone, Debug, Default)]
+pub struct Progress {
+    /// The EAP identifier of the last request.
+    identifier: Option<u8>,
+    step: Step,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum Step {
+    #[default]
+    NoMethod,
+    /// The peer has sent a response with this MS-CHAPv2-ID, and expects this authenticator response.
+    Responded(u8, String),
+    Acknowledged,
+    GaveUp,
+    Tls,
 }
 
 impl Peer {
-    /// One that gives the same name everywhere.
+    /// Creates a peer that gives the same name everywhere.
     #[must_use]
     pub fn new(name: &str, passwords: &[&str]) -> Self {
         Self {
@@ -34,52 +56,96 @@ impl Peer {
             passwords: passwords.iter().map(|password| PasswordHash::of(password)).collect(),
             challenge: [0x42; 16],
             msk: None,
-            expected: String::new(),
             certificate: None,
+            progress: Progress::default(),
         }
     }
 
-    /// Its response to a request.
+    /// Returns its response to a request.
     #[must_use]
-    #[allow(clippy::expect_used, clippy::panic, reason = "a test peer reports by panicking")]
     pub fn answer(&mut self, request: &[u8]) -> Vec<u8> {
         let request = Packet::parse(request).expect("a well-formed request");
         assert_eq!(request.code, packet::REQUEST);
+        let identifier = request.identifier;
+        let previous = self.progress.identifier.replace(identifier);
+        assert_ne!(previous, Some(identifier), "a new request needs a new identifier");
+        assert_ne!(request.kind, packet::NAK, "a Nak is only valid as a response");
         let wanted = if self.certificate.is_some() { packet::TLS } else { packet::MSCHAPV2 };
-        if request.kind != packet::IDENTITY && request.kind != wanted {
-            let identifier = request.identifier;
-            let (code, kind) = (packet::RESPONSE, packet::NAK);
-            return Packet { code, identifier, kind, data: &[wanted] }.emit();
+        assert!(
+            request.kind == wanted || self.progress.step == Step::NoMethod,
+            "the method must not change once the peer has answered it (RFC 3748 section 2.1)"
+        );
+        let (kind, data) = match request.kind {
+            packet::IDENTITY => (packet::IDENTITY, self.identity.clone().into_bytes()),
+            kind if kind != wanted => (packet::NAK, vec![wanted]),
+            packet::TLS => (packet::TLS, self.tls(request.data)),
+            _ => (packet::MSCHAPV2, self.mschapv2(request.data)),
+        };
+        Packet { code: packet::RESPONSE, identifier, kind, data: &data }.emit()
+    }
+
+    /// Checks the EAP-Success or EAP-Failure that ends the conversation (RFC 3748 section 4.2), and returns whether it
+    /// is a success.
+    #[must_use]
+    pub fn conclude(&self, packet: &[u8]) -> bool {
+        let identifier = self.progress.identifier.expect("a request before the result");
+        if packet == packet::failure(identifier) {
+            return false;
         }
-        let data = match (request.kind, request.data) {
-            (packet::IDENTITY, _) => self.identity.clone().into_bytes(),
-            // What it says is for whoever plays the server.
-            (packet::TLS, _) => {
-                self.msk.clone_from(&self.certificate);
-                vec![0]
+        assert_eq!(packet, packet::success(identifier), "neither EAP-Success nor EAP-Failure");
+        let step = &self.progress.step;
+        assert!(matches!(step, Step::Acknowledged | Step::Tls), "an early EAP-Success: {step:?}");
+        true
+    }
+
+    /// Checks the framing only. The test plays TLS itself.
+    fn tls(&mut self, data: &[u8]) -> Vec<u8> {
+        let flags = data.first().expect("the flags of EAP-TLS");
+        assert_eq!(flags & 0x1F, 0, "reserved flags");
+        match std::mem::replace(&mut self.progress.step, Step::Tls) {
+            Step::NoMethod => assert_eq!(data, [START], "EAP-TLS begins with an empty Start"),
+            _ => assert_eq!(flags & START, 0, "a second Start"),
+        }
+        self.msk.clone_from(&self.certificate);
+        vec![0]
+    }
+
+    fn mschapv2(&mut self, data: &[u8]) -> Vec<u8> {
+        let [opcode, id, high, low, body @ ..] = data else { panic!("a short header: {data:?}") };
+        assert_eq!(usize::from(u16::from_be_bytes([*high, *low])), data.len(), "MS-Length");
+        match (opcode, std::mem::replace(&mut self.progress.step, Step::GaveUp)) {
+            (1, Step::NoMethod) => {
+                let [16, rest @ ..] = body else { panic!("Value-Size is not 16: {body:?}") };
+                self.respond(*id, rest.get(..16).expect("a challenge of 16 bytes"))
             }
-            (packet::MSCHAPV2, [1, id, _, _, 16, rest @ ..]) => self.respond(*id, &rest[..16]),
-            (packet::MSCHAPV2, [4, id, _, _, text @ ..]) => {
-                let text = str::from_utf8(text).expect("text");
-                assert!(text.starts_with("E=691 R="), "{text}");
-                let (_, challenge) = text.split_once(" C=").unwrap_or_default();
-                let challenge: Vec<u8> =
-                    challenge.as_bytes().chunks(2).take(16).map(octet).collect();
-                if self.passwords.is_empty() || !text.contains("R=1") || challenge.len() < 16 {
-                    vec![4]
-                } else {
-                    self.respond(*id, &challenge)
+            (3 | 4, Step::Responded(own, proof)) => {
+                assert_eq!(*id, own, "the MS-CHAPv2-ID must repeat that of the response");
+                let text = str::from_utf8(body).expect("text");
+                let fields = text.split_once(" M=").map_or(text, |(fields, _)| fields);
+                if *opcode == 4 {
+                    return self.failed(own, fields);
                 }
-            }
-            (packet::MSCHAPV2, [3, _, _, _, text @ ..]) => {
-                let text = str::from_utf8(text).expect("text");
-                assert!(text.starts_with(&self.expected), "{text}, not {}", self.expected);
+                assert_eq!(fields, proof, "the authenticator response");
+                self.progress.step = Step::Acknowledged;
                 vec![3]
             }
-            other => panic!("a request that this peer does not know: {other:?}"),
+            (opcode, step) => panic!("MSCHAPv2 opcode {opcode} is not allowed in {step:?}"),
+        }
+    }
+
+    /// Answers an MSCHAPv2 Failure (RFC 2759 section 6).
+    fn failed(&mut self, id: u8, fields: &str) -> Vec<u8> {
+        let ["E=691", retry @ ("R=0" | "R=1"), challenge, "V=3"] =
+            fields.split(' ').collect::<Vec<_>>()[..]
+        else {
+            panic!("a malformed Failure: {fields}");
         };
-        let identifier = request.identifier;
-        Packet { code: packet::RESPONSE, identifier, kind: request.kind, data: &data }.emit()
+        let digits = challenge.strip_prefix("C=").filter(|digits| digits.len() == 32);
+        let challenge = u128::from_str_radix(digits.expect("32 digits"), 16).expect("hexadecimal");
+        if self.passwords.is_empty() || retry == "R=0" {
+            return vec![4];
+        }
+        self.respond(id.wrapping_add(1), &challenge.to_be_bytes())
     }
 
     fn respond(&mut self, id: u8, ours: &[u8]) -> Vec<u8> {
@@ -87,17 +153,12 @@ impl Peer {
         let hashed = self.name.split_once('\\').map_or(&self.name[..], |(_, name)| name);
         let challenge = challenge_hash(&self.challenge, ours, hashed.as_bytes());
         let response = password.nt_response(challenge);
-        self.expected = password.proof_of_ours(response.as_bytes(), challenge);
+        let proof = password.proof_of_ours(response.as_bytes(), challenge);
+        self.progress.step = Step::Responded(id, proof);
         self.msk = Some(password.msk(response.as_bytes()));
         let value = [&self.challenge[..], &[0; 8], response.as_bytes(), &[0]].concat();
         let len = u16::try_from(5 + value.len() + self.name.len()).unwrap_or(u16::MAX);
         let [high, low] = len.to_be_bytes();
         [&[2, id, high, low, 49][..], &value, self.name.as_bytes()].concat()
     }
-}
-
-/// Two hexadecimal digits; 0 for anything else.
-fn octet(digits: &[u8]) -> u8 {
-    let text = str::from_utf8(digits).unwrap_or_default();
-    u8::from_str_radix(text, 16).unwrap_or_default()
 }

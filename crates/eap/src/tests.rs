@@ -159,7 +159,7 @@ fn another_method_goes_to_a_server_and_back() {
     let mut other = ours.clone();
     let refused = other.answered(accept(None));
     assert!(matches!(refused, Reply::Failure { reason: Failure::NoKey, .. }), "{refused:?}");
-    assert_eq!(ours.answered(Answer::Silent), Reply::Silence);
+    assert_eq!(ours.answered(Answer::Silent), ours.fail(Failure::NoAnswer));
     let Reply::Success(success) = ours.answered(accept(Some(msk.clone()))) else {
         panic!("refused")
     };
@@ -206,8 +206,8 @@ fn a_peer_with_a_certificate_is_who_tls_says() {
     assert_eq!(refused, Reply::Failure { packet: vec![4, 2, 0, 4], reason });
     let Reply::Success(success) = ours.answered(accept()) else { panic!("refused") };
     assert!(success.proof == Proof::Certificate && success.identity == "eve@office");
-    for all_read_the_second in [false, true] {
-        let saved = success.save(all_read_the_second);
+    for known in [SuccessFormat::Basic, SuccessFormat::Accounts, SuccessFormat::Evidence] {
+        let saved = success.save(known);
         assert_eq!(Success::restore(saved.as_bytes()).as_ref(), Ok(&*success));
     }
 }
@@ -251,10 +251,20 @@ fn what_members_of_before_cannot_read_they_do_without() {
         terms: Terms { dns: vec![[10, 0, 0, 53].into()], class: vec![b"a".to_vec()], ..terms },
         proof: Proof::Server,
     };
-    let restored = |all| Success::restore(success.save(all).as_bytes()).unwrap();
-    assert_eq!(restored(true), success);
-    let terms = Terms { idle_timeout_s: None, dns: Vec::new(), ..success.terms.clone() };
-    assert_eq!((success.save(false).as_bytes()[0], restored(false).terms), (1, terms));
+    // A path can be longer than a 16-bit length allows.
+    let terms = Terms {
+        is_name_unproven: true,
+        certificate_path: vec![9; 70_000],
+        ..success.terms.clone()
+    };
+    let full = Success { terms, ..success.clone() };
+    let restored = |known| Success::restore(full.save(known).as_bytes()).unwrap();
+    assert_eq!(restored(SuccessFormat::Evidence), full);
+    assert_eq!(full.save(SuccessFormat::Accounts).as_bytes()[0], 2);
+    assert_eq!(restored(SuccessFormat::Accounts), success);
+    let terms = Terms { idle_timeout_s: None, dns: Vec::new(), ..success.terms };
+    let known = SuccessFormat::Basic;
+    assert_eq!((full.save(known).as_bytes()[0], restored(known).terms), (1, terms));
 }
 
 #[test]
@@ -290,4 +300,123 @@ fn what_was_saved_is_read_whole_or_not_at_all() {
     }
     let longer = [saved.as_bytes(), &[0]].concat();
     assert_eq!(Authenticator::restore(&longer), Err(EapError::State));
+}
+
+#[test]
+fn success_and_failure_repeat_the_mschapv2_id_of_the_response() {
+    for password in ["clientPass", "wrong"] {
+        let (mut ours, request) = named(Offer::Passwords, None);
+        let mut response = Peer::new("User", &[password]).answer(&request);
+        response[6] = 77;
+        let reply = ours.handle(&response, users, [0; 16]);
+        assert!(matches!(&reply, Reply::Request { packet, .. } if packet[6] == 77), "{reply:?}");
+    }
+}
+
+/// Runs a conversation to its end, each round from the saved state. The RADIUS server checks passwords by MSCHAPv2, and
+/// proposes TLS to a peer with a certificate. Its Access-Accept has `user_name` and `terms`.
+fn log_in(
+    (mut ours, mut request): (Authenticator, Vec<u8>),
+    mut peer: Peer,
+    (user_name, terms): (Option<&str>, &Terms),
+) -> Result<Box<Success>, Failure> {
+    let mut server = None;
+    let accept =
+        |msk| Answer::Accept { msk, user_name: user_name.map(str::to_owned), terms: terms.clone() };
+    for round in 0..20 {
+        let mut reply = ours.handle(&peer.answer(&request), users, [round; 16]);
+        if let Reply::Ask(Question { eap, conversation, is_for_tls, .. }) = &reply {
+            let asks = |eap| Answer::Challenge { eap, conversation: Conversation::default() };
+            let tls = |flags| asks(vec![1, eap[1].wrapping_add(1), 0, 6, 13, flags]);
+            let begin = || Authenticator::begin(Offer::Passwords, "", eap[1]).0;
+            let answer = match (&peer.certificate, conversation) {
+                (Some(_), None) => tls(if *is_for_tls { 0 } else { 0x20 }),
+                (Some(key), Some(_)) => accept(Some(key.clone())),
+                (None, _) => {
+                    let user = |_: &str| users("User");
+                    match server.get_or_insert_with(begin).handle(eap, user, [9; 16]) {
+                        Reply::Request { packet, .. } => asks(packet),
+                        Reply::Success(success) => accept(Some(success.msk)),
+                        _ => Answer::Reject,
+                    }
+                }
+            };
+            reply = ours.answered(answer);
+        }
+        match reply {
+            Reply::Request { packet, .. } => request = packet,
+            Reply::Success(success) => {
+                assert!(peer.conclude(&success.packet));
+                assert_eq!(peer.msk.as_ref(), Some(&success.msk));
+                return Ok(success);
+            }
+            Reply::Failure { packet, reason } => {
+                assert!(!peer.conclude(&packet));
+                return Err(reason);
+            }
+            other => panic!("{other:?}"),
+        }
+        let restored = Authenticator::restore(ours.save().as_bytes()).unwrap();
+        assert!(ours.routing == Routing::ByMethod || restored == ours, "{restored:?}, {ours:?}");
+        ours = restored;
+    }
+    panic!("the conversation does not end");
+}
+
+fn with_certificate(name: &str) -> Peer {
+    Peer { certificate: Some(SecretBytes::new(vec![5; 64])), ..Peer::new(name, &[]) }
+}
+
+#[test]
+fn every_offer_runs_to_success_with_the_right_kind_of_proof() {
+    use Offer::{Certificates, Passwords, PasswordsOrRelay, Relay};
+    use Proof::{Certificate, Password, Server};
+    let refused = Err(Failure::Method);
+    for (offer, other, by_password, by_certificate) in [
+        (Passwords, None, Ok(Password), refused),
+        (PasswordsOrRelay, None, Ok(Password), Ok(Server)),
+        (Relay, None, Ok(Server), Ok(Server)),
+        (Certificates, None, refused, Ok(Certificate)),
+        (Passwords, Some(Certificates), Ok(Password), Ok(Certificate)),
+        (PasswordsOrRelay, Some(Certificates), Ok(Password), Ok(Certificate)),
+        (Certificates, Some(Passwords), Ok(Password), Ok(Certificate)),
+        (Certificates, Some(PasswordsOrRelay), Ok(Password), Ok(Certificate)),
+        (Certificates, Some(Relay), Ok(Server), Ok(Certificate)),
+    ] {
+        let user = Peer::new("User", &["clientPass"]);
+        for (peer, wanted) in [(user, by_password), (with_certificate("eve"), by_certificate)] {
+            let (ours, request) = Authenticator::begin(offer, "", 0);
+            let ours = ours.or(other);
+            assert_eq!(ours.save().as_bytes()[0], 1, "older members can read it");
+            let outcome = log_in((ours, request), peer, (None, &Terms::default()));
+            assert_eq!(outcome.map(|success| success.proof), wanted, "{offer:?}, {other:?}");
+        }
+    }
+}
+
+#[test]
+fn a_name_is_proven_only_if_something_ties_the_accept_to_it() {
+    let by_password =
+        |claimed: &str| Peer { identity: claimed.into(), ..Peer::new("bob", &["clientPass"]) };
+    for (peer, user_name, trusts_user_name, is_unproven) in [
+        (by_password("bob"), None, false, false),
+        (by_password(r"OFFICE\Bob"), Some(r"OFFICE\Bob"), false, false),
+        (by_password("admin"), None, false, true),
+        (by_password("admin"), Some("admin"), false, true),
+        (by_password("admin"), Some("bob"), false, false),
+        (with_certificate("admin"), None, false, true),
+        (with_certificate(r"OFFICE\Admin"), Some("admin"), false, true),
+        (with_certificate("admin@example.org"), Some("admin"), false, true),
+        (with_certificate("anonymous"), Some("eve"), false, false),
+        (with_certificate("admin"), None, true, false),
+    ] {
+        let identity = user_name.unwrap_or(&peer.identity).to_owned();
+        let (ours, request) = Authenticator::begin(Offer::Relay, "", 0);
+        let terms = Terms { trusts_user_name, ..Terms::default() };
+        let case = format!("{} accepted as {user_name:?}", peer.identity);
+        let begun = (ours.routed(Routing::LocalFirst), request);
+        let success = log_in(begun, peer, (user_name, &terms)).unwrap();
+        let terms = Terms { is_name_unproven: is_unproven, ..Terms::default() };
+        assert_eq!((success.identity, success.terms), (identity, terms), "{case}");
+    }
 }

@@ -12,7 +12,7 @@ use holdfast_eap::radius::{
     Accounting, Answer, Cause, Client, Datagram, Origin, Server, Status, Traffic,
 };
 use holdfast_eap::testing::Peer;
-use holdfast_eap::{Authenticator, Failure, Offer, Reply, Success};
+use holdfast_eap::{Authenticator, Failure, Offer, Reply, Routing, Success};
 use holdfast_packet::Nanos;
 
 /// Least configuration; line breaks matter in it.
@@ -52,7 +52,7 @@ impl FreeRadius {
             said.last().is_some_and(|line| line.contains("Ready to process requests"))
         });
         let secret = SecretBytes::new(b"of-the-test".to_vec());
-        let server = Server { access, accounting: Some(accounting), secret };
+        let server = Server { accounting: Some(accounting), ..Server::new(access, secret) };
         let started = Self { process, server, _folder: folder };
         assert!(is_ready, "{}", said.join("\n"));
         // It waits for who reads what it says.
@@ -80,7 +80,8 @@ fn exchange(client: &mut Client, socket: &UdpSocket) {
 fn relayed(server: &Server, peer: &mut Peer) -> Result<Box<Success>, Failure> {
     let socket = socket(server.access);
     let mut client = Client::new("gateway", vec![server.clone()]);
-    let (mut ours, mut request) = Authenticator::begin(Offer::Relay, "10.0.0.7", 0);
+    let (ours, mut request) = Authenticator::begin(Offer::Relay, "10.0.0.7", 0);
+    let mut ours = ours.routed(Routing::LocalFirst);
     for round in 1.. {
         let mut reply = ours.handle(&peer.answer(&request), |_| None, [0; 16]);
         if let Reply::Ask(question) = reply {
@@ -117,6 +118,7 @@ fn a_real_server_lets_in_who_knows_the_password() {
         let mut peer = Peer { identity: identity.into(), ..Peer::new(known_as, &["clientPass"]) };
         let success = relayed(&radius.server, &mut peer).expect("it is let in");
         assert_eq!(success.identity, known_as);
+        assert!(peer.conclude(&success.packet) && !success.terms.is_name_unproven);
         assert_eq!(Some(success.msk), peer.msk, "the key that both have");
         assert_eq!(success.terms.address, Some([10, 9, 8, 7].into()));
         assert_eq!(success.terms.session_timeout_s, Some(3_600));

@@ -2,7 +2,7 @@ use crate::input::Input;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::radius::{Answer, Client, Conversation, Datagram, Origin, Server};
 use holdfast_eap::{
-    Authenticator, CertificateFault, Offer, PasswordHash, Pieces, Question, Reply, User,
+    Authenticator, CertificateFault, Offer, PasswordHash, Pieces, Question, Reply, Routing, User,
 };
 use holdfast_packet::Nanos;
 
@@ -18,13 +18,20 @@ pub fn eap(octets: &[u8]) {
         (certificates, None),
         (certificates, Some(passwords)),
     ];
-    let (offer, other) = offers[input.below(offers.len())];
+    let routings = [Routing::ByMethod, Routing::LocalFirst, Routing::ServerFirst];
+    let choice = input.below(offers.len() * routings.len());
+    let ((offer, other), routing) =
+        (offers[choice % offers.len()], routings[choice / offers.len()]);
+    // A conversation that begins at the server needs methods of our own to fall back to.
+    let routing = if offer == Offer::Relay { routing.min(Routing::LocalFirst) } else { routing };
     let (ours, mut request) = Authenticator::begin(offer, "peer", input.octet());
-    let (mut ours, mut pieces) = (ours.or(other), Pieces::default());
+    let (mut ours, mut pieces) = (ours.or(other).routed(routing), Pieces::default());
     let secret = SecretBytes::new(b"a key of the fuzzer".to_vec());
     let (access, accounting) = (([192, 0, 2, 1], 1812).into(), ([192, 0, 2, 1], 1813).into());
-    let mut client =
-        Client::new("gateway", vec![Server { access, accounting: Some(accounting), secret }]);
+    let mut client = Client::new(
+        "gateway",
+        vec![Server { accounting: Some(accounting), ..Server::new(access, secret) }],
+    );
     while !input.has_ended() {
         let (flags, random) = (input.octet(), input.array());
         let mut response = input.piece().to_vec();
@@ -60,7 +67,7 @@ pub fn eap(octets: &[u8]) {
         match reply {
             Reply::Request { packet, .. } => request = packet,
             Reply::Success(success) => panic!("{} knew no password", success.identity),
-            Reply::Ask(_) | Reply::Alert { .. } | Reply::Failure { .. } | Reply::Silence => break,
+            Reply::Ask(_) | Reply::Alert { .. } | Reply::Failure { .. } => break,
         }
         let saved = ours.save();
         assert_eq!(Authenticator::restore(saved.as_bytes()).as_ref(), Ok(&ours));

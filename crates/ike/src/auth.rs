@@ -11,14 +11,15 @@ use crate::account::Account;
 use crate::codec::{
     Chain, Contents, Encrypted, ExchangeType, Header, Notify, NotifyType, PayloadType,
 };
-use crate::config::{Connection, IkeConfig, Unique};
+use crate::config::{Connection, Identity, IkeConfig, Unique};
 use crate::credentials::OwnProof;
+use crate::failed_login::Ending;
 use crate::half_open::{Fingerprint, HalfOpen, Request};
 use crate::job::Work;
 use crate::keys::Nonces;
 use crate::lease::Leased;
 use crate::mobike;
-use crate::protect::{DirectionKeys, IvSource};
+use crate::protect::DirectionKeys;
 use crate::refused::Remark;
 use crate::sa::{IkeSa, Path, Phase, Seed, Task};
 use crate::sync::SyncSupport;
@@ -100,7 +101,11 @@ impl Ike {
         let Some(half_open) = self.half_open.get_mut(spi) else {
             return self.counters.count(Refusal::UnknownSpi);
         };
-        let expected = header.exchange == ExchangeType::IkeAuth
+        let rounds = half_open.rounds.as_ref();
+        let is_leaving = header.exchange == ExchangeType::Informational && rounds.is_some();
+        // A guesser that could go on without the withheld answer would learn its content at once.
+        let expected = (header.exchange == ExchangeType::IkeAuth || is_leaving)
+            && rounds.is_none_or(|rounds| rounds.withheld.is_none())
             && !header.response
             && header.from_initiator
             && header.spi_i == half_open.spi_i;
@@ -118,6 +123,13 @@ impl Ike {
             (&datagram.payload, header, outer),
         );
         let Some((first, content)) = opened else { return };
+        if is_leaving {
+            // Before the IKE SA is established, a client sends INFORMATIONAL only to give up (section 2.21.2).
+            let contents = Contents::parse(first, &content, 0);
+            let ending =
+                Ending::Left { rejects_us: contents.is_ok_and(|it| it.notify(FAILED).is_some()) };
+            return self.end_auth(now, (Path::of(datagram), header), &Chain::new(), ending);
+        }
         self.half_open.note_progress(spi);
         self.answer_auth(
             now,
@@ -136,10 +148,13 @@ impl Ike {
         }
         half_open.computed.retain_for(&request);
         let inner = Contents::parse(*first, content, 0);
+        if half_open.claimed.is_none() {
+            half_open.claimed = inner.as_ref().ok().and_then(Contents::claimed_identity);
+        }
         let outcome = match &inner {
             Err(_) => Err((NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax).into()),
             Ok(contents) => match contents.unknown_critical {
-                Some(kind) => return self.refuse_critical(now, spi, (datagram, header), kind),
+                Some(kind) => return self.refuse_critical(now, (datagram, header), contents, kind),
                 None if self.has_forbidden_nat(datagram, contents) => {
                     Err((NotifyType::UNEXPECTED_NAT_DETECTED, Refusal::NatForbidden).into())
                 }
@@ -157,9 +172,8 @@ impl Ike {
             Ok(()) => {}
             Err(Stop::Needs(work)) => self.start_job(request, work),
             Err(Stop::Refused((kind, refusal))) => {
-                self.counters.count(refusal);
-                self.refused_auth(datagram.remote, refusal, inner.as_ref().ok());
-                self.refuse_auth(now, spi, (datagram, header), &Notify::new(kind, &[]));
+                let ending = Ending::Refused(refusal, inner.as_ref().ok());
+                self.refuse_auth(now, (datagram, header), &Notify::new(kind, &[]), ending);
             }
         }
     }
@@ -167,46 +181,27 @@ impl Ike {
     fn refuse_critical(
         &mut self,
         now: Nanos,
-        spi: IkeSpi,
-        (datagram, header): (&Datagram, &Header),
+        request: (&Datagram, &Header),
+        contents: &Contents<'_>,
         kind: PayloadType,
     ) {
-        self.counters.count(Refusal::UnknownCritical);
         let data = [kind.0];
         let notify = Notify::new(NotifyType::UNSUPPORTED_CRITICAL_PAYLOAD, &data);
-        self.refuse_auth(now, spi, (datagram, header), &notify);
+        let ending = Ending::Refused(Refusal::UnknownCritical, Some(contents));
+        self.refuse_auth(now, request, &notify, ending);
     }
 
     /// Refuses under protection and forgets the keys; the refusal stays to be repeated.
     pub(crate) fn refuse_auth(
         &mut self,
         now: Nanos,
-        spi: IkeSpi,
         (datagram, header): (&Datagram, &Header),
         notify: &Notify<'_>,
+        ending: Ending<'_>,
     ) {
         let mut chain = Chain::new();
         chain.notify(notify);
-        self.end_auth(now, spi, (Path::of(datagram), header), &chain);
-    }
-
-    /// Answers for the last time, without an IKE SA.
-    pub(crate) fn end_auth(
-        &mut self,
-        now: Nanos,
-        spi: IkeSpi,
-        (path, header): (Path, &Header),
-        chain: &Chain,
-    ) {
-        let Some(half_open) = self.half_open.get_mut(spi) else { return };
-        if half_open.is_recorded() {
-            self.step.gone.insert(spi);
-        }
-        let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, false);
-        let mut iv = IvSource { counter: &mut half_open.sealed, random: &mut self.random };
-        let Ok(answer) = keys.seal(&header.reply(), chain, None, &mut iv) else { return };
-        self.step.datagrams.extend(path.carry(&answer));
-        self.half_open.answer(now, spi, answer);
+        self.end_auth(now, (Path::of(datagram), header), &chain, ending);
     }
 
     /// Establishes the IKE SA of a peer that has shown who it is, and makes its first Child SA if that can be.
@@ -345,6 +340,13 @@ impl Ike {
         sa.tasks.insert(Task::CloseIke);
         self.start_next(now, &mut sa);
         if sa.path == new { self.discard(now, sa) } else { self.keep(sa) }
+    }
+}
+
+impl Contents<'_> {
+    /// Returns the identity in IDi, which nobody has verified.
+    pub(crate) fn claimed_identity(&self) -> Option<Identity> {
+        self.id_i().and_then(Identity::parse).ok()
     }
 }
 

@@ -42,14 +42,18 @@ holdfast_packet::counted! {
         CertificateIdentity, "certificate_identity", "The peer's certificate does not bear the name that the peer gives.";
         CertificateUnusable, "certificate_unusable", "The peer's certificate is malformed, its key weak, its algorithm unsupported or its chain too long.";
         NoCredential, "no_credential", "No certificate of ours serves: there is none, or none that the peer can check.";
-        NoServerAnswer, "no_server_answer", "No RADIUS server answered about a user, who got no answer either.";
+        NoServerAnswer, "no_server_answer", "No RADIUS server answered in time, and the client got an EAP-Failure.";
         NatForbidden, "nat_forbidden", "The peer wants no NAT on its way, and there is one (RFC 4555 section 3.9).";
-        GatewayUntrusted, "gateway_untrusted", "The peer ended EAP-TLS: most often it does not know the authority of our certificate.";
+        GatewayUntrusted, "gateway_untrusted", "The peer left after the gateway had authenticated itself. Most often it does not trust the CA of our certificate.";
         TlsFailed, "tls_failed", "EAP-TLS came to no end that either side takes; the log says more.";
-        LoginInterrupted, "login_interrupted", "The owner changed in the middle of EAP-TLS: the peer has to connect anew.";
-        PasswordsGuessed, "passwords_guessed", "So many passwords for this name were wrong that the next was not looked at.";
+        LoginInterrupted, "login_interrupted", "The owner changed during a login that the new owner cannot continue. The peer has to connect again.";
+        PasswordsGuessed, "passwords_guessed", "So many passwords for this name or from this source were wrong that the next one was refused unchecked.";
         HalfOpenEvicted, "half_open_evicted", "The table of half-open IKE SAs was full, and the source with the most entries lost one.";
         RequestRateLimit, "request_rate_limit", "An authenticated peer sent more requests in a second than its share. Its retransmission is answered later.";
+        DeviceLimit, "device_limit", "The user already has as many devices as the pool allows.";
+        LoginAbandoned, "login_abandoned", "The client ended its login before the gateway had accepted or refused it.";
+        AddressContested, "address_contested", "The login ended while it waited for an inner address that another IKE SA holds.";
+        ServerAnswerInvalid, "server_answer_invalid", "The RADIUS server's answers did not verify: the shared secret differs, or they lack a Message-Authenticator.";
     }
 }
 

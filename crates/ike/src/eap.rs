@@ -10,12 +10,8 @@
 //! IKE SA, or goes. Nobody has proven anything when the first is written but that it can be reached, so there are
 //! limits: conversations beyond them are held like any other half-open IKE SA, and end with this member.
 
-use std::net::{IpAddr, SocketAddr};
-
-use holdfast_eap::radius::Answer;
-use holdfast_eap::{
-    Authenticator, CertificateFault, Failure, Offer, PasswordHash, Reply, Success, User,
-};
+use holdfast_eap::radius::{Answer, TIMEOUT_S_MAX};
+use holdfast_eap::{Authenticator, Failure, Offer, PasswordHash, Reply, Success, User, UserNames};
 use holdfast_packet::Nanos;
 use rand_core::Rng;
 
@@ -23,10 +19,11 @@ use crate::auth::{Refused, Stop, auth_body};
 use crate::codec::{Chain, Contents, Header, NotifyType, PayloadType};
 use crate::config::{Connection, Identity};
 use crate::credentials::RemoteAuth;
+use crate::failed_login::Ending;
 use crate::fair::{FairRate, Source};
 use crate::half_open::{Fingerprint, HalfOpen};
+use crate::offers::Offers;
 use crate::protect::{DirectionKeys, IvSource};
-use crate::refused::{RefusedPeer, Remark};
 use crate::sa::Path;
 use crate::state::RecordFormat;
 use crate::{Datagram, Ike, IkeSpi, Outcome, Refusal};
@@ -35,6 +32,11 @@ use crate::{Datagram, Ike, IkeSpi, Outcome, Refusal};
 const ROUND_MS: u64 = 30_000;
 /// The same while somebody types a password once more.
 const TYPING_MS: u64 = 180_000;
+/// The milliseconds that a question to a server may take, including its time in a queue. The caller answers every question
+/// sooner, so this limit applies only if an answer is lost.
+const QUESTION_MS: u64 = 45_000;
+/// The same for a RADIUS server that may be waiting for a second factor.
+const SECOND_FACTOR_MS: u64 = QUESTION_MS + 1_000 * TIMEOUT_S_MAX as u64;
 /// The number of logins that are replicated at a time.
 pub(crate) const RECORDED_MAX: usize = 500;
 /// The share of one IPv4 address or IPv6 /48, which is enough for an office behind a NAT that connects in the morning.
@@ -124,6 +126,7 @@ impl Ike {
     /// Lets in these users from now on, by name and password. Those who are in stay.
     pub fn set_users(&mut self, users: impl IntoIterator<Item = (String, PasswordHash)>) {
         self.config.users = users.into_iter().collect();
+        self.user_names = UserNames::new(self.config.users.keys());
     }
 
     /// Takes what came of [`Outcome::AskServer`].
@@ -168,18 +171,21 @@ impl Ike {
         let Stage::Talking(talk) = &mut rounds.stage else {
             return self.last_round(now, (datagram, header), contents);
         };
-        let users = &self.config.users;
-        let mut tried = None;
+        let (users, names) = (&self.config.users, &self.user_names);
+        let has_normal_names = self.record_format == RecordFormat::Newest;
         let known = |name: &str| {
-            tried = Some(name.to_owned());
-            let password = users.get(name)?.clone();
-            Some(User { name: name.to_owned(), password })
+            let (spelling, password) = names.find(users, name)?;
+            let user = User { name: spelling.clone(), password: password.clone() };
+            (has_normal_names || spelling == name).then_some(user)
         };
+        let (wrong, was_proven) = (talk.wrong_passwords(), talk.is_proven());
+        // This is made first, because it must carry the identifier of the response whatever the password is.
+        let unchecked = talk.fail(Failure::Guesses);
         let mut reply = talk.handle(contents.eap().ok_or(SYNTAX)?, known, random);
-        if let Some(name) = tried {
-            let network = network(verified);
-            match (self.guesses.judge(now, network, &name, talk.is_proven()), &mut reply) {
-                (None, _) => reply = talk.fail(Failure::Guesses),
+        if talk.wrong_passwords() > wrong || talk.is_proven() && !was_proven {
+            match (self.guesses.judge(now, verified, talk.claimed(), talk.is_proven()), &mut reply)
+            {
+                (None, _) => reply = unchecked,
                 (Some(ms), Reply::Request { wait_ms, .. }) => *wait_ms = ms.max(*wait_ms),
                 _ => {}
             }
@@ -202,20 +208,21 @@ impl Ike {
         let [identifier, ..] = self.random.next_u32().to_be_bytes();
         let unix_s = self.unix_s(now);
         let Some(half_open) = self.half_open.get_mut(spi) else { return Ok(()) };
-        // strongSwan says that it could do without, whatever it wants; its request for a certificate tells.
-        let wants_tls = contents.notify(NotifyType::EAP_ONLY_AUTHENTICATION).is_some()
-            && !contents.asks_for_certificate;
-        let offers = Offers::to(&self.config.connections, half_open, wants_tls);
-        let Offers { connection, offer, other, is_alone } =
+        let offers = Offers::to(&self.config.connections, half_open, &identity, self.record_format);
+        let Offers { connection, offer, other, routing, is_tls_only } =
             offers.ok_or((NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden))?;
-        let mut chain = if is_alone {
+        // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3 lets us ignore it.
+        let is_eap_only = is_tls_only
+            && contents.notify(NotifyType::EAP_ONLY_AUTHENTICATION).is_some()
+            && !contents.asks_for_certificate;
+        let mut chain = if is_eap_only {
             half_open.name_us(&self.config, connection, contents, unix_s)?
         } else {
             half_open.prove_us(&self.config, connection, contents, unix_s)?
         };
         let id_r = chain.body(PayloadType::ID_R).unwrap_or_default().to_vec();
         let (talk, request) = Authenticator::begin(offer, &identity.plain(), identifier);
-        let talk = talk.or(other);
+        let talk = talk.or(other).routed(routing);
         chain.push(PayloadType::EAP, request);
         half_open.rounds = Some(Box::new(Rounds {
             stage: Stage::Talking(talk),
@@ -269,7 +276,7 @@ impl Ike {
                 self.answer_round(now, way, &carrying(packet), wait_ms);
             }
             Reply::Alert { packet, reason } => {
-                self.refused_user(spi, path.remote, refusal(reason));
+                self.report_failed_login(spi, Some(path.remote), Ending::Eap(reason));
                 self.answer_round(now, way, &carrying(packet), 0);
             }
             Reply::Success(success) => {
@@ -285,51 +292,22 @@ impl Ike {
                 {
                     rounds.waiting = Some((path, *header));
                 }
-                // The authentication request is charged to this address, so the address must be the verified one.
-                let verified = self.half_open.get(spi).map(|half_open| half_open.remote);
-                let peer = verified.filter(|it| it.ip() != path.remote.ip()).unwrap_or(path.remote);
+                let may_push = !question.is_for_tls && question.conversation.is_some();
+                self.half_open.extend(
+                    now,
+                    spi,
+                    if may_push { SECOND_FACTOR_MS } else { QUESTION_MS },
+                );
+                let peer =
+                    self.half_open.get(spi).map_or(path.remote, |it| it.verified(path.remote));
                 let question = Box::new(question);
                 self.outcomes.push_back(Outcome::AskServer { ike: spi, peer, question });
             }
             // EAP-Failure alone says it all (section 2.21.2).
             Reply::Failure { packet, reason } => {
-                self.refused_user(spi, path.remote, refusal(reason));
-                self.end_auth(now, spi, (path, header), &carrying(packet));
-            }
-            Reply::Silence => {
-                self.refused_user(spi, path.remote, Refusal::NoServerAnswer);
-                if self.half_open.abandon(spi) {
-                    self.step.gone.insert(spi);
-                }
+                self.end_auth(now, way, &carrying(packet), Ending::Eap(reason));
             }
         }
-    }
-
-    /// Tells the operator about a user that was not let in, once.
-    fn refused_user(&mut self, spi: IkeSpi, peer: SocketAddr, reason: Refusal) {
-        let rounds = self.half_open.get_mut(spi).and_then(|half_open| half_open.rounds.as_mut());
-        if rounds.is_some_and(|rounds| std::mem::replace(&mut rounds.is_refused, true)) {
-            return;
-        }
-        self.counters.count(reason);
-        let rounds = self.half_open.get(spi).and_then(|half_open| half_open.rounds.as_ref());
-        let claimed = rounds.and_then(|rounds| match &rounds.stage {
-            Stage::Talking(talk) => Some(talk.claimed()).filter(|name| !name.is_empty()),
-            Stage::Proven(success) => Some(&*success.identity),
-        });
-        let identity = claimed.map(Identity::of_user);
-        let with_eap = self.config.connections.iter().filter(|it| it.offer().is_some());
-        let connection =
-            with_eap.map(|connection| &*connection.name).collect::<Vec<_>>().join(", ");
-        let (offered, accepted) = match reason {
-            Refusal::AuthenticationMethod => ("another method of EAP", "a name and a password"),
-            Refusal::AuthenticationFailed => ("a wrong name or password", "those of a user"),
-            Refusal::PasswordsGuessed => ("one more password", "the right one, a minute later"),
-            _ => ("", reason.wanted_certificate()),
-        };
-        let (offered, accepted) = (offered.to_owned(), accepted.to_owned());
-        let refused = RefusedPeer { peer, identity, connection, reason, offered, accepted };
-        self.remark(Remark::Refused(refused));
     }
 
     /// Answers a request after a pause, and waits for the next one.
@@ -383,7 +361,7 @@ impl Ike {
         true
     }
 
-    /// Sends answers whose time has come, and has the records of conversations removed that ended without a word.
+    /// Sends the withheld answers whose time has come.
     pub(crate) fn rounds_timeout(&mut self, now: Nanos) {
         while let Some((at, spi)) = self.withheld.first().copied()
             && at <= now
@@ -397,39 +375,7 @@ impl Ike {
                 self.step.datagrams.extend(path.carry(&rounds.answer));
             }
         }
-        self.step.gone.extend(self.half_open.recorded_until(now));
         self.flush(now);
-    }
-}
-
-/// By what a peer can prove itself, of which nobody knows yet who it is.
-struct Offers<'a> {
-    /// The first connection that it could have.
-    connection: &'a Connection,
-    offer: Offer,
-    /// For one that wants another method.
-    other: Option<Offer>,
-    /// Whether EAP proves the gateway as well, and nothing else does (RFC 5998): only TLS can.
-    is_alone: bool,
-}
-
-impl<'a> Offers<'a> {
-    /// What there is with the algorithms of its IKE SA. `wants_tls` is whether it does without a proof of ours in IKE.
-    fn to(connections: &'a [Connection], half_open: &HalfOpen, wants_tls: bool) -> Option<Self> {
-        let takes = connections.iter().filter(|it| it.takes_eap(half_open));
-        let mut offers = takes.filter_map(|it| Some((it, it.offer()?)));
-        let is_tls = |(_, offer): &(&Connection, Offer)| *offer == Offer::Certificates;
-        if wants_tls && let Some((connection, offer)) = offers.clone().find(is_tls) {
-            return Some(Self { connection, offer, other: None, is_alone: true });
-        }
-        let (connection, offer) = offers.next()?;
-        let other = match offer {
-            // It finds out for itself what the peer wants.
-            Offer::Relay => None,
-            Offer::Certificates => offers.find(|other| !is_tls(other)),
-            Offer::Passwords | Offer::PasswordsOrRelay => offers.find(is_tls),
-        };
-        Some(Self { connection, offer, other: other.map(|(_, offer)| offer), is_alone: false })
     }
 }
 
@@ -462,40 +408,8 @@ impl Identity {
     }
 }
 
-/// What one customer has of the Internet: an address, or 64 bits of one of IPv6.
-const fn network(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => address.to_bits() as u128,
-        IpAddr::V6(address) => address.to_bits() >> 64 << 64,
-    }
-}
-
 fn carrying(packet: Vec<u8>) -> Chain {
     let mut chain = Chain::new();
     chain.push(PayloadType::EAP, packet);
     chain
-}
-
-const fn refusal(reason: Failure) -> Refusal {
-    match reason {
-        Failure::Malformed | Failure::Unexpected => Refusal::InvalidSyntax,
-        Failure::Method => Refusal::AuthenticationMethod,
-        Failure::Guesses => Refusal::PasswordsGuessed,
-        Failure::Certificate(fault) => match fault {
-            CertificateFault::Missing => Refusal::CertificateMissing,
-            CertificateFault::Untrusted => Refusal::CertificateUntrusted,
-            CertificateFault::Expired => Refusal::CertificateExpired,
-            CertificateFault::NotYetValid => Refusal::CertificateNotYetValid,
-            CertificateFault::Revoked => Refusal::CertificateRevoked,
-            CertificateFault::RevocationUnknown => Refusal::RevocationUnknown,
-            CertificateFault::Usage => Refusal::CertificateUsage,
-            CertificateFault::Unusable => Refusal::CertificateUnusable,
-            CertificateFault::Refused => Refusal::GatewayUntrusted,
-            CertificateFault::Tls => Refusal::TlsFailed,
-            CertificateFault::Interrupted => Refusal::LoginInterrupted,
-        },
-        Failure::Password | Failure::Rejected | Failure::NoKey | Failure::Rounds => {
-            Refusal::AuthenticationFailed
-        }
-    }
 }

@@ -5,7 +5,7 @@ use std::mem::take;
 use std::net::IpAddr;
 use std::ops::Bound;
 
-use holdfast_eap::Guesses;
+use holdfast_eap::{Guesses, UserNames};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use rand_chacha::ChaCha20Rng;
@@ -79,6 +79,8 @@ pub struct Ike {
     pub(crate) withheld: BTreeSet<(Nanos, IkeSpi)>,
     /// Wrong passwords of late. A successor begins anew.
     pub(crate) guesses: Guesses,
+    /// The index of the names in [`IkeConfig::users`].
+    pub(crate) user_names: UserNames,
     /// IKE SAs we have begun, by our SPI, and when each is due.
     pub(crate) initiations: BTreeMap<IkeSpi, Initiation>,
     pub(crate) initiation_timers: BTreeSet<(Nanos, IkeSpi)>,
@@ -161,6 +163,7 @@ impl Ike {
             clock: (Nanos::ZERO, 0),
             suites: Suites::of(&config.connections),
             half_open: HalfOpenTable::new(config.half_open_limit),
+            user_names: UserNames::new(config.users.keys()),
             config,
             record_format: RecordFormat::Newest,
             random,
@@ -245,9 +248,7 @@ impl Ike {
     /// Does what has become due; call it at [`poll_timeout`](Self::poll_timeout) or any other time.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.rounds_timeout(now);
-        for _ in 0..self.half_open.expire(now) {
-            self.counters.count(Refusal::HalfOpenTimeout);
-        }
+        self.expire_half_open(now);
         while let Some(held) = self.half_open.next_held(now) {
             self.answer_auth(now, held);
             self.flush(now);
@@ -409,7 +410,8 @@ impl Ike {
                     self.put_initiation(spi, *begun);
                 }
                 // Nobody knows which IVs were used since, and the peer begins again soon.
-                Ok(Record::Rounds(_)) if behind => {
+                Ok(Record::Rounds(half_open)) if behind => {
+                    self.report_stale_login(&half_open);
                     self.step.gone.insert(spi);
                 }
                 Ok(Record::Rounds(mut half_open)) => {
@@ -470,6 +472,7 @@ impl Ike {
     /// longer than a lease lasts.
     #[must_use = "to be dropped where there is time"]
     pub fn clear(&mut self) -> impl Send + use<> {
+        self.report_unreplicated_logins();
         self.initiator_jobs.clear();
         let half_open = (take(&mut self.initiations), take(&mut self.initiation_timers));
         let departed = (take(&mut self.departed), take(&mut self.departed_until));

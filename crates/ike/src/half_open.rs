@@ -18,6 +18,7 @@ use sha1::{Digest, Sha1};
 
 use crate::algorithm::IkeSuite;
 use crate::codec::{Chain, Header, PayloadType};
+use crate::config::Identity;
 use crate::eap::{RECORDED_MAX, Rounds};
 use crate::fair::{FairQueue, FairTable, Source};
 use crate::fragment::Reassembly;
@@ -76,6 +77,8 @@ pub(crate) struct HalfOpen {
     pub(crate) intermediate: Intermediate,
     /// When its time is over; the table sets it.
     pub(crate) until: Nanos,
+    /// The unverified identity in the peer's first IKE_AUTH request.
+    pub(crate) claimed: Option<Identity>,
     /// Where it is with a peer that proves itself by EAP.
     pub(crate) rounds: Option<Box<Rounds>>,
     /// The request that waits for a job, and the results of jobs.
@@ -305,6 +308,10 @@ impl HalfOpenTable {
         self.open.get(&spi)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &HalfOpen> {
+        self.open.values()
+    }
+
     pub(crate) fn get_mut(&mut self, spi: IkeSpi) -> Option<&mut HalfOpen> {
         self.open.get_mut(&spi)
     }
@@ -320,12 +327,6 @@ impl HalfOpenTable {
     /// Counts so many octets more for one that grew.
     pub(crate) fn grow(&mut self, octets: usize) {
         self.octets = self.octets.saturating_add(octets);
-    }
-
-    /// Returns the replicated logins whose time is over.
-    pub(crate) fn recorded_until(&self, now: Nanos) -> Vec<IkeSpi> {
-        let over = self.open_until.iter().take_while(|(at, _)| *at <= now).map(|(_, spi)| *spi);
-        over.filter(|spi| self.open.get(spi).is_some_and(HalfOpen::is_recorded)).collect()
     }
 
     /// Forgets one without an answer. Tells whether it was recorded.
@@ -409,22 +410,14 @@ impl HalfOpenTable {
         all.into_iter().filter_map(first).min()
     }
 
-    /// Forgets entries whose time is over; returns how many were not completed.
-    pub(crate) fn expire(&mut self, now: Nanos) -> usize {
+    /// Forgets the answered entries whose time is over, and returns the other overdue entries, which the caller ends.
+    pub(crate) fn expire(&mut self, now: Nanos) -> Vec<IkeSpi> {
         while let Some((at, spi)) = self.answered_until.first().copied()
             && at <= now
         {
             self.forget(spi);
         }
-        let mut incomplete = 0;
-        while let Some((at, spi)) = self.open_until.first().copied()
-            && at <= now
-        {
-            self.open_until.pop_first();
-            self.abandon(spi);
-            incomplete += 1;
-        }
-        incomplete
+        self.open_until.iter().take_while(|(at, _)| *at <= now).map(|(_, spi)| *spi).collect()
     }
 }
 
@@ -433,6 +426,11 @@ impl HalfOpen {
     /// address of any later message.
     pub(crate) const fn source(&self) -> Source {
         Source::verified(self.remote.ip())
+    }
+
+    /// Returns the sender of a later message if it has the verified address, and otherwise the verified endpoint.
+    pub(crate) fn verified(&self, sender: SocketAddr) -> SocketAddr {
+        if sender.ip() == self.remote.ip() { sender } else { self.remote }
     }
 
     fn octets(&self) -> usize {
@@ -492,6 +490,7 @@ mod tests {
             proof: None,
             intermediate: Intermediate::default(),
             until: Nanos::ZERO,
+            claimed: None,
             rounds: None,
             computed: Computed::default(),
         }
@@ -503,7 +502,7 @@ mod tests {
         let mut table = HalfOpenTable::new(2_000);
         for number in 1..=200_000 {
             let now = Nanos::from_us(100 * number);
-            assert_eq!(table.expire(now), 0);
+            assert_eq!(table.expire(now), []);
             assert!(table.make_room(400), "peer {number}");
             table.insert(now, half_open(number), Source::UNVERIFIED);
             table.answer(now, IkeSpi(number), Vec::new());

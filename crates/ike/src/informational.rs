@@ -19,6 +19,9 @@ impl Ike {
         // A peer that does not like our AUTH says so here, and has forgotten the IKE SA already
         // (section 2.21.2).
         let rejected = contents.notify(NotifyType::AUTHENTICATION_FAILED).is_some();
+        if rejected {
+            self.report_distrust(sa);
+        }
         if rejected || contents.deletes.contains(&Delete::Ike) {
             self.respond(sa, datagram, header, &Chain::new());
             self.forget_own_rekey(now, sa);

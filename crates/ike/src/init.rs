@@ -14,6 +14,7 @@ use crate::codec::{
     Proposal,
 };
 use crate::credentials::announce;
+use crate::failed_login::Ending;
 use crate::fair::Source;
 use crate::half_open::{Admission, HalfOpen, PendingInit, Seen};
 use crate::intermediate::{Intermediate, accept, without_additional};
@@ -122,9 +123,7 @@ impl Ike {
                 Admission::Accept => return true,
                 Admission::Evict(spi) => {
                     self.counters.count(Refusal::HalfOpenEvicted);
-                    if self.half_open.abandon(spi) {
-                        self.step.gone.insert(spi);
-                    }
+                    self.drop_half_open(spi, Ending::Evicted);
                 }
                 Admission::Refuse => {
                     self.counters.count(Refusal::HalfOpenLimit);
@@ -228,6 +227,7 @@ impl Ike {
                 held: None,
                 intermediate: Intermediate::default(),
                 until: now,
+                claimed: None,
                 rounds: None,
                 computed: Computed::default(),
             },

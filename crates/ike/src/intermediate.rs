@@ -18,6 +18,7 @@ use crate::codec::{
     Chain, Contents, HEADER_LEN, Header, KeyExchange, Malformed, NONE, Notify, NotifyType,
     PAYLOAD_HEADER_LEN, PayloadType, Proposal, Transform, TransformType, payload_header,
 };
+use crate::failed_login::Ending;
 use crate::half_open::{Fingerprint, HalfOpen, Request};
 use crate::job::{Exchanged, Work};
 use crate::keys::{IkeKeys, Nonces, skeyseed_of_rekey};
@@ -215,9 +216,9 @@ impl Ike {
     }
 
     fn refuse_intermediate(&mut self, now: Nanos, Request { datagram, header, .. }: &Request) {
-        self.counters.count(Refusal::InvalidSyntax);
         let notify = Notify::new(NotifyType::INVALID_SYNTAX, &[]);
-        self.refuse_auth(now, IkeSpi(header.spi_r), (datagram, header), &notify);
+        let ending = Ending::Refused(Refusal::InvalidSyntax, None);
+        self.refuse_auth(now, (datagram, header), &notify, ending);
     }
 }
 

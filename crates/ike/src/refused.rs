@@ -9,8 +9,8 @@ use crate::config::{Connection, Identity};
 use crate::sa::IkeSa;
 use crate::{Ike, IkeProposal, Refusal};
 
-/// What nobody has fetched yet: with every input there is one at most.
-const REMARKS_MAX: usize = 256;
+/// The number of remarks that may wait to be fetched. All half-open IKE SAs can end at the same moment.
+const REMARKS_MAX: usize = 4_096;
 /// Octets of what was offered, or would be accepted: some lines of a terminal.
 const TEXT_LEN_MAX: usize = 300;
 
@@ -90,15 +90,14 @@ impl Ike {
         }));
     }
 
-    /// IKE_AUTH was refused before the peer had shown who it is.
+    /// Returns the row for a peer whose first IKE_AUTH request is refused.
     pub(crate) fn refused_auth(
-        &mut self,
+        &self,
         peer: SocketAddr,
         reason: Refusal,
         contents: Option<&Contents<'_>>,
-    ) {
-        let body = contents.and_then(|contents| contents.id_i().ok());
-        let identity = body.and_then(|body| Identity::parse(body).ok());
+    ) -> RefusedPeer {
+        let identity = contents.and_then(Contents::claimed_identity);
         let tried = |connection: &&Connection| {
             !matches!(reason, Refusal::UnknownIdentity | Refusal::InvalidSyntax)
                 && identity.as_ref().is_some_and(|identity| connection.admits(identity))
@@ -123,16 +122,16 @@ impl Ike {
             (Refusal::AuthenticationMethod, _) => ("a certificate", self.ways()),
             (Refusal::NatForbidden, _) => ("a way without a NAT alone", "one through a NAT"),
             (Refusal::NoCredential, _) => ("", "a [[credential]] that it can check"),
-            _ => ("", reason.wanted_certificate()),
+            _ => ("", reason.acceptable()),
         };
-        self.remark(Remark::Refused(RefusedPeer {
+        RefusedPeer {
             peer,
             identity,
             connection: shortened(connection),
             reason,
             offered: offered.to_owned(),
             accepted: accepted.to_owned(),
-        }));
+        }
     }
 
     /// How peers may prove who they are.
@@ -176,6 +175,9 @@ impl Ike {
                 let full = pool.map(|pool| format!("nothing: pool {} is full", pool.name));
                 ("an address".to_owned(), full)
             }
+            Refusal::DeviceLimit => {
+                ("one more device".to_owned(), Some(reason.acceptable().to_owned()))
+            }
             _ => return,
         };
         self.remark(Remark::Refused(RefusedPeer {
@@ -190,9 +192,10 @@ impl Ike {
 }
 
 impl Refusal {
-    /// What would be accepted of a certificate.
-    pub(crate) const fn wanted_certificate(self) -> &'static str {
+    /// Returns what would be accepted instead, where the reason alone decides that.
+    pub(crate) const fn acceptable(self) -> &'static str {
         match self {
+            Self::DeviceLimit => "this device, after another one of the user has disconnected",
             Self::CertificateMissing => "one with its intermediate certificates",
             Self::CertificateUntrusted => {
                 "one of its connection's authorities, with its intermediate certificates"
@@ -299,7 +302,7 @@ fn word(transform: &Transform) -> String {
 }
 
 /// At most [`TEXT_LEN_MAX`] octets, and a sign that there was more.
-fn shortened(mut text: String) -> String {
+pub(crate) fn shortened(mut text: String) -> String {
     if text.len() > TEXT_LEN_MAX {
         let mut end = TEXT_LEN_MAX;
         while !text.is_char_boundary(end) {

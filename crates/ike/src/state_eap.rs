@@ -4,12 +4,12 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use holdfast_crypto::SecretBytes;
-use holdfast_eap::{Authenticator, Success};
+use holdfast_eap::{Authenticator, Success, SuccessFormat};
 use holdfast_packet::Nanos;
 use holdfast_pki::Hashes;
 
 use crate::IkeSpi;
-use crate::codec::{Cursor, Malformed, PayloadType, Writer};
+use crate::codec::{Contents, Cursor, Malformed, PayloadType, Writer};
 use crate::config::Identity;
 use crate::eap::{Rounds, Stage};
 use crate::half_open::{Fingerprint, HalfOpen};
@@ -29,7 +29,8 @@ pub(crate) fn encode_rounds(
     // Room for all of it, so that the buffer never grows and leaves copies of keys behind.
     let answer: usize = rounds.answer.iter().map(|message| message.len() + 8).sum();
     let messages = half_open.request.len() + half_open.response.len() + rounds.first.1.len();
-    let mut out = Out { now, writer: Writer::with_capacity(8_192 + answer + messages) };
+    let path = rounds.success().map_or(0, |success| success.terms.certificate_path.len());
+    let mut out = Out { now, writer: Writer::with_capacity(8_192 + answer + messages + path) };
     out.writer.u16(VERSION).u8(KIND_EAP).u64(half_open.until.ms_since(now));
     out.writer.u64(half_open.spi_i);
     out.endpoint(half_open.remote);
@@ -56,7 +57,12 @@ pub(crate) fn encode_rounds(
         }
         Stage::Proven(success) => {
             out.writer.u8(1);
-            out.bytes(success.save(known >= RecordFormat::Accounts).as_bytes());
+            let format = match known {
+                _ if known >= RecordFormat::Newest => SuccessFormat::Evidence,
+                RecordFormat::Accounts => SuccessFormat::Accounts,
+                _ => SuccessFormat::Basic,
+            };
+            out.bytes(success.save(format).as_bytes());
         }
     }
     // At the end, and only where every member may come to own it.
@@ -111,10 +117,11 @@ impl In<'_> {
             contested: None,
             proof: None,
             held: None,
+            claimed: None,
             rounds: None,
             computed: Computed::default(),
         };
-        half_open.rounds = Some(Box::new(Rounds {
+        let rounds = Rounds {
             connection: self.text()?,
             first: (PayloadType(self.cursor.u8()?), self.bytes()?.to_vec()),
             id_r: self.bytes()?.to_vec(),
@@ -126,7 +133,10 @@ impl In<'_> {
             waiting: None,
             is_refused: false,
             is_recorded: true,
-        }));
+        };
+        let first = Contents::parse(rounds.first.0, &rounds.first.1, 0);
+        half_open.claimed = first.ok().and_then(|contents| contents.claimed_identity());
+        half_open.rounds = Some(Box::new(rounds));
         if !self.cursor.is_empty() {
             half_open.own = self.host()?;
         }

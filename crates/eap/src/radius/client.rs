@@ -1,11 +1,13 @@
 //! Requests under way: where each goes, when it goes again, and which answer is its own.
 //!
 //! ```text
-//!   0 s  2 s  4 s  6 s  8 s
-//!   A    A    B    B    Silent      a new conversation, or accounting
-//!   A    A    A    A    Silent      one that A remembers: nobody else could go on with it
+//!   0 s  2 s  4 s  6 s  8 s  13 s  18 s ...  timeout_s
+//!   A    A    B    B    Silent                            a new conversation, or accounting
+//!   A    A    A    A    A    A     A    ...  Silent       a conversation in which A has answered
 //! ```
-//! Android gives its whole exchange up after 15.5 s, so the answer must be there well before.
+//! Android gives its whole exchange up after 15.5 s, so a dead server must be left well before. A server that has answered
+//! may be waiting for a second factor. It gets identical retransmissions, which it recognizes as duplicates (RFC 5080
+//! section 2.2.2), whereas a request to another server would send the user a second push notification.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,8 +26,15 @@ use super::packet::{
 use super::{Accounting, Answer, Conversation, Question, Terms};
 use crate::EapError;
 
-/// Sockets to ask from: an identifier has one octet, so each carries 256 requests at a time.
-pub const SOCKETS: u8 = 4;
+/// The number of sockets to ask from. Each has 256 identifiers, which is enough for every half-open IKE SA to wait for a
+/// second factor at once, and for accounting.
+pub const SOCKETS: u8 = 9;
+/// The default of [`Server::timeout_s`].
+pub const TIMEOUT_S_DEFAULT: u32 = 60;
+/// The largest value of [`Server::timeout_s`].
+pub const TIMEOUT_S_MAX: u32 = 300;
+/// Milliseconds between the retransmissions that follow the first [`ATTEMPTS`].
+const REPEAT_LATE_MS: u64 = 5_000;
 /// Milliseconds before a request is repeated.
 const REPEAT_MS: u64 = 2_000;
 /// Transmissions of a request, and of those the ones to the first server.
@@ -51,6 +60,19 @@ pub struct Server {
     pub accounting: Option<SocketAddr>,
     /// What it shares with us.
     pub secret: SecretBytes,
+    /// The seconds that it has for an answer once it has answered in the same conversation.
+    pub timeout_s: u32,
+    /// Whether the operator vouches that it accepts a login only under the user's real name.
+    pub trust_user_name: bool,
+}
+
+impl Server {
+    /// Creates a server without accounting, with the default options.
+    #[must_use]
+    pub const fn new(access: SocketAddr, secret: SecretBytes) -> Self {
+        let timeout_s = TIMEOUT_S_DEFAULT;
+        Self { access, accounting: None, secret, timeout_s, trust_user_name: false }
+    }
 }
 
 /// Where a peer comes from, for the server's log and rules.
@@ -114,6 +136,10 @@ struct Open {
     server: u8,
     attempt: u8,
     due: Nanos,
+    /// The time at which a request in a conversation is given up. Other requests end after [`ATTEMPTS`].
+    until: Option<Nanos>,
+    /// Whether an answer has failed verification.
+    has_invalid_answer: bool,
     /// As it was sent to this server.
     payload: Vec<u8>,
 }
@@ -180,13 +206,24 @@ impl Client {
         random: [u8; 16],
     ) -> Result<(), EapError> {
         let slot = self.free_slot().ok_or(EapError::Busy)?;
+        let bound = server.and_then(|server| self.servers.get(usize::from(server)));
+        let until = bound.map(|server| now.plus_secs(server.timeout_s.into()));
         let server = match (server, &subject) {
             (Some(server), _) => server,
             (None, Subject::Access(..)) => self.preferred,
             (None, Subject::Accounting(_)) => self.accountant(self.preferred)?,
         };
-        let mut open =
-            Open { ticket, subject, random, server, attempt: 0, due: now, payload: Vec::new() };
+        let mut open = Open {
+            ticket,
+            subject,
+            random,
+            server,
+            attempt: 0,
+            due: now,
+            until,
+            has_invalid_answer: false,
+            payload: Vec::new(),
+        };
         open.payload = self.encode(slot, &open)?;
         self.last = u16::from_be_bytes([slot.0, slot.1]);
         self.send(now, slot, open);
@@ -223,7 +260,8 @@ impl Client {
         self.datagrams.push_back(Datagram { socket: slot.0, server: to, payload });
         self.counters.sent += 1;
         open.attempt = open.attempt.saturating_add(1);
-        open.due = now.plus_ms(REPEAT_MS);
+        let next = now.plus_ms(if open.attempt <= ATTEMPTS { REPEAT_MS } else { REPEAT_LATE_MS });
+        open.due = open.until.map_or(next, |until| next.min(until));
         self.due.insert((open.due, slot));
         self.open.insert(slot, open);
     }
@@ -263,7 +301,7 @@ impl Client {
     }
 
     /// Takes in a datagram that came to one of our sockets. Whatever does not prove to be a server's answer to an
-    /// open request changes nothing but a counter.
+    /// open request never ends the request.
     pub fn handle_datagram(&mut self, datagram: &Datagram) {
         let Ok(packet) = Packet::parse(&datagram.payload) else {
             self.counters.stray += 1;
@@ -299,9 +337,10 @@ impl Client {
                 || packet.is_authentic(authenticator, &server.secret));
         if !is_authentic {
             self.counters.forged += 1;
+            self.open.entry(slot).and_modify(|open| open.has_invalid_answer = true);
             return;
         }
-        let answer = read(&packet, (open.server, authenticator), &server.secret);
+        let answer = read(&packet, (open.server, authenticator), server);
         self.counters.answered += 1;
         self.preferred = open.server;
         self.due.remove(&(open.due, slot));
@@ -319,9 +358,8 @@ impl Client {
         {
             self.due.pop_first();
             let Some(mut open) = self.open.remove(&slot) else { continue };
-            let bound = matches!(&open.subject, Subject::Access(question, _) if question.conversation.is_some());
             let servers = u8::try_from(self.servers.len()).unwrap_or(u8::MAX).max(1);
-            if open.attempt == ATTEMPTS_FIRST && !bound && servers > 1 {
+            if open.attempt == ATTEMPTS_FIRST && open.until.is_none() && servers > 1 {
                 let next = open.server.wrapping_add(1) % servers;
                 open.server = match open.subject {
                     Subject::Access(..) => next,
@@ -330,12 +368,24 @@ impl Client {
                 // Another secret, and so other octets.
                 open.payload = self.encode(slot, &open).unwrap_or_default();
             }
-            if open.attempt < ATTEMPTS && !open.payload.is_empty() {
+            let has_time = open.until.map_or(open.attempt < ATTEMPTS, |until| now < until);
+            if has_time && !open.payload.is_empty() {
                 self.send(now, slot, open);
             } else {
                 self.counters.silent += 1;
-                self.answers.push_back((open.ticket, Answer::Silent));
+                let answer = if open.has_invalid_answer { Answer::Invalid } else { Answer::Silent };
+                self.answers.push_back((open.ticket, answer));
             }
+        }
+    }
+
+    /// Gives up the request with this ticket, which frees its identifier. Its answer is [`Answer::Silent`].
+    pub fn cancel(&mut self, ticket: u64) {
+        let found = self.open.iter().find(|(_, open)| open.ticket == ticket);
+        if let Some((due, slot)) = found.map(|(slot, open)| (open.due, *slot)) {
+            self.open.remove(&slot);
+            self.due.remove(&(due, slot));
+            self.answers.push_back((ticket, Answer::Silent));
         }
     }
 
@@ -371,7 +421,7 @@ impl Client {
 fn read(
     packet: &Packet<'_>,
     (server, request): (u8, &[u8; 16]),
-    secret: &SecretBytes,
+    Server { secret, trust_user_name, .. }: &Server,
 ) -> Option<Answer> {
     let text = |value: &[u8]| String::from_utf8(value.to_vec()).ok();
     match packet.code {
@@ -386,7 +436,7 @@ fn read(
         ACCESS_ACCEPT => Some(Answer::Accept {
             msk: msk(packet, request, secret),
             user_name: packet.first(USER_NAME).and_then(text).filter(|name| !name.is_empty()),
-            terms: terms(packet),
+            terms: Terms { trusts_user_name: *trust_user_name, ..terms(packet) },
         }),
         ACCESS_REJECT => Some(Answer::Reject),
         ACCOUNTING_RESPONSE => Some(Answer::Noted),

@@ -13,7 +13,9 @@ use holdfast_crypto::SecretBytes;
 use crate::CertificateFault;
 
 pub use accounting::{Accounting, Cause, Status, Traffic};
-pub use client::{Client, Counters, Datagram, Origin, SOCKETS, Server};
+pub use client::{
+    Client, Counters, Datagram, Origin, SOCKETS, Server, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX,
+};
 
 /// An EAP response for a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +73,10 @@ pub enum Answer {
     Noted,
     /// No server answered in time.
     Silent,
+    /// The only answers failed verification: the server has another secret, or sends no Message-Authenticator.
+    Invalid,
+    /// The caller has stopped waiting for one of the other answers.
+    Lost,
 }
 
 /// What a server grants a peer.
@@ -92,6 +98,8 @@ pub struct Terms {
     pub dns: Vec<IpAddr>,
     /// Whether the name is only the peer's claim: the server accepted the peer, but nothing ties its proof to the name.
     pub is_name_unproven: bool,
+    /// Whether the accepting server has [`Server::trust_user_name`]. The authenticator consumes this flag.
+    pub trusts_user_name: bool,
     /// The encoded certificate path of an EAP-TLS peer that the gateway verified itself; empty otherwise.
     pub certificate_path: Vec<u8>,
 }

@@ -14,9 +14,8 @@ const RANDOM: [u8; 16] = [0x5A; 16];
 
 fn server(number: u8) -> Server {
     Server {
-        access: ([192, 0, 2, number], 1812).into(),
         accounting: Some(([192, 0, 2, number], 1813).into()),
-        secret: SecretBytes::new(vec![number; 9]),
+        ..Server::new(([192, 0, 2, number], 1812).into(), SecretBytes::new(vec![number; 9]))
     }
 }
 
@@ -152,7 +151,7 @@ fn a_silent_server_is_left_for_the_other_one_unless_it_remembers() {
     let conversation = Some(Conversation { server: 0, state: Vec::new() });
     client.ask(Nanos::ZERO, 8, question(b"eap", conversation), RANDOM).unwrap();
     let all = transmissions(&mut client);
-    assert!(all.len() == 4 && all.iter().all(|(_, sent)| sent.server == a), "{all:?}");
+    assert!(all.len() == 15 && all.iter().all(|(_, sent)| sent.server == a), "{all:?}");
 
     // Who answered last is asked first.
     client.ask(Nanos::ZERO, 9, question(b"eap", None), RANDOM).unwrap();
@@ -167,9 +166,47 @@ fn a_silent_server_is_left_for_the_other_one_unless_it_remembers() {
 }
 
 #[test]
+fn a_server_that_has_answered_gets_its_timeout_and_identical_retransmissions() {
+    for timeout_s in [1, 60, 300] {
+        let first = Server { timeout_s, trust_user_name: true, ..server(1) };
+        let mut client = Client::new("gateway", vec![first, server(2)]);
+        for ticket in [7, 8] {
+            let asked = question(b"eap", Some(Conversation::default()));
+            client.ask(Nanos::ZERO, ticket, asked, RANDOM).unwrap();
+        }
+        let (requests, end) = (sent(&mut client), Nanos::from_secs(timeout_s.into()));
+        while let Some(at) = client.poll_timeout().filter(|at| *at < end) {
+            client.handle_timeout(at);
+            assert_eq!((&sent(&mut client), client.poll_answer()), (&requests, None));
+        }
+        client.handle_datagram(&answer(&requests[0], ACCESS_ACCEPT, 1, &[], true));
+        let terms = Terms { trusts_user_name: true, ..Terms::default() };
+        let accept = Answer::Accept { msk: None, user_name: None, terms };
+        assert_eq!((client.poll_answer(), client.poll_timeout()), (Some((7, accept)), Some(end)));
+        client.handle_timeout(end);
+        assert_eq!(client.poll_answer(), Some((8, Answer::Silent)));
+        client.ask(end, 9, question(b"eap", None), RANDOM).unwrap();
+        assert_eq!(sent(&mut client)[0].server, server(1).access, "it is still asked first");
+    }
+}
+
+#[test]
+fn answers_that_fail_verification_are_told_apart_from_silence() {
+    // The first answer has another secret, and the second has no Message-Authenticator.
+    for (secret_of, proves) in [(2, true), (1, false)] {
+        let mut client = client();
+        client.ask(Nanos::ZERO, 7, question(b"eap", None), RANDOM).unwrap();
+        let request = sent(&mut client).remove(0);
+        client.handle_datagram(&answer(&request, ACCESS_REJECT, secret_of, &[], proves));
+        assert_eq!(transmissions(&mut client).len(), 3, "a forger cannot end the request");
+        assert_eq!(client.poll_answer(), Some((7, Answer::Invalid)));
+    }
+}
+
+#[test]
 fn no_more_questions_wait_than_identifiers_can_tell_apart() {
     let mut client = client();
-    for ticket in 0..1_024 {
+    for ticket in 0..2_304 {
         client.ask(Nanos::ZERO, ticket, question(b"eap", None), RANDOM).unwrap();
     }
     assert_eq!(client.ask(Nanos::ZERO, 0, question(b"eap", None), RANDOM), Err(EapError::Busy));
@@ -177,10 +214,13 @@ fn no_more_questions_wait_than_identifiers_can_tell_apart() {
     let mut slots: Vec<_> = requests.iter().map(|sent| (sent.socket, sent.payload[1])).collect();
     slots.sort_unstable();
     slots.dedup();
-    assert_eq!((slots.len(), slots.last()), (1_024, Some(&(3, 255))));
+    assert_eq!((slots.len(), slots.last()), (2_304, Some(&(8, 255))));
     client.handle_datagram(&answer(&requests[500], ACCESS_REJECT, 1, &[], true));
     assert_eq!(client.poll_answer(), Some((500, Answer::Reject)));
     assert_eq!(client.ask(Nanos::ZERO, 0, question(b"eap", None), RANDOM), Ok(()));
+    client.cancel(7);
+    assert_eq!(client.poll_answer(), Some((7, Answer::Silent)));
+    assert_eq!(client.ask(Nanos::ZERO, 7, question(b"eap", None), RANDOM), Ok(()));
     let nobody = &mut Client::new("gateway", Vec::new());
     assert_eq!(nobody.ask(Nanos::ZERO, 0, question(b"eap", None), RANDOM), Err(EapError::NoServer));
 }

@@ -1,5 +1,6 @@
 //! An initiator: IKE_SA_INIT and IKE_AUTH; what follows is done by the machine itself.
 
+mod farewell;
 mod rounds;
 mod stubborn;
 
@@ -32,6 +33,7 @@ use crate::sa::{IkeSa, Path, Pending, Phase, Seed};
 use crate::suites::suites_of;
 use crate::transport::use_transport;
 use crate::{Datagram, Ike, IkeSpi, Outcome, Ready, SyncSupport};
+pub use farewell::Farewell;
 pub use stubborn::Stubborn;
 
 /// How a [`Client`] connects.
@@ -59,6 +61,8 @@ pub struct ClientConfig {
     pub eap: Option<Peer>,
     /// Whether it says that it does without a proof of the gateway in IKE (RFC 5998). It wants one all the same.
     pub eap_only: bool,
+    /// The number of IKE_AUTH responses after which it abandons the login, and the way in which it does.
+    pub leaves_after: Option<(u32, Farewell)>,
     /// Has the gateway asked for a certificate.
     pub asks_for_certificate: bool,
     /// What is behind it.
@@ -123,6 +127,7 @@ impl ClientConfig {
             signs_as_of_old: false,
             eap: None,
             eap_only: false,
+            leaves_after: None,
             asks_for_certificate: false,
             local_ts: vec![TrafficSelector::any_of(AddressRange::only(address))],
             remote_ts: vec![TrafficSelector::any_of(AddressRange::only(gateway))],
@@ -700,6 +705,11 @@ impl Client {
             return std::mem::replace(&mut self.handshake, Handshake::Idle);
         }
         let Ok(contents) = Contents::parse(first, &content, 0) else { return Handshake::Failed(7) };
+        if let Some((responses, farewell)) = self.config.leaves_after
+            && responses == auth.rounds + 1
+        {
+            return self.leave(auth, farewell);
+        }
         if self.config.eap.is_some() {
             return self.round_answered(now, auth, datagram, &contents);
         }

@@ -7,6 +7,6 @@ mod client;
 mod insider;
 mod pair;
 
-pub use client::{Client, ClientConfig, Stubborn};
+pub use client::{Client, ClientConfig, Farewell, Stubborn};
 pub use insider::Inside;
 pub use pair::{Committed, Network, Pair};

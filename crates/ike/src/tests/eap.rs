@@ -37,6 +37,19 @@ fn alice() -> ClientConfig {
     user("alice", &["wonderland"])
 }
 
+/// Takes one step. A wait that never ends fails after ten minutes of virtual time, or as soon as nothing is due.
+fn step(pair: &mut Pair) {
+    let before = (pair.now, pair.sent.len());
+    pair.step();
+    assert!(pair.now.ms() < 600_000 && before != (pair.now, pair.sent.len()), "nothing happens");
+}
+
+fn run_to_answer(pair: &mut Pair, number: usize) {
+    while answers(pair) < number {
+        step(pair);
+    }
+}
+
 #[test]
 fn a_user_logs_in_by_name_and_password() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 1);
@@ -56,7 +69,7 @@ fn nothing_is_given_before_the_last_proof() {
     while !pair.client.established() {
         assert_eq!(pair.gateway.sas().count() + pair.committed.children.len(), 0);
         let before = pair.committed.clone();
-        pair.step();
+        step(&mut pair);
         if !pair.committed.children.is_empty() {
             assert_eq!(before.ike_sas.len(), 1, "the conversation was recorded");
             break;
@@ -76,9 +89,7 @@ fn a_successor_goes_on_in_the_middle() {
     for answered in 2..=6 {
         let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 3);
         pair.client.connect(pair.now);
-        while answers(&pair) < answered {
-            pair.step();
-        }
+        run_to_answer(&mut pair, answered);
         pair.take_over();
         assert!(pair.connect_on(), "after {answered}: {:?}", pair.gateway.counters());
         assert_agreement(&mut pair);
@@ -90,10 +101,9 @@ fn a_successor_repeats_the_answer_that_was_committed_but_not_sent() {
     for answered in 1..=5 {
         let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 4);
         pair.client.connect(pair.now);
-        while answers(&pair) < answered
-            || pair.sent.last().is_some_and(|(of_gateway, _)| *of_gateway)
-        {
-            pair.step();
+        run_to_answer(&mut pair, answered);
+        while pair.sent.last().is_some_and(|(of_gateway, _)| *of_gateway) {
+            step(&mut pair);
         }
         let request = pair.sent.last().unwrap().1.clone();
         pair.inject(&request);
@@ -111,9 +121,7 @@ fn a_successor_repeats_the_answer_that_was_committed_but_not_sent() {
 fn who_cannot_know_whether_the_record_is_the_last_begins_anew() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 5);
     pair.client.connect(pair.now);
-    while answers(&pair) < 3 {
-        pair.step();
-    }
+    run_to_answer(&mut pair, 3);
     assert_eq!(pair.committed.ike_sas.len(), 1);
     pair.take_over_behind();
     pair.collect();
@@ -134,12 +142,8 @@ fn a_password_may_be_mistyped_and_takes_its_time() {
     let mistyped = user("alice", &["wonderlan", "wonderland"]);
     let mut pair = Pair::new(gateway(Offer::Passwords), mistyped, 7);
     pair.client.connect(pair.now);
-    while answers(&pair) < 3 {
-        pair.step();
-    }
-    while answers(&pair) < 4 {
-        pair.step();
-    }
+    run_to_answer(&mut pair, 3);
+    run_to_answer(&mut pair, 4);
     pair.network.loss_percent = 100;
     pair.run_ms(30_000);
     pair.take_over();
@@ -167,9 +171,7 @@ fn a_wrong_password_leaves_nothing_behind() {
 fn a_conversation_that_is_left_leaves_nothing_behind() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 9);
     pair.client.connect(pair.now);
-    while answers(&pair) < 3 {
-        pair.step();
-    }
+    run_to_answer(&mut pair, 3);
     pair.network.loss_percent = 100;
     pair.run_ms(29_000);
     assert_eq!(pair.committed.ike_sas.len(), 1);
@@ -238,7 +240,7 @@ fn relayed(password: &str, changes: bool, msk: impl Fn(SecretBytes) -> SecretByt
     let mut server = Server(None);
     pair.client.connect(pair.now);
     for _ in 0..1_000 {
-        pair.step();
+        step(&mut pair);
         while let Some(outcome) = pair.gateway.poll_outcome() {
             let Outcome::AskServer { ike, question, .. } = outcome else { continue };
             if changes && question.conversation.is_some() {
@@ -246,7 +248,7 @@ fn relayed(password: &str, changes: bool, msk: impl Fn(SecretBytes) -> SecretByt
                 // Its answer comes to nobody; the peer's repetition asks the successor, and that the server.
                 pair.gateway.server_answered(pair.now, ike, Answer::Reject);
                 while pair.gateway.half_open() > 0 {
-                    pair.step();
+                    step(&mut pair);
                     if let Some(Outcome::AskServer { question: again, .. }) =
                         pair.gateway.poll_outcome()
                     {
@@ -285,11 +287,11 @@ fn who_has_another_key_than_the_server_says_is_not_let_in() {
 }
 
 #[test]
-fn no_answer_of_a_server_is_no_refusal() {
+fn a_client_gets_eap_failure_when_no_server_answers() {
     let mut pair = Pair::new(gateway(Offer::Relay), user("bob", &["builder"]), 15);
     pair.client.connect(pair.now);
     let ike = loop {
-        pair.step();
+        step(&mut pair);
         if let Some(Outcome::AskServer { ike, .. }) = pair.gateway.poll_outcome() {
             break ike;
         }
@@ -297,7 +299,7 @@ fn no_answer_of_a_server_is_no_refusal() {
     let before = answers(&pair);
     pair.gateway.server_answered(pair.now, ike, Answer::Silent);
     assert!(!pair.connect_on());
-    assert_eq!((pair.client.failure(), answers(&pair)), (Some(0), before), "it was told nothing");
+    assert_eq!((pair.client.failure(), answers(&pair)), (Some(24), before + 1));
     assert_eq!(pair.gateway.counters().refused(Refusal::NoServerAnswer), 1);
     assert!(pair.committed.ike_sas.is_empty());
 }
@@ -335,9 +337,7 @@ fn one_network_cannot_fill_the_records() {
 fn no_key_of_a_conversation_is_shown() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 16);
     pair.client.connect(pair.now);
-    while answers(&pair) < 5 {
-        pair.step();
-    }
+    run_to_answer(&mut pair, 5);
     let record = pair.committed.ike_sas.values().next().unwrap().as_bytes().to_vec();
     let text = format!("{:?}", pair.gateway);
     let half_open =
@@ -374,7 +374,7 @@ fn log_in_by_tls(pair: &mut Pair, changes_before: usize) {
     pair.client.connect(pair.now);
     let mut questions = 0;
     for _ in 0..1_000 {
-        pair.step();
+        step(pair);
         while let Some(outcome) = pair.gateway.poll_outcome() {
             let Outcome::AskServer { ike, question, .. } = outcome else { continue };
             assert!(question.is_for_tls);
@@ -440,8 +440,8 @@ fn who_leaves_at_the_alert_of_tls_is_a_refused_peer_as_well() {
     pair.client.connect(pair.now);
     let fault = CertificateFault::Expired;
     let mut refused = Vec::new();
-    for _ in 0..1_000 {
-        pair.step();
+    while pair.client.failure().is_none() {
+        step(&mut pair);
         while let Some(outcome) = pair.gateway.poll_outcome() {
             let Outcome::AskServer { ike, question, .. } = outcome else { continue };
             let answer = match question.conversation {
@@ -461,7 +461,6 @@ fn who_leaves_at_the_alert_of_tls_is_a_refused_peer_as_well() {
     let [(false, Remark::Refused(peer))] = &refused[..] else { panic!("{refused:?}") };
     assert_eq!(peer.reason, Refusal::CertificateExpired);
     assert_eq!(peer.connection, "road, laptops");
-    assert!(pair.client.failure().is_some());
 }
 
 #[test]
@@ -470,18 +469,21 @@ fn only_tls_takes_the_place_of_our_own_proof() {
     let without = |client| ClientConfig { eap_only: true, ..client };
     let mut pair = Pair::new(gateway(Offer::Passwords), without(alice()), 21);
     assert!(pair.connect(), "a password proves no gateway: {:?}", pair.gateway.counters());
-    let mut pair = Pair::new(with_certificates(), without(laptop()), 22);
+    let mut tls_only = with_certificates();
+    tls_only.connections.remove(0);
+    let mut pair = Pair::new(tls_only.clone(), without(laptop()), 22);
     pair.client.connect(pair.now);
     assert!(!pair.connect_on());
-    assert!(pair.client.failure().is_some(), "there was a proof");
+    assert_eq!(pair.client.failure(), Some(24), "there was a proof");
     // As strongSwan does that wants a proof.
     let asking = ClientConfig { asks_for_certificate: true, ..without(laptop()) };
-    let mut pair = Pair::new(with_certificates(), asking, 24);
+    let mut pair = Pair::new(tls_only, asking, 24);
     log_in_by_tls(&mut pair, 0);
     assert!(pair.client.established(), "{:?}", pair.gateway.counters());
-    // Nor can such a client go on with a password.
-    let mut pair = Pair::new(with_certificates(), without(alice()), 23);
-    assert!(!pair.connect());
+    // Beside a connection for passwords, every client gets the proof.
+    let mut pair = Pair::new(with_certificates(), without(laptop()), 23);
+    log_in_by_tls(&mut pair, 0);
+    assert!(pair.client.established(), "{:?}", pair.gateway.counters());
 }
 
 #[test]
@@ -516,7 +518,7 @@ fn granted(terms: &Terms, seed: u64) -> (Pair, Vec<SessionNews>) {
     pair.client.connect(pair.now);
     while !pair.client.established() {
         assert_eq!(pair.client.failure(), None);
-        pair.step();
+        step(&mut pair);
         while let Some(outcome) = pair.gateway.poll_outcome() {
             match outcome {
                 Outcome::AskServer { ike, question, .. } => {
@@ -588,7 +590,7 @@ fn a_successor_goes_on_with_the_books_where_they_were() {
     assert_eq!(run_session(&mut pair, 130, 100), [interim; 2]);
     pair.take_over();
     let resumed = loop {
-        pair.step();
+        step(&mut pair);
         if let Some(Outcome::Session(news)) = pair.gateway.poll_outcome() {
             break news;
         }

@@ -21,6 +21,7 @@ mod initiate;
 mod ipv6;
 mod jobs;
 mod lease;
+mod logins;
 mod mobike;
 mod per_worker;
 mod renamed;

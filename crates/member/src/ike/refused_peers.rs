@@ -3,8 +3,9 @@
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::member::Member;
-use holdfast_ike::{RefusedPeer, Remark};
+use holdfast_ike::{Refusal, RefusedPeer, Remark};
 use holdfast_packet::Nanos;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -51,6 +52,35 @@ impl fmt::Display for RefusedPeerReply {
     }
 }
 
+/// The value of a row when the table is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Worth {
+    /// The sender did not go on after IKE_SA_INIT, as scanners and spoofed packets do. Such a row is not logged.
+    InitOnly,
+    /// The sender gave no name, so its address may be spoofed.
+    Nameless,
+    Named,
+}
+
+impl RefusedPeerReply {
+    fn worth(&self) -> Worth {
+        let unfinished = [Refusal::HalfOpenTimeout.name(), Refusal::HalfOpenEvicted.name()];
+        match self.identity.is_empty() {
+            true if unfinished.contains(&self.reason) => Worth::InitOnly,
+            true => Worth::Nameless,
+            false => Worth::Named,
+        }
+    }
+
+    /// Returns the peer's IPv4 address or IPv6 /48.
+    const fn site(&self) -> u128 {
+        match self.peer.ip() {
+            IpAddr::V4(address) => address.to_bits() as u128,
+            IpAddr::V6(address) => address.to_bits() >> 80 << 80,
+        }
+    }
+}
+
 /// Peers are told apart by address, identity and reason.
 type Key = (IpAddr, String, &'static str);
 
@@ -83,7 +113,8 @@ impl RefusedPeers {
             first: before.as_ref().map_or(now, |row| row.first),
             last: now,
         };
-        let is_worth_a_line = row.count.is_power_of_two() && self.has_line(now);
+        let is_worth_a_line =
+            row.count.is_power_of_two() && row.worth() > Worth::InitOnly && self.has_line(now);
         let row = self.rows.entry(key).or_insert(row);
         is_worth_a_line.then_some(&*row)
     }
@@ -98,10 +129,14 @@ impl RefusedPeers {
         *lines <= limits::REFUSED_PEERS_LINES_A_MINUTE
     }
 
-    /// Whoever did not even say its name first, for its address may be forged.
+    /// Removes a row of the lowest worth: the oldest one of the site that has the most rows.
     fn forget_one(&mut self) {
-        let oldest = self.rows.iter().min_by_key(|(_, row)| (!row.identity.is_empty(), row.last));
-        if let Some(key) = oldest.map(|(key, _)| key.clone()) {
+        // The rows are sorted by address, so those of one site are adjacent.
+        let rows: Vec<_> = self.rows.iter().collect();
+        let sites = rows.chunk_by(|(_, a), (_, b)| a.site() == b.site());
+        let ranked = sites.flat_map(|site| site.iter().map(|(key, row)| (*key, *row, site.len())));
+        let oldest = ranked.min_by_key(|(_, row, rows)| (row.worth(), Reverse(*rows), row.last));
+        if let Some(key) = oldest.map(|(key, ..)| key.clone()) {
             self.rows.remove(&key);
         }
     }
@@ -109,7 +144,7 @@ impl RefusedPeers {
     /// All rows, the newest first.
     pub(crate) fn list(&self) -> Vec<RefusedPeerReply> {
         let mut rows: Vec<_> = self.rows.values().cloned().collect();
-        rows.sort_by_key(|row| std::cmp::Reverse(row.last));
+        rows.sort_by_key(|row| Reverse(row.last));
         rows
     }
 
@@ -151,7 +186,7 @@ impl Member {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_ike::{Identity, Refusal};
+    use holdfast_ike::Identity;
 
     fn refused(n: u32, identity: Option<&str>) -> RefusedPeer {
         RefusedPeer {
@@ -176,6 +211,22 @@ mod tests {
         assert_eq!(lines, [1, 2, 4, 8, 16]);
         let [row] = &peers.list()[..] else { panic!("one row") };
         assert_eq!((row.count, row.first, row.last), (20, Nanos::ZERO, Nanos::from_secs(19)));
+    }
+
+    #[test]
+    fn floods_displace_their_own_rows_and_unfinished_handshakes_are_not_logged() {
+        let (mut peers, now) = (RefusedPeers::default(), Nanos::from_secs(100));
+        peers.add(Nanos::ZERO, refused(0, Some("a client to help")));
+        peers.add(Nanos::ZERO, RefusedPeer { reason: Refusal::NoProposal, ..refused(1, None) });
+        for n in 2..400 {
+            let spoofed = RefusedPeer { reason: Refusal::HalfOpenTimeout, ..refused(n, None) };
+            assert!(peers.add(now, spoofed).is_none());
+        }
+        assert!(peers.list().iter().any(|row| row.reason == "no_proposal"));
+        for n in 0..600 {
+            peers.add(now, refused(2, Some(&format!("guess{n}"))));
+        }
+        assert!(peers.list().iter().any(|row| row.identity == "a client to help"));
     }
 
     #[test]

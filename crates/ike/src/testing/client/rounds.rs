@@ -1,6 +1,7 @@
 //! The client's side of EAP: it has the gateway prove itself first, and shows its name and password then.
 
 use holdfast_packet::Nanos;
+use holdfast_pki::METHOD_SHARED_KEY;
 use subtle::ConstantTimeEq;
 
 use super::{Auth, Client, Handshake, Repeat};
@@ -8,9 +9,8 @@ use crate::Datagram;
 use crate::auth::{SignedOctets, auth_body};
 use crate::codec::{Chain, Contents, ExchangeType, PayloadType};
 
-/// First octets of EAP packets.
+/// The code of an EAP request.
 const REQUEST: u8 = 1;
-const SUCCESS: u8 = 3;
 
 impl Client {
     /// Takes the gateway's answer to one of several requests.
@@ -22,6 +22,7 @@ impl Client {
         contents: &Contents<'_>,
     ) -> Handshake {
         let failed = Handshake::Failed(contents.error().map_or(24, |error| error.kind.0));
+        check_payloads(auth.rounds == 0, contents);
         if auth.gateway.is_none() {
             auth.gateway = self.verify_auth(now, &auth, contents);
             auth.id_r = contents.id_r().unwrap_or_default().to_vec();
@@ -33,7 +34,7 @@ impl Client {
             Some((packet, REQUEST)) => {
                 chain.push(PayloadType::EAP, peer.answer(packet));
             }
-            Some((_, SUCCESS)) => {
+            Some((packet, _)) if peer.conclude(packet) => {
                 let Some(msk) = &peer.msk else { return failed };
                 let id = self.config.identity.emit();
                 let ours = SignedOctets {
@@ -56,7 +57,8 @@ impl Client {
                     id: &auth.id_r,
                     intermediate: auth.covered.octets(),
                 };
-                let (Some(msk), Ok(Some((_, mac)))) = (&peer.msk, contents.auth()) else {
+                let (Some(msk), Ok(Some((METHOD_SHARED_KEY, mac)))) = (&peer.msk, contents.auth())
+                else {
                     return failed;
                 };
                 if !bool::from(theirs.mac(msk).as_bytes().ct_eq(mac)) {
@@ -76,4 +78,25 @@ impl Client {
         self.send(&messages);
         std::mem::replace(&mut self.handshake, Handshake::Idle)
     }
+}
+
+/// Panics unless a response has the payloads that RFC 7296 section 2.16 and appendix C.3 give its round.
+fn check_payloads(is_first: bool, contents: &Contents<'_>) {
+    let has_auth = contents.auth() != Ok(None);
+    let has_child = contents.proposals().is_ok()
+        || contents.selectors().is_ok()
+        || contents.configuration() != Ok(None);
+    let has_identity = contents.id_r().is_ok() || !contents.certificates.is_empty();
+    let is_valid = match (is_first, contents.eap()) {
+        // AUTH is missing with EAP-only authentication (RFC 5998), which the caller detects.
+        (true, Some(eap)) => contents.id_r().is_ok() && eap.first() == Some(&REQUEST) && !has_child,
+        (true, None) => contents.error().is_some() && !has_child,
+        (false, Some(_)) => !has_identity && !has_auth && !has_child,
+        (false, None) => !has_identity && (contents.error().is_some() || has_auth && has_child),
+    };
+    let has_foreign = contents.id_i().is_ok()
+        || contents.nonce().is_ok()
+        || !contents.deletes.is_empty()
+        || contents.unknown_critical.is_some();
+    assert!(is_valid && !has_foreign, "payloads that this round does not allow: {contents:?}");
 }

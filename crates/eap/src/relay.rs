@@ -1,0 +1,60 @@
+//! What the gateway learns from the EAP messages that it relays between a peer and a RADIUS server.
+
+use crate::mschapv2::{CHALLENGE, FAILURE, RESPONSE, Response};
+use crate::normal_name;
+use crate::packet::{self, Packet};
+use crate::radius::Conversation;
+
+/// The state of a relayed conversation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Relay {
+    /// The server's side of the conversation; `None` until the server has answered.
+    pub(crate) conversation: Option<Conversation>,
+    /// The EAP type of the server's last request.
+    pub(crate) method: u8,
+    /// The challenge in the server's last request, if that was an MSCHAPv2 Challenge.
+    pub(crate) challenge: Option<[u8; 16]>,
+    /// Whether the server's last request was an MSCHAPv2 Failure.
+    pub(crate) is_password_wrong: bool,
+    /// Whether the peer has answered a method. It accepts no other method after that (RFC 3748 section 2.1).
+    pub(crate) has_method: bool,
+    /// Whether the method is plain MSCHAPv2 and the peer's response carried the claimed name.
+    pub(crate) has_claimed_name: bool,
+    /// The challenge for our own MSCHAPv2, in case the server fails the pending question. It is never saved.
+    pub(crate) fallback: Option<[u8; 16]>,
+}
+
+impl Relay {
+    /// Notes a request of the server.
+    pub(crate) fn note_request(&mut self, request: &Packet<'_>, conversation: Conversation) {
+        let is_mschapv2 = request.kind == packet::MSCHAPV2;
+        self.conversation = Some(conversation);
+        self.method = request.kind;
+        self.challenge = match request.data {
+            [CHALLENGE, _, _, _, 16, rest @ ..] if is_mschapv2 => rest.first_chunk().copied(),
+            _ => None,
+        };
+        self.is_password_wrong = is_mschapv2 && request.data.first() == Some(&FAILURE);
+        self.has_claimed_name &= is_mschapv2;
+    }
+
+    /// Notes a response of a peer that claims the name `claimed`.
+    pub(crate) fn note_response(&mut self, response: &Packet<'_>, claimed: &str) {
+        // The types up to Nak are not methods.
+        self.has_method |= response.kind > packet::NAK;
+        if (self.method, response.kind) != (packet::MSCHAPV2, packet::MSCHAPV2) {
+            self.has_claimed_name = false;
+        } else if response.data.first() == Some(&RESPONSE) {
+            let name = Response::parse(response.data).ok().and_then(|it| it.name());
+            self.has_claimed_name = name.is_some_and(|it| normal_name(it) == normal_name(claimed));
+        }
+    }
+
+    /// Returns whether an Access-Accept with this User-Name proves the name that the user gets.
+    pub(crate) fn proves_name(&self, claimed: &str, user_name: Option<&str>) -> bool {
+        // A server that only adds or strips a realm has still echoed the peer's claim.
+        let without_realm = |name| normal_name(name).split('@').next().map(str::to_owned);
+        self.has_claimed_name
+            || user_name.is_some_and(|name| without_realm(name) != without_realm(claimed))
+    }
+}

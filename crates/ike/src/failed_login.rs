@@ -1,0 +1,246 @@
+//! The end of every half-open IKE SA that is not established, and its row for `holdfast refusals`.
+//!
+//! A half-open IKE SA leaves its table through [`Ike::admit`], [`Ike::end_auth`] or [`Ike::drop_half_open`]. The last
+//! two need an [`Ending`], so no failure goes unreported. A wrong password is not reported by itself: the user may still
+//! correct it, and it becomes the cause if the login ends in any other way.
+
+use std::net::SocketAddr;
+
+use holdfast_eap::{CertificateFault, Failure, Progress};
+use holdfast_packet::Nanos;
+
+use crate::codec::{Chain, Contents, Header};
+use crate::config::Identity;
+use crate::eap::Stage;
+use crate::half_open::HalfOpen;
+use crate::protect::{DirectionKeys, IvSource};
+use crate::refused::{RefusedPeer, Remark, shortened};
+use crate::sa::{IkeSa, Path};
+use crate::{Ike, IkeSpi, Refusal};
+
+/// The event that ends a login.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Ending<'a> {
+    /// The gateway refuses a request, whose payloads are given if they could be parsed.
+    Refused(Refusal, Option<&'a Contents<'a>>),
+    /// EAP has failed.
+    Eap(Failure),
+    /// The client says in an INFORMATIONAL request that it leaves, with or without AUTHENTICATION_FAILED.
+    Left {
+        rejects_us: bool,
+    },
+    Timeout,
+    Evicted,
+    OwnerChanged,
+}
+
+/// The reason of a row, what the client offered, and what would be accepted.
+type Cause = (Refusal, &'static str, &'static str);
+
+const DISTRUST: Cause = (
+    Refusal::GatewayUntrusted,
+    "no further step after the gateway's own proof",
+    "a client that trusts the gateway's CA or key, and expects the gateway's name",
+);
+
+impl Ike {
+    /// Ends a login with a last answer, which is kept for retransmissions.
+    pub(crate) fn end_auth(
+        &mut self,
+        now: Nanos,
+        (path, header): (Path, &Header),
+        chain: &Chain,
+        ending: Ending<'_>,
+    ) {
+        let spi = IkeSpi(header.spi_r);
+        self.report_failed_login(spi, Some(path.remote), ending);
+        let Some(half_open) = self.half_open.get_mut(spi) else { return };
+        if half_open.is_recorded() {
+            self.step.gone.insert(spi);
+        }
+        let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, false);
+        let mut iv = IvSource { counter: &mut half_open.sealed, random: &mut self.random };
+        let answer = keys.seal(&header.reply(), chain, None, &mut iv).unwrap_or_default();
+        self.step.datagrams.extend(path.carry(&answer));
+        self.half_open.answer(now, spi, answer);
+    }
+
+    /// Ends a half-open IKE SA without an answer.
+    pub(crate) fn drop_half_open(&mut self, spi: IkeSpi, ending: Ending<'_>) {
+        self.report_failed_login(spi, None, ending);
+        if self.half_open.abandon(spi) {
+            self.step.gone.insert(spi);
+        }
+    }
+
+    /// Ends the half-open IKE SAs whose time is over.
+    pub(crate) fn expire_half_open(&mut self, now: Nanos) {
+        for spi in self.half_open.expire(now) {
+            self.counters.count(Refusal::HalfOpenTimeout);
+            // A client that waits for a server gets an EAP-Failure.
+            self.server_answered(now, spi, holdfast_eap::radius::Answer::Lost);
+            self.drop_half_open(spi, Ending::Timeout);
+        }
+        self.flush(now);
+    }
+
+    /// Reports the logins that no successor can continue, before this member forgets them.
+    pub(crate) fn report_unreplicated_logins(&mut self) {
+        let lost = self.half_open.iter().filter(|it| it.claimed.is_some() && !it.is_recorded());
+        for spi in lost.map(|half_open| half_open.spi_r).collect::<Vec<_>>() {
+            self.report_failed_login(spi, None, Ending::OwnerChanged);
+        }
+    }
+
+    /// Reports a replicated login that this member must not continue.
+    pub(crate) fn report_stale_login(&mut self, half_open: &HalfOpen) {
+        let row = self.row_of(half_open, half_open.remote, Ending::OwnerChanged);
+        self.count_and_remark(row);
+    }
+
+    /// Reports a client that rejects our proof after its IKE SA was established.
+    pub(crate) fn report_distrust(&mut self, sa: &IkeSa) {
+        let (reason, offered, accepted) = DISTRUST;
+        self.count_and_remark(RefusedPeer {
+            peer: sa.path.remote,
+            identity: Some(sa.authenticated.identity().clone()),
+            connection: sa.authenticated.connection().to_owned(),
+            reason,
+            offered: offered.to_owned(),
+            accepted: accepted.to_owned(),
+        });
+    }
+
+    /// Reports a failed login, unless it has been reported already. `sender` is the source of its last request.
+    pub(crate) fn report_failed_login(
+        &mut self,
+        spi: IkeSpi,
+        sender: Option<SocketAddr>,
+        ending: Ending<'_>,
+    ) {
+        let rounds = self.half_open.get_mut(spi).and_then(|half_open| half_open.rounds.as_mut());
+        if rounds.is_some_and(|rounds| std::mem::replace(&mut rounds.is_refused, true)) {
+            return;
+        }
+        let Some(half_open) = self.half_open.get(spi) else { return };
+        let peer = sender.map_or(half_open.remote, |sender| half_open.verified(sender));
+        let row = self.row_of(half_open, peer, ending);
+        self.count_and_remark(row);
+    }
+
+    fn count_and_remark(&mut self, row: RefusedPeer) {
+        // These two are counted where they happen, whatever the cause in the row is.
+        if !matches!(row.reason, Refusal::HalfOpenTimeout | Refusal::HalfOpenEvicted) {
+            self.counters.count(row.reason);
+        }
+        self.remark(Remark::Refused(row));
+    }
+
+    fn row_of(&self, half_open: &HalfOpen, peer: SocketAddr, ending: Ending<'_>) -> RefusedPeer {
+        let stage = half_open.rounds.as_ref().map(|rounds| &rounds.stage);
+        let user = match (stage, ending) {
+            (None, Ending::Refused(reason, contents)) => {
+                return self.refused_auth(peer, reason, contents);
+            }
+            (None, _) => "",
+            (Some(Stage::Talking(talk)), _) => talk.claimed(),
+            (Some(Stage::Proven(success)), _) => success.identity.as_str(),
+        };
+        let identity = match user {
+            "" => half_open.claimed.clone(),
+            user => Some(Identity::of_user(user)),
+        };
+        let tried = self.config.connections.iter().filter(|it| match (stage, &identity) {
+            (Some(_), _) => it.offer().is_some(),
+            (None, identity) => identity.as_ref().is_some_and(|identity| it.admits(identity)),
+        });
+        let connection = shortened(tried.map(|it| &*it.name).collect::<Vec<_>>().join(", "));
+        let (reason, offered, accepted) = cause(half_open, ending);
+        let (offered, accepted) = (offered.to_owned(), accepted.to_owned());
+        RefusedPeer { peer, identity, connection, reason, offered, accepted }
+    }
+}
+
+fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
+    let progress = match half_open.rounds.as_ref().map(|rounds| &rounds.stage) {
+        Some(Stage::Talking(talk)) => talk.progress(),
+        _ => Progress::Underway,
+    };
+    match (ending, progress) {
+        (Ending::Refused(reason @ Refusal::AuthenticationFailed, _), _) => (
+            reason,
+            "a login that was withdrawn meanwhile, or an AUTH payload made with another key than EAP's",
+            "",
+        ),
+        (Ending::Refused(reason @ Refusal::UnknownIdentity, _), _) => (
+            reason,
+            "a valid login",
+            "a user for whom a connection has a fitting auth and remote_id",
+        ),
+        (Ending::Refused(reason, _), _) => (reason, "", reason.acceptable()),
+        (Ending::Eap(failure), _) => cause_of_failure(failure),
+        (Ending::Evicted, _) => (Refusal::HalfOpenEvicted, "", "fewer unfinished logins at a time"),
+        (Ending::OwnerChanged, _) => (Refusal::LoginInterrupted, "", "a new login"),
+        _ if half_open.held.is_some() => (
+            Refusal::AddressContested,
+            "a valid login",
+            "an inner address that no other IKE SA holds",
+        ),
+        (_, Progress::Failing(failure)) => cause_of_failure(failure),
+        (_, Progress::AwaitsIdentity) | (Ending::Left { rejects_us: true }, Progress::Tls) => {
+            DISTRUST
+        }
+        (Ending::Left { .. }, _) => (Refusal::LoginAbandoned, "an unfinished login", ""),
+        (Ending::Timeout, _) if half_open.claimed.is_none() => (
+            Refusal::HalfOpenTimeout,
+            "IKE_SA_INIT only",
+            "an IKE_AUTH request, which needs UDP port 4500 and often IP fragments",
+        ),
+        (Ending::Timeout, _) => (Refusal::HalfOpenTimeout, "an unfinished login", ""),
+    }
+}
+
+const fn cause_of_failure(failure: Failure) -> Cause {
+    const FAILED: Refusal = Refusal::AuthenticationFailed;
+    match failure {
+        Failure::Malformed | Failure::Unexpected => {
+            (Refusal::InvalidSyntax, "a malformed or unexpected EAP message", "")
+        }
+        Failure::Method => {
+            (Refusal::AuthenticationMethod, "another EAP method", "a method of its connection")
+        }
+        Failure::Password => (FAILED, "a wrong name or password", "those of a user"),
+        Failure::Rejected => (FAILED, "a login that the RADIUS server rejected", ""),
+        Failure::NoKey => (FAILED, "an EAP method without a key", "a method that yields an MSK"),
+        Failure::Rounds => (FAILED, "too many EAP messages", ""),
+        Failure::Guesses => {
+            (Refusal::PasswordsGuessed, "one more password", "the right one, a minute later")
+        }
+        Failure::NoAnswer => (
+            Refusal::NoServerAnswer,
+            "",
+            "a timely answer of a RADIUS server; servers also ignore an unknown client address and a wrong secret",
+        ),
+        Failure::InvalidAnswer => (
+            Refusal::ServerAnswerInvalid,
+            "",
+            "a RADIUS answer with the configured secret and a Message-Authenticator",
+        ),
+        Failure::Certificate(fault) => {
+            let reason = match fault {
+                CertificateFault::Missing => Refusal::CertificateMissing,
+                CertificateFault::Untrusted => Refusal::CertificateUntrusted,
+                CertificateFault::Expired => Refusal::CertificateExpired,
+                CertificateFault::NotYetValid => Refusal::CertificateNotYetValid,
+                CertificateFault::Revoked => Refusal::CertificateRevoked,
+                CertificateFault::RevocationUnknown => Refusal::RevocationUnknown,
+                CertificateFault::Usage => Refusal::CertificateUsage,
+                CertificateFault::Unusable => Refusal::CertificateUnusable,
+                CertificateFault::Refused => Refusal::GatewayUntrusted,
+                CertificateFault::Tls => Refusal::TlsFailed,
+                CertificateFault::Interrupted => Refusal::LoginInterrupted,
+            };
+            (reason, "", reason.acceptable())
+        }
+    }
+}
