@@ -268,10 +268,11 @@ impl Handshake {
         let certificates = self.tls.peer_certificates().ok_or(CertificateFault::Missing)?;
         let certificates: Vec<&[u8]> = certificates.iter().map(|it| it.as_ref()).collect();
         let unix_s = crate::clock::unix_ms() / 1_000;
-        let user_name = trust.identify(unix_s, &certificates, &question.user_name);
-        let user_name = user_name.map_err(|error| fault_of(&parties::refusal(error)))?;
+        let user = trust.identify(unix_s, &certificates, &question.user_name);
+        let (user_name, path) = user.map_err(|error| fault_of(&parties::refusal(error)))?;
         let msk = Some(self.msk().ok_or(CertificateFault::Tls)?);
-        Ok(Answer::Accept { msk, user_name: Some(user_name), terms: Terms::default() })
+        let terms = Terms { certificate_path: path.to_bytes(), ..Terms::default() };
+        Ok(Answer::Accept { msk, user_name: Some(user_name), terms })
     }
 
     fn msk(&self) -> Option<SecretBytes> {

@@ -1,10 +1,13 @@
 //! What a certificate says of itself. None of it counts before its path is verified.
 
+use crate::record::{KeyHash, serial_of, short_hash};
 use crate::{DistinguishedName, Name, PkiError};
+use openssl::pkey::PKey;
+use openssl::x509::X509;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::der_parser::asn1_rs::{Any, Tag};
-use x509_parser::extensions::{GeneralName, ParsedExtension};
+use x509_parser::extensions::{DistributionPointName, GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
 /// One certificate, taken apart.
@@ -25,6 +28,11 @@ pub(crate) struct Certificate {
     pub(crate) is_authority: bool,
     /// SubjectPublicKeyInfo.
     pub(crate) key: Vec<u8>,
+    pub(crate) key_hash: KeyHash,
+    /// The serial number, in the form of [`serial_of`].
+    pub(crate) serial: Vec<u8>,
+    /// The names of its CRL distribution points.
+    pub(crate) crl_points: Vec<Vec<u8>>,
     pub(crate) subject: Vec<u8>,
     pub(crate) issuer: Vec<u8>,
     /// The Subject Key Identifier.
@@ -50,11 +58,16 @@ impl Certificate {
         let validity = certificate.validity();
         let seconds = |at: i64| u64::try_from(at).unwrap_or(0);
         let (mut key_id, mut issuer_key_id) = (None, None);
+        let mut crl_points = Vec::new();
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::SubjectKeyIdentifier(id) => key_id = Some(id.0.to_vec()),
                 ParsedExtension::AuthorityKeyIdentifier(authority) => {
                     issuer_key_id = authority.key_identifier.as_ref().map(|id| id.0.to_vec());
+                }
+                ParsedExtension::CRLDistributionPoints(points) => {
+                    let names = points.iter().flat_map(|point| &point.distribution_point);
+                    crl_points.extend(names.flat_map(point_names));
                 }
                 _ => {}
             }
@@ -71,6 +84,9 @@ impl Certificate {
             may_issue: usage.is_none_or(|it| it.key_cert_sign()),
             is_authority: constraints.is_some_and(|it| it.value.ca),
             key: certificate.public_key().raw.to_vec(),
+            key_hash: short_hash(certificate.public_key().raw),
+            serial: serial_of(certificate.raw_serial()),
+            crl_points,
             subject: certificate.subject().as_raw().to_vec(),
             issuer: certificate.issuer().as_raw().to_vec(),
             key_id,
@@ -81,6 +97,30 @@ impl Certificate {
     /// Whether it names itself as its authority: nobody needs such a one from its peer.
     pub(crate) fn is_self_issued(&self) -> bool {
         self.subject == self.issuer
+    }
+
+    /// Returns whether it names `ca` as its issuer and is signed with that CA's key.
+    pub(crate) fn is_issued_by(&self, ca: &Self) -> bool {
+        self.issuer == ca.subject
+            && X509::from_der(&self.der).is_ok_and(|own| {
+                PKey::public_key_from_der(&ca.key)
+                    .is_ok_and(|key| own.verify(&key).unwrap_or(false))
+            })
+    }
+}
+
+/// Returns the names of a CRL distribution point, in a form that is only good for comparing them.
+pub(crate) fn point_names(point: &DistributionPointName<'_>) -> Vec<Vec<u8>> {
+    let bytes = |name: &GeneralName<'_>| match name {
+        GeneralName::URI(uri) => uri.as_bytes().to_vec(),
+        GeneralName::DirectoryName(name) => name.as_raw().to_vec(),
+        other => other.to_string().into_bytes(),
+    };
+    match point {
+        DistributionPointName::FullName(names) => names.iter().map(bytes).collect(),
+        DistributionPointName::NameRelativeToCRLIssuer(name) => {
+            vec![name.iter().flat_map(|attribute| attribute.as_slice().to_vec()).collect()]
+        }
     }
 }
 

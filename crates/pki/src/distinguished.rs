@@ -77,6 +77,44 @@ impl DistinguishedName {
     pub fn der(&self) -> &[u8] {
         &self.der
     }
+
+    /// Returns whether this name has the attributes of `pattern` in the same order, and with the same values wherever the
+    /// pattern's value is not `*`.
+    #[must_use]
+    pub fn matches(&self, pattern: &Self) -> bool {
+        let fits = |(own, wanted): (&Attribute, &Attribute)| {
+            own == wanted || (wanted.is_wildcard() && own.oid == wanted.oid)
+        };
+        self.parts.iter().map(Vec::len).eq(pattern.parts.iter().map(Vec::len))
+            && self.parts.iter().flatten().zip(pattern.parts.iter().flatten()).all(fits)
+    }
+
+    /// Returns the number of attributes whose value is `*`.
+    #[must_use]
+    pub fn wildcards(&self) -> usize {
+        self.parts.iter().flatten().filter(|attribute| attribute.is_wildcard()).count()
+    }
+
+    /// Returns a form that ignores string types, ASCII case, blanks and the order of attributes. It finds the CA that a CRL
+    /// means and never compares peers. A hash of it is stored in [`CertificatePath`](crate::CertificatePath), so it must
+    /// not change.
+    pub(crate) fn folded(&self) -> Vec<u8> {
+        let fold = |Attribute { oid, is_text, value }: &Attribute| {
+            // Other values start with four bytes of tag. Without its zeros, ASCII in a BMPString is plain ASCII.
+            let value = value.iter().skip(if *is_text { 0 } else { 4 });
+            let value = value.filter(|byte| byte.is_ascii_graphic()).map(u8::to_ascii_lowercase);
+            oid.iter().copied().chain(value).chain([0]).collect()
+        };
+        let mut all: Vec<Vec<u8>> = self.parts.iter().flatten().map(fold).collect();
+        all.sort();
+        all.concat()
+    }
+}
+
+impl Attribute {
+    fn is_wildcard(&self) -> bool {
+        self.is_text && self.value == b"*"
+    }
 }
 
 fn attribute(oid: &[u8], value: &Any<'_>) -> Attribute {

@@ -64,9 +64,24 @@ pub enum PkiError {
     /// The certificate is none of an authority.
     #[error("not the certificate of an authority")]
     NoAuthority,
-    /// The octets are no list of revoked certificates that can be gone by.
-    #[error("no revocation list, or one of a kind that is not supported")]
+    /// The bytes are not a CRL.
+    #[error("no revocation list (CRL), or a malformed one")]
     Crl,
+    /// The CRL lists only the changes since another CRL.
+    #[error("a delta CRL, which lists only recent changes")]
+    DeltaCrl,
+    /// The CRL lists certificates of other CAs than its signer.
+    #[error("an indirect CRL, which lists the certificates of other CAs")]
+    IndirectCrl,
+    /// The CRL leaves out some revoked certificates of its scope.
+    #[error("a CRL for only some revocation reasons, or for attribute certificates")]
+    PartialCrl,
+    /// The CRL has an extension that must be understood and is not.
+    #[error("a CRL with a critical extension that is not supported")]
+    CrlExtension,
+    /// One file has more CRLs than are read.
+    #[error("more than 256 CRLs in one file")]
+    TooManyCrls,
 }
 
 impl From<webpki::Error> for PkiError {
@@ -75,9 +90,6 @@ impl From<webpki::Error> for PkiError {
         match error {
             E::CertExpired { .. } => Self::Expired,
             E::CertNotValidYet { .. } => Self::NotYetValid,
-            E::CertRevoked => Self::Revoked,
-            E::CrlExpired { .. } => Self::StaleCrl,
-            E::UnknownRevocationStatus => Self::NotInCrl,
             E::UnknownIssuer
             | E::InvalidSignatureForPublicKey
             | E::EndEntityUsedAsCa
@@ -94,10 +106,6 @@ impl From<webpki::Error> for PkiError {
             E::UnsupportedSignatureAlgorithmContext(_)
             | E::UnsupportedSignatureAlgorithmForPublicKeyContext(_)
             | E::UnsupportedCriticalExtension => Self::Unsupported,
-            E::InvalidCrlSignatureForPublicKey
-            | E::IssuerNotCrlSigner
-            | E::UnsupportedCrlSignatureAlgorithmContext(_)
-            | E::UnsupportedCrlSignatureAlgorithmForPublicKeyContext(_) => Self::Crl,
             _ => Self::Malformed,
         }
     }

@@ -5,8 +5,9 @@
 //!
 //! ```text
 //!   PEM ──> Credential ──sign──> AuthData              ours: certificates, their private key, their names
-//!   PEM, DER ──> Trust ──authenticate──> Ok            theirs: path ─> usage ─> name ─> signature
+//!   PEM, DER ──> Trust ──verify_peer──> CertificatePath  theirs: path ─> usage ─> name ─> signature
 //!                      ──identify──> name              the same, where TLS checks the signature
+//!                      ──vouches_for──> bool            a stored path under a later configuration
 //!                                   └──> PkiError      each refusal has a name
 //!   PEM ──> Shown                                      ours as clients see it, and the authority that they need
 //! ```
@@ -20,21 +21,27 @@
 
 mod certificate;
 mod credential;
+mod crl;
 mod distinguished;
 mod error;
 mod key;
 mod name;
 mod path;
+mod record;
 mod shown;
 mod signature;
+mod store;
 #[cfg(test)]
 mod tests;
 mod trust;
 
 pub use credential::Credential;
+pub use crl::older_members_read_crls;
 pub use distinguished::DistinguishedName;
 pub use error::PkiError;
 pub use name::Name;
+pub use record::CertificatePath;
 pub use shown::Shown;
 pub use signature::{AuthData, Hashes, METHOD_SHARED_KEY};
+pub use store::{CaEntry, CaStore, CrlProblem};
 pub use trust::{Presented, Trust, to_pem};

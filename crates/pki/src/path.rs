@@ -22,7 +22,7 @@ pub(crate) fn candidates<'a>(
     unix_s: u64,
     leaf: &'a Certificate,
     others: &'a [Certificate],
-    anchors: &[Certificate],
+    anchors: &[&Certificate],
 ) -> Vec<Vec<&'a Certificate>> {
     let mut partial: Vec<(usize, Vec<&Certificate>)> = vec![(0, Vec::new())];
     let mut complete = Vec::new();

@@ -3,8 +3,6 @@
 use crate::certificate::Certificate;
 use crate::key::{self, Curve, Kind};
 use crate::{Name, PkiError, trust};
-use openssl::pkey::PKey;
-use openssl::x509::X509;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Name;
 
@@ -39,7 +37,7 @@ impl Shown {
                 break;
             }
             let mut above = named.iter().chain(&all);
-            let Some(next) = above.find(|it| is_issued_by(&last, it)) else { break };
+            let Some(next) = above.find(|it| last.is_issued_by(it)) else { break };
             last = next.clone();
         }
         // An authority that the operator names is believed, whoever is above it.
@@ -84,12 +82,4 @@ impl Shown {
     pub fn anchor(&self) -> Option<&[u8]> {
         self.anchor.as_ref().map(|it| it.der.as_slice())
     }
-}
-
-fn is_issued_by(certificate: &Certificate, authority: &Certificate) -> bool {
-    certificate.issuer == authority.subject
-        && X509::from_der(&certificate.der).is_ok_and(|it| {
-            PKey::public_key_from_der(&authority.key)
-                .is_ok_and(|key| it.verify(&key).unwrap_or(false))
-        })
 }

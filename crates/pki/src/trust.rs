@@ -2,17 +2,20 @@
 
 use crate::certificate::Certificate;
 use crate::path::candidates;
+use crate::record::{KeyHash, Link};
 use crate::signature::verify;
-use crate::{Name, PkiError};
+use crate::store::Ca;
+use crate::{CaEntry, CaStore, CertificatePath, CrlProblem, Name, PkiError};
 use openssl::sha::{sha1, sha256};
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, TrustAnchor, UnixTime};
+use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 use webpki::{
-    CertRevocationList, EndEntityCert, ExpirationPolicy, ExtendedKeyUsageValidator,
-    KeyPurposeIdIter, KeyUsage, OwnedCertRevocationList, RequiredEkuNotFoundContext,
-    RevocationCheckDepth, RevocationOptionsBuilder, UnknownStatusPolicy,
+    EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage,
+    RequiredEkuNotFoundContext,
 };
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
@@ -24,18 +27,13 @@ const CERTIFICATE_LEN_MAX: usize = 16 * 1024;
 /// Certificates in one text of ours: the authorities of a large company.
 const AUTHORITIES_MAX: usize = 64;
 
-/// Authorities, and what they took back.
+/// The CAs that a connection trusts, and the CRLs of the whole configuration.
 pub struct Trust {
-    authorities: Vec<Certificate>,
-    crls: Vec<Crl>,
-}
-
-struct Crl {
-    der: Vec<u8>,
-    issuer: Vec<u8>,
-    /// Seconds since 1970 from which on it says nothing any more; 0 when it does not tell.
-    next_update: u64,
-    list: CertRevocationList<'static>,
+    store: Arc<CaStore>,
+    /// The indices of the trusted entries of the store.
+    entries: Vec<usize>,
+    /// The keys of the trusted CAs that are not revoked.
+    keys: BTreeSet<KeyHash>,
 }
 
 /// What a peer presents to prove who it is.
@@ -54,39 +52,49 @@ pub struct Presented<'a> {
 }
 
 impl Trust {
-    /// Takes certificates of authorities and lists of what they revoked, each text in PEM or DER. The revocation of
-    /// certificates whose issuer has no list here is not checked.
+    /// Trusts the CAs of a single entry: see [`CaEntry::new`].
     ///
     /// # Errors
     /// Says which kind of thing cannot be used.
     pub fn new(authorities: &[&[u8]], crls: &[&[u8]]) -> Result<Self, PkiError> {
-        let mut all = Vec::new();
-        for text in authorities {
-            all.extend(read_certificates(text)?);
-        }
-        if all.is_empty() {
-            return Err(PkiError::Missing);
-        }
-        if all.iter().any(|it| !it.is_authority || !it.may_issue) {
-            return Err(PkiError::NoAuthority);
-        }
-        let crls = crls.iter().map(|text| read_crls(text)).collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { authorities: all, crls: crls.into_iter().flatten().collect() })
+        let store = CaStore::new(vec![CaEntry::new(authorities, crls, false)?]);
+        Ok(Self::of(&Arc::new(store), &[0]))
     }
 
-    /// The authorities of both.
+    /// Trusts the CAs of these entries of `store`. The CRLs of all its entries count.
+    #[must_use]
+    pub fn of(store: &Arc<CaStore>, entries: &[usize]) -> Self {
+        let cas = store.cas.iter().filter(|ca| !ca.is_revoked && entries.contains(&ca.entry));
+        let keys = cas.map(|ca| ca.certificate.key_hash).collect();
+        Self { store: Arc::clone(store), entries: entries.to_vec(), keys }
+    }
+
+    fn cas(&self) -> impl Iterator<Item = &Ca> {
+        self.entries.iter().flat_map(|at| self.store.cas.iter().filter(move |ca| ca.entry == *at))
+    }
+
+    fn own_entries(&self) -> impl Iterator<Item = &CaEntry> {
+        self.entries.iter().filter_map(|at| self.store.entries.get(*at))
+    }
+
+    /// Returns the SHA-1 hashes of the CAs' keys, as a CERTREQ payload lists them.
     #[must_use]
     pub fn key_hashes(&self) -> Vec<[u8; 20]> {
-        self.authorities.iter().map(|it| sha1(&it.key)).collect()
+        self.cas().map(|ca| sha1(&ca.certificate.key)).collect()
     }
 
-    /// Until when all of it can be gone by, in seconds since 1970: the first end of an authority's certificate, and of
-    /// a revocation list.
+    /// Returns the times, in seconds since 1970, at which the first CA certificate and the first current CRL expire.
     #[must_use]
     pub fn ends(&self) -> (u64, Option<u64>) {
-        let authorities = self.authorities.iter().map(|it| it.validity.1).min();
-        let crls = self.crls.iter().map(|it| it.next_update).filter(|at| *at != 0).min();
-        (authorities.unwrap_or(0), crls)
+        let ends: Vec<_> = self.entries.iter().map(|at| self.store.ends(*at)).collect();
+        let certificates = ends.iter().map(|(end, _)| *end).min();
+        (certificates.unwrap_or(0), ends.iter().filter_map(|(_, end)| *end).min())
+    }
+
+    /// Returns the problems with the CRLs of the trusted CAs.
+    #[must_use]
+    pub fn problems(&self) -> BTreeSet<CrlProblem> {
+        self.entries.iter().flat_map(|at| self.store.problems(*at)).collect()
     }
 
     /// Checks that a peer is who it says it is, at a moment in seconds since 1970.
@@ -94,41 +102,71 @@ impl Trust {
     /// # Errors
     /// Why it is not believed.
     pub fn authenticate(&self, unix_s: u64, presented: &Presented<'_>) -> Result<(), PkiError> {
-        let proven = self.prove_path(unix_s, presented.certificates)?;
-        if !proven.0.names.contains(presented.name) {
-            return Err(PkiError::Identity);
-        }
-        verify(&proven.0.key, presented.method, presented.data, presented.octets)
+        self.verify_peer(unix_s, presented).map(drop)
     }
 
-    /// Who the holder of these certificates is, for one who proves in another way to have the key of the first: the user
-    /// that it says it is, if the certificate bears that name, and else the first name that a user could have. That of
-    /// Windows comes first, then e-mail addresses, domain names and the subject as a whole.
+    /// Checks that a peer is who it says it is, at a moment in seconds since 1970, and returns the verified path.
     ///
     /// # Errors
-    /// Why it is not believed.
+    /// The reason for refusing the peer.
+    pub fn verify_peer(
+        &self,
+        unix_s: u64,
+        presented: &Presented<'_>,
+    ) -> Result<CertificatePath, PkiError> {
+        let Proven(certificate, path) = self.prove_path(unix_s, presented.certificates)?;
+        if !certificate.names.contains(presented.name) {
+            return Err(PkiError::Identity);
+        }
+        verify(&certificate.key, presented.method, presented.data, presented.octets)?;
+        Ok(path)
+    }
+
+    /// Returns whether a path that was once verified still leads to a trusted CA key without passing a revoked certificate.
+    /// Expiry and stale or missing CRLs do not count, and there is no public-key work.
+    #[must_use]
+    pub fn vouches_for(&self, path: &CertificatePath) -> bool {
+        let mut unrevoked = path.links.iter().take_while(|link| !self.store.lists(link));
+        unrevoked.any(|link| self.keys.contains(&link.issuer))
+    }
+
+    /// Verifies the certificates of a user who proves in TLS that it has the key of the first, and returns the user's name
+    /// and the path. The name is the claimed one if the certificate has it, and otherwise the first of the Windows login
+    /// name, the e-mail addresses, the domain names and the subject. See [`CertificatePath::subject`] for the last.
+    ///
+    /// # Errors
+    /// The reason for refusing the user.
     pub fn identify(
         &self,
         unix_s: u64,
         certificates: &[&[u8]],
         claimed: &str,
-    ) -> Result<String, PkiError> {
-        let Proven(certificate) = self.prove_path(unix_s, certificates)?;
-        let of = |wanted: fn(&Name) -> Option<String>| certificate.names.iter().filter_map(wanted);
-        let emails =
-            of(|name| if let Name::Email(name) = name { Some(name.clone()) } else { None });
-        let hosts = of(|name| if let Name::Dns(name) = name { Some(name.clone()) } else { None });
-        let subject =
-            of(|name| if let Name::Subject(name) = name { Some(name.to_string()) } else { None });
-        let all = certificate.principal.iter().cloned().chain(emails).chain(hosts).chain(subject);
-        let mut all = all.collect::<Vec<_>>().into_iter();
-        let own = all.clone().find(|name| name.eq_ignore_ascii_case(claimed));
-        own.or_else(|| all.next()).ok_or(PkiError::Identity)
+    ) -> Result<(String, CertificatePath), PkiError> {
+        let Proven(certificate, path) = self.prove_path(unix_s, certificates)?;
+        let (mut emails, mut hosts, mut subject) = (Vec::new(), Vec::new(), None);
+        for name in certificate.names {
+            // Only the `@` tells these two kinds apart later, so neither may pass for the other.
+            match name {
+                Name::Email(name) if name.contains('@') => emails.push(name),
+                Name::Dns(name) if !name.contains('@') && !name.is_empty() => hosts.push(name),
+                Name::Subject(name) => subject = Some((name.to_string(), Some(name))),
+                _ => {}
+            }
+        }
+        let plain = certificate.principal.into_iter().chain(emails).chain(hosts);
+        let all = plain.map(|name| (name, None)).chain(subject);
+        let best = all.min_by_key(|(name, _)| !name.eq_ignore_ascii_case(claimed));
+        match best.ok_or(PkiError::Identity)? {
+            (name, None) => Ok((name, path)),
+            (name, Some(subject)) => {
+                Ok((name, path.with_subject(subject).ok_or(PkiError::TooLarge)?))
+            }
+        }
     }
 
     /// The subjects of the authorities, in DER: what a peer chooses its certificate by.
     pub fn subjects(&self) -> impl Iterator<Item = &[u8]> {
-        self.authorities.iter().map(|it| it.subject.as_slice())
+        self.cas().map(|ca| ca.certificate.subject.as_slice())
     }
 
     /// Finds a path from an authority to the first of these certificates.
@@ -142,21 +180,22 @@ impl Trust {
         }
         let parsed = Certificate::parse(own)?;
         let others: Vec<_> = others.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
-        let mut paths = candidates(unix_s, &parsed, &others, &self.authorities).into_iter();
+        let anchors: Vec<_> = self.cas().map(|ca| &ca.certificate).collect();
+        let mut paths = candidates(unix_s, &parsed, &others, &anchors).into_iter();
         // Even without a candidate, webpki reports what is wrong with the peer's own certificate.
         let mut verdict = self.verify_path(unix_s, &parsed, &paths.next().unwrap_or_default());
-        while let (Err(error), Some(path)) = (verdict, paths.next()) {
+        while let (Err(error), Some(path)) = (&verdict, paths.next()) {
             // The first error is kept, unless it says only that the path led nowhere.
             let next = self.verify_path(unix_s, &parsed, &path);
-            if next.is_ok() || error == PkiError::Untrusted {
+            if next.is_ok() || *error == PkiError::Untrusted {
                 verdict = next;
             }
         }
-        verdict?;
+        let path = verdict?;
         if !parsed.may_sign {
             return Err(PkiError::Usage);
         }
-        Ok(Proven(parsed))
+        Ok(Proven(parsed, path))
     }
 
     /// Verifies one candidate path: signatures, validity, constraints and revocation.
@@ -165,81 +204,115 @@ impl Trust {
         unix_s: u64,
         leaf: &Certificate,
         intermediates: &[&Certificate],
-    ) -> Result<(), PkiError> {
-        let der = CertificateDer::from(leaf.der.as_slice());
-        let end = EndEntityCert::try_from(&der)?;
-        let others = intermediates.iter().map(|it| CertificateDer::from(it.der.as_slice()));
-        let others: Vec<_> = others.collect();
-        // webpki does not look at the time of authorities: they are believed because we say so.
-        let is_valid = |it: &&Certificate| (it.validity.0..=it.validity.1).contains(&unix_s);
-        let anchors = |only_valid: bool| -> Vec<CertificateDer<'_>> {
-            let all = self.authorities.iter().filter(|it| !only_valid || is_valid(it));
-            all.map(|it| CertificateDer::from(it.der.as_slice())).collect()
-        };
-        let valid = anchors(true);
-        let is_revocation_known = self.crls.iter().any(|crl| crl.issuer == leaf.issuer);
-        let path = self.find_path(unix_s, (&end, &others), &valid, None);
-        let path = path.map_err(|error| {
-            let all = anchors(false);
-            let is_late = error == PkiError::Untrusted
-                && self.find_path(unix_s, (&end, &others), &all, None).is_ok();
-            if is_late { PkiError::Expired } else { error }
+    ) -> Result<CertificatePath, PkiError> {
+        // webpki trusts an anchor unconditionally, so it is given only those that are valid and not revoked.
+        let (usable, unusable): (Vec<&Ca>, Vec<&Ca>) = self.cas().partition(|ca| {
+            let (since, until) = ca.certificate.validity;
+            (since..=until).contains(&unix_s) && !ca.is_revoked
         });
-        path?;
-        if is_revocation_known {
-            self.find_path(unix_s, (&end, &others), &valid, Some(UnknownStatusPolicy::Deny))?;
+        match find_path(unix_s, leaf, intermediates, &usable) {
+            Ok((chain, anchor)) => self.check_revocation(unix_s, chain, anchor),
+            Err(PkiError::Untrusted) => {
+                Err(match find_path(unix_s, leaf, intermediates, &unusable) {
+                    Ok((_, anchor)) if anchor.is_revoked => PkiError::Revoked,
+                    Ok(_) => PkiError::Expired,
+                    Err(_) => PkiError::Untrusted,
+                })
+            }
+            Err(error) => Err(error),
         }
-        Ok(())
     }
 
-    /// Looks for a path. Without a policy whatever is known to be revoked is refused, anywhere in the path; with one, it
-    /// is about what is unknown of the last certificate.
-    fn find_path(
-        &self,
+    /// Checks the CRLs of a verified `chain`, which starts with the peer's certificate and ends below `anchor`.
+    fn check_revocation<'a>(
+        &'a self,
         unix_s: u64,
-        (end, others): (&EndEntityCert<'_>, &[CertificateDer<'_>]),
-        anchors: &[CertificateDer<'_>],
-        unknown: Option<UnknownStatusPolicy>,
-    ) -> Result<(), PkiError> {
-        let anchors = anchors.iter().map(webpki::anchor_from_trusted_cert);
-        let anchors: Vec<TrustAnchor<'_>> = anchors.collect::<Result<_, _>>()?;
-        let crls: Vec<&CertRevocationList<'_>> = self.crls.iter().map(|crl| &crl.list).collect();
-        let depth = match unknown {
-            None => RevocationCheckDepth::Chain,
-            Some(_) => RevocationCheckDepth::EndEntity,
-        };
-        let revocation = RevocationOptionsBuilder::new(&crls).ok().map(|options| {
-            let options = options.with_depth(depth);
-            let options = options.with_status_policy(unknown.unwrap_or(UnknownStatusPolicy::Allow));
-            options.with_expiration_policy(ExpirationPolicy::Enforce).build()
+        mut chain: Vec<&'a Certificate>,
+        anchor: &'a Ca,
+    ) -> Result<CertificatePath, PkiError> {
+        let below_anchor = chain.len();
+        chain.push(&anchor.certificate);
+        // The CAs above are recorded too, so that the peer stays if the anchor is replaced by its root.
+        chain.extend(self.store.above(anchor));
+        let requires_crl = self.own_entries().any(|entry| {
+            entry.requires_crl
+                && entry.certificates.iter().any(|it| it.key_hash == anchor.certificate.key_hash)
         });
-        let time = UnixTime::since_unix_epoch(Duration::from_secs(unix_s));
-        let algorithms = webpki::ALL_VERIFICATION_ALGS;
-        let path =
-            end.verify_for_usage(algorithms, &anchors, others, time, ForIke, revocation, None)?;
-        // What webpki leaves out: an authority's key may be for something else than certificates.
-        for authority in path.intermediate_certificates() {
-            if !Certificate::parse(&authority.der())?.may_issue {
-                return Err(PkiError::Usage);
+        let (mut links, mut unknown) = (Vec::new(), None);
+        for (depth, (certificate, issuer)) in chain.iter().zip(chain.iter().skip(1)).enumerate() {
+            let link = Link::new(certificate, Some(issuer));
+            let mut crls = self.store.crls_of(issuer);
+            if self.store.lists(&link) || crls.iter().any(|crl| crl.lists(&link.serial)) {
+                return Err(PkiError::Revoked);
             }
+            crls.retain(|crl| crl.covers(certificate));
+            let is_fresh = crls.iter().any(|crl| crl.next_update.is_none_or(|end| unix_s < end));
+            // Only the peer's own certificate needs a CRL: an offline root often publishes none.
+            if crls.is_empty() && depth == 0 && requires_crl {
+                unknown.get_or_insert(PkiError::NotInCrl);
+            }
+            let is_relied_on = depth < below_anchor || self.keys.contains(&link.issuer);
+            if !crls.is_empty() && !is_fresh && is_relied_on {
+                unknown.get_or_insert(PkiError::StaleCrl);
+            }
+            links.push(link);
         }
-        Ok(())
+        unknown.map_or_else(|| Ok(CertificatePath::new(links.into_iter())), Err)
+    }
+
+    /// Returns everything that decides about a peer: for each entry of the store, whether it is trusted and what it holds.
+    fn contents(&self) -> impl Iterator<Item = (bool, bool, Vec<&[u8]>)> {
+        self.store.entries.iter().enumerate().map(|(at, entry)| {
+            let certificates = entry.certificates.iter().map(|it| it.der.as_slice());
+            let crls = entry.crls.iter().map(|it| it.digest.as_bytes());
+            (self.entries.contains(&at), entry.requires_crl, certificates.chain(crls).collect())
+        })
     }
 }
 
-/// Tells apart what differs.
+/// Has webpki verify a path from `leaf` to one of `cas`. Returns the certificates below the CA, `leaf` first, and the CA.
+fn find_path<'a>(
+    unix_s: u64,
+    leaf: &'a Certificate,
+    intermediates: &[&'a Certificate],
+    cas: &[&'a Ca],
+) -> Result<(Vec<&'a Certificate>, &'a Ca), PkiError> {
+    let der = |it: &'a Certificate| CertificateDer::from(it.der.as_slice());
+    let own = der(leaf);
+    let end = EndEntityCert::try_from(&own)?;
+    let others: Vec<_> = intermediates.iter().copied().map(der).collect();
+    let roots: Vec<_> = cas.iter().copied().map(|ca| der(&ca.certificate)).collect();
+    let anchors = roots.iter().map(webpki::anchor_from_trusted_cert);
+    let anchors: Vec<TrustAnchor<'_>> = anchors.collect::<Result<_, _>>()?;
+    let time = UnixTime::since_unix_epoch(Duration::from_secs(unix_s));
+    let algorithms = webpki::ALL_VERIFICATION_ALGS;
+    let path = end.verify_for_usage(algorithms, &anchors, &others, time, ForIke, None, None)?;
+    let mut chain = vec![leaf];
+    for used in path.intermediate_certificates() {
+        let used = intermediates.iter().copied().find(|it| *it.der == *used.der());
+        // What webpki leaves out: an authority's key may be for something else than certificates.
+        chain.push(used.filter(|it| it.may_issue).ok_or(PkiError::Usage)?);
+    }
+    let anchor = cas.iter().zip(&anchors).find(|(_, anchor)| *anchor == path.anchor());
+    Ok((chain, *anchor.ok_or(PkiError::Untrusted)?.0))
+}
+
+/// Lists the digests of the trusted entries.
 impl fmt::Debug for Trust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let authorities: Vec<String> = self.authorities.iter().map(|it| digest(&it.der)).collect();
-        let crls: Vec<String> = self.crls.iter().map(|it| digest(&it.der)).collect();
+        let authorities: Vec<String> = self.cas().map(|ca| digest(&ca.certificate.der)).collect();
+        let crls = self.own_entries().flat_map(|entry| &entry.crls);
+        let crls: Vec<&String> = crls.map(|crl| &crl.digest).collect();
         f.debug_struct("Trust").field("authorities", &authorities).field("crls", &crls).finish()
     }
 }
 
 impl PartialEq for Trust {
     fn eq(&self, other: &Self) -> bool {
-        self.authorities.iter().map(|it| &it.der).eq(other.authorities.iter().map(|it| &it.der))
-            && self.crls.iter().map(|it| &it.der).eq(other.crls.iter().map(|it| &it.der))
+        match Arc::ptr_eq(&self.store, &other.store) {
+            true => self.entries == other.entries,
+            false => self.contents().eq(other.contents()),
+        }
     }
 }
 
@@ -251,7 +324,7 @@ pub(crate) fn digest(der: &[u8]) -> String {
 }
 
 /// A certificate whose path was verified: the only one whose names and key count.
-struct Proven(Certificate);
+struct Proven(Certificate, CertificatePath);
 
 /// Purposes that are as good as IKE's own, which hardly any authority writes (RFC 4945 section 5.1.3.12): any, server,
 /// client, the three of IPsec's first years, IKE, and Microsoft's for IKE.
@@ -294,7 +367,8 @@ pub fn to_pem(octets: &[u8]) -> String {
     if !is_der(octets) {
         return String::from_utf8_lossy(octets).into_owned();
     }
-    let label = if Crl::parse(octets).is_ok() { "X509 CRL" } else { "CERTIFICATE" };
+    let is_crl = CertificateRevocationList::from_der(octets).is_ok();
+    let label = if is_crl { "X509 CRL" } else { "CERTIFICATE" };
     let base64 = openssl::base64::encode_block(octets);
     let mut text = format!("-----BEGIN {label}-----\n");
     for (place, character) in base64.chars().enumerate() {
@@ -307,7 +381,7 @@ pub fn to_pem(octets: &[u8]) -> String {
 }
 
 /// Whether octets are a single value of DER and no text.
-fn is_der(octets: &[u8]) -> bool {
+pub(crate) fn is_der(octets: &[u8]) -> bool {
     octets.first() == Some(&0x30)
 }
 
@@ -324,33 +398,4 @@ pub(crate) fn read_certificates(octets: &[u8]) -> Result<Vec<Certificate>, PkiEr
         }
     }
     if all.is_empty() { Err(PkiError::Missing) } else { Ok(all) }
-}
-
-fn read_crls(octets: &[u8]) -> Result<Vec<Crl>, PkiError> {
-    if is_der(octets) {
-        return Crl::parse(octets).map(|one| vec![one]);
-    }
-    let read = |der: Result<CertificateRevocationListDer<'_>, _>| {
-        Crl::parse(&der.map_err(|_| PkiError::Crl)?)
-    };
-    let all = CertificateRevocationListDer::pem_slice_iter(octets).map(read);
-    let all = all.collect::<Result<Vec<_>, _>>()?;
-    if all.is_empty() { Err(PkiError::Crl) } else { Ok(all) }
-}
-
-impl Crl {
-    fn parse(der: &[u8]) -> Result<Self, PkiError> {
-        let (rest, parsed) = CertificateRevocationList::from_der(der).map_err(|_| PkiError::Crl)?;
-        let list = OwnedCertRevocationList::from_der(der).map_err(|_| PkiError::Crl)?;
-        let next_update = parsed.next_update().map_or(0, |at| at.timestamp());
-        if !rest.is_empty() {
-            return Err(PkiError::Crl);
-        }
-        Ok(Self {
-            der: der.to_vec(),
-            issuer: parsed.issuer().as_raw().to_vec(),
-            next_update: u64::try_from(next_update).unwrap_or(0),
-            list: list.into(),
-        })
-    }
 }

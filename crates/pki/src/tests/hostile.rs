@@ -41,7 +41,7 @@ fn the_key_of_another_certificate_than_the_verified_one_counts_for_nothing() {
             data: &auth.data,
             octets: OCTETS,
         };
-        assert_eq!(root.trust().authenticate(NOW, &presented), Err(error));
+        assert_eq!(root.trust().verify_peer(NOW, &presented), Err(error));
     }
 }
 
@@ -105,7 +105,7 @@ fn a_certificate_for_something_else_is_refused() {
         data: &auth.data,
         octets: OCTETS,
     };
-    assert_eq!(root.trust().authenticate(NOW, &presented), Err(PkiError::Usage));
+    assert_eq!(root.trust().verify_peer(NOW, &presented), Err(PkiError::Usage));
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn what_was_revoked_is_refused_and_a_list_must_be_of_today() {
     };
     let good = [crl(&root, &[1], 2120), crl(&middle, &[8], 2120)];
     assert_eq!(with(&good), Ok(()));
-    assert_eq!(with(&good[..1]), Ok(()), "who has no list cannot be asked");
+    assert_eq!(with(&good[..1]), Err(PkiError::NotInCrl), "the issuer has no CRL");
     assert_eq!(with(&[crl(&middle, &[7], 2120)]), Err(PkiError::Revoked));
     assert_eq!(with(&[crl(&root, &[9], 2120)]), Err(PkiError::Revoked), "the authority itself");
     let of_this_year = crl(&middle, &[8], 2027);
@@ -227,7 +227,7 @@ fn what_was_revoked_is_refused_and_a_list_must_be_of_today() {
     assert_eq!(late, Err(PkiError::StaleCrl));
     // A list that somebody else signed in its name.
     let forger = Authority::root(authority_parameters("middle"));
-    assert_eq!(with(&[crl(&forger, &[], 2120)]), Err(PkiError::Crl));
+    assert_eq!(with(&[crl(&forger, &[], 2120)]), Err(PkiError::NotInCrl));
 }
 
 #[test]
@@ -251,7 +251,9 @@ fn whatever_octets_a_peer_presents_are_refused_by_name() {
     let own = credential.chain()[0].as_slice();
     let present = |certificates: &[&[u8]], method, data: &[u8]| {
         let name = &alice_name();
-        trust.authenticate(NOW, &Presented { certificates, name, method, data, octets: OCTETS })
+        trust
+            .verify_peer(NOW, &Presented { certificates, name, method, data, octets: OCTETS })
+            .map(drop)
     };
     assert_eq!(present(&[], 14, &auth.data), Err(PkiError::Missing));
     assert_eq!(present(&[own], 14, &auth.data), Ok(()));

@@ -4,6 +4,8 @@ mod hostile;
 mod names;
 mod own;
 mod paths;
+mod record;
+mod revocation;
 mod shown;
 mod users;
 mod vectors;
@@ -107,9 +109,18 @@ fn tried_at(
     credential: &Credential,
     name: &Name,
 ) -> Result<(), PkiError> {
+    verified_at(unix_s, trust, credential, name).map(drop)
+}
+
+fn verified_at(
+    unix_s: u64,
+    trust: &Trust,
+    credential: &Credential,
+    name: &Name,
+) -> Result<crate::CertificatePath, PkiError> {
     let auth = credential.sign(Hashes::OURS, OCTETS).unwrap();
     let certificates: Vec<&[u8]> = credential.chain().iter().map(Vec::as_slice).collect();
-    trust.authenticate(
+    trust.verify_peer(
         unix_s,
         &Presented {
             certificates: &certificates,

@@ -44,3 +44,24 @@ fn what_is_no_name_is_refused() {
     let whole = name("CN=alice").der().to_vec();
     assert_eq!(DistinguishedName::from_der(&[whole.as_slice(), &[0]].concat()), None);
 }
+
+#[test]
+fn a_wildcard_matches_any_value_of_its_attribute_and_nothing_else() {
+    let pattern = name("O=Example, CN=*");
+    assert_eq!(
+        [pattern.wildcards(), name("O=*, CN=*").wildcards(), name("CN=a*").wildcards()],
+        [1, 2, 0]
+    );
+    assert!(name("O=Example, CN=alice").matches(&pattern));
+    for other in [
+        "O=Other, CN=a",
+        "CN=a, O=Example",
+        "O=Example",
+        "O=Example, OU=a",
+        "O=Example, CN=a, CN=b",
+        "O=*, CN=a",
+    ] {
+        assert!(!name(other).matches(&pattern), "{other}");
+    }
+    assert!(!name("CN=ab").matches(&name("CN=a*")));
+}

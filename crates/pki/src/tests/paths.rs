@@ -31,7 +31,7 @@ fn certificates_that_share_a_name_produce_few_and_short_paths() {
     // With all seven at once, webpki spends its whole budget of 100 signatures and reports that the chain is too long.
     assert_eq!(verdict(&root.trust(), &decoys[0], false, &pem), Some(PkiError::Untrusted));
     let others = parsed(&pem);
-    let paths = candidates(NOW, &others[0], &others, &parsed(&root.pem));
+    let paths = candidates(NOW, &others[0], &others, &[&parsed(&root.pem)[0]]);
     assert!(paths.len() == PATHS_MAX && paths.iter().all(|path| path.len() <= 2));
 }
 

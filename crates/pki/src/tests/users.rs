@@ -14,8 +14,16 @@ fn principal(name: &str) -> SanType {
 }
 
 fn identified(names: Vec<SanType>, claimed: &str) -> Result<String, PkiError> {
+    user("alice", names, claimed).map(|(name, _)| name)
+}
+
+fn user(
+    common_name: &str,
+    names: Vec<SanType>,
+    claimed: &str,
+) -> Result<(String, crate::CertificatePath), PkiError> {
     let root = Authority::root(authority_parameters("root"));
-    let parameters = with(subject("alice"), |it| it.subject_alt_names = names);
+    let parameters = with(subject(common_name), |it| it.subject_alt_names = names);
     let credential = root.issue(&parameters, &KeyPair::generate().unwrap(), "");
     let certificates: Vec<&[u8]> = credential.chain().iter().map(Vec::as_slice).collect();
     root.trust().identify(NOW, &certificates, claimed)
@@ -38,6 +46,23 @@ fn a_user_has_one_of_the_names_of_its_certificate() {
         assert_eq!(identified(names(), claimed).as_deref(), Ok(expected), "{claimed}");
     }
     assert_eq!(identified(Vec::new(), "alice").as_deref(), Ok("O=Example, CN=alice"));
+}
+
+#[test]
+fn a_subject_is_kept_exactly_and_no_other_name_passes_for_one() {
+    let admin: crate::DistinguishedName = "O=Example, CN=admin".parse().unwrap();
+    let stored = |common_name, names| {
+        let (name, path) = user(common_name, names, "O=Example, CN=admin").unwrap();
+        (name, crate::CertificatePath::from_bytes(&path.to_bytes()).unwrap().subject().cloned())
+    };
+    assert_eq!(stored("admin", Vec::new()).1.as_ref(), Some(&admin));
+    assert!(stored("admin ", Vec::new()).1.is_some_and(|subject| subject != admin));
+    let host = |name: &str| SanType::DnsName(name.try_into().unwrap());
+    for name in [host("O=Example, CN=admin"), principal("O=Example, CN=admin")] {
+        assert_eq!(stored("guest", vec![name]), (admin.to_string(), None));
+    }
+    let mail = SanType::Rfc822Name("admin.example.org".try_into().unwrap());
+    assert_eq!(stored("guest", vec![host("admin@example.org"), mail]).0, "O=Example, CN=guest");
 }
 
 #[test]

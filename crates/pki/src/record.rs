@@ -1,0 +1,150 @@
+//! The record of a verified certificate path, which is stored with an IKE SA.
+//!
+//! ```text
+//!   version 1 | count | count x (issuer key 16 | issuer name 8 | issuer key ID 8 | length | serial) | subject in DER, if any
+//! ```
+
+use crate::DistinguishedName;
+use crate::certificate::Certificate;
+use openssl::sha::sha256;
+
+const VERSION: u8 = 1;
+/// The number of certificates in a record: those that a peer may send, and as many configured CAs above them.
+pub(crate) const LINKS_MAX: usize = 16;
+/// The size of a stored serial number. RFC 5280 allows 20 bytes; a longer number than this is stored as its hash.
+const SERIAL_LEN_MAX: usize = 32;
+/// The size of a stored subject, in bytes of DER.
+const SUBJECT_LEN_MAX: usize = 2_048;
+
+/// The truncated SHA-256 of a SubjectPublicKeyInfo.
+pub(crate) type KeyHash = [u8; 16];
+
+/// Returns the first `N` bytes of the SHA-256 of `bytes`.
+pub(crate) fn short_hash<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    sha256(bytes).first_chunk().copied().unwrap_or([0; N])
+}
+
+/// Returns the form in which serial numbers are compared. Some CAs pad them differently in certificates and in CRLs.
+pub(crate) fn serial_of(integer: &[u8]) -> Vec<u8> {
+    let digits: Vec<u8> = integer.iter().copied().skip_while(|byte| *byte == 0).collect();
+    if digits.len() > SERIAL_LEN_MAX { sha256(&digits).to_vec() } else { digits }
+}
+
+/// The way a certificate or a CRL refers to its issuer. It is compared only where the issuer's key is not configured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct IssuerHint {
+    name: [u8; 8],
+    /// All zeros if there is no key identifier.
+    key_id: [u8; 8],
+}
+
+impl IssuerHint {
+    pub(crate) fn new(name: &[u8], key_id: Option<&[u8]>) -> Self {
+        let name = DistinguishedName::from_der(name).map(|name| name.folded());
+        Self {
+            name: short_hash(&name.unwrap_or_default()),
+            key_id: key_id.map_or([0; 8], short_hash),
+        }
+    }
+
+    /// Returns whether both refer to the same CA: by key identifier if both have one, and otherwise by name.
+    pub(crate) fn agrees_with(&self, other: &Self) -> bool {
+        match self.key_id == [0; 8] || other.key_id == [0; 8] {
+            true => self.has_name_of(other),
+            false => self.key_id == other.key_id,
+        }
+    }
+
+    pub(crate) fn has_name_of(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+/// One certificate of a path, as a CRL would list it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Link {
+    pub(crate) issuer: KeyHash,
+    pub(crate) hint: IssuerHint,
+    pub(crate) serial: Vec<u8>,
+}
+
+impl Link {
+    /// Describes `certificate`, whose `issuer` may be unknown.
+    pub(crate) fn new(certificate: &Certificate, issuer: Option<&Certificate>) -> Self {
+        let key_id = issuer.and_then(|issuer| issuer.key_id.as_deref());
+        let key_id = key_id.or(certificate.issuer_key_id.as_deref());
+        Self {
+            issuer: issuer.map_or([0; 16], |issuer| issuer.key_hash),
+            hint: IssuerHint::new(&certificate.issuer, key_id),
+            serial: certificate.serial.clone(),
+        }
+    }
+}
+
+/// A compact record of a verified certificate path. With it, [`Trust::vouches_for`](crate::Trust::vouches_for) can judge
+/// the peer again later, without its certificates, without public-key work and without a clock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertificatePath {
+    /// The peer's own certificate comes first. There are between 1 and [`LINKS_MAX`].
+    pub(crate) links: Vec<Link>,
+    subject: Option<DistinguishedName>,
+}
+
+impl CertificatePath {
+    pub(crate) fn new(links: impl Iterator<Item = Link>) -> Self {
+        Self { links: links.take(LINKS_MAX).collect(), subject: None }
+    }
+
+    /// Records that the user is known by this subject. Returns `None` if the subject is too long to be stored.
+    pub(crate) fn with_subject(self, subject: DistinguishedName) -> Option<Self> {
+        (subject.der().len() <= SUBJECT_LEN_MAX).then_some(Self { subject: Some(subject), ..self })
+    }
+
+    /// Returns the certificate's subject if that is the name of an EAP-TLS user. Otherwise the user's name is a plain name,
+    /// whatever it looks like.
+    #[must_use]
+    pub const fn subject(&self) -> Option<&DistinguishedName> {
+        self.subject.as_ref()
+    }
+
+    /// Returns the stored form: at most 53 bytes for each usual certificate below the root, plus the subject if there is one.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = vec![VERSION, self.links.len() as u8];
+        for Link { issuer, hint, serial } in &self.links {
+            bytes.extend(issuer.iter().chain(&hint.name).chain(&hint.key_id));
+            bytes.push(serial.len() as u8);
+            bytes.extend(serial);
+        }
+        bytes.extend(self.subject.iter().flat_map(DistinguishedName::der));
+        bytes
+    }
+
+    /// Reads the result of [`Self::to_bytes`]. Returns `None` for anything else.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (&[version, count], mut rest) = bytes.split_first_chunk()?;
+        if version != VERSION || !(1..=LINKS_MAX).contains(&usize::from(count)) {
+            return None;
+        }
+        let mut links = Vec::new();
+        for _ in 0..count {
+            let (issuer, name, key_id) = (take(&mut rest)?, take(&mut rest)?, take(&mut rest)?);
+            let [len] = take(&mut rest)?;
+            let serial = rest.split_off(..usize::from(len))?.to_vec();
+            if serial.len() > SERIAL_LEN_MAX {
+                return None;
+            }
+            links.push(Link { issuer, hint: IssuerHint { name, key_id }, serial });
+        }
+        let path = Self { links, subject: None };
+        match rest {
+            [] => Some(path),
+            subject => path.with_subject(DistinguishedName::from_der(subject)?),
+        }
+    }
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
+}

@@ -1,0 +1,113 @@
+//! The stored record of a path, and whether a later configuration still vouches for it.
+
+use super::revocation::{List, crl, numbered, peer, root_and_issuing, trust};
+use super::*;
+use crate::{CaEntry, CaStore, CertificatePath, CrlProblem};
+use std::sync::Arc;
+
+fn path_of(trust: &Trust, peer: &Credential) -> CertificatePath {
+    verified_at(NOW, trust, peer, &alice_name()).unwrap()
+}
+
+#[test]
+fn a_path_is_small_and_only_its_own_encoding_is_read() {
+    let (root, issuing) = root_and_issuing();
+    let credential = issuing.issue(&alice(), &KeyPair::generate().unwrap(), &issuing.pem);
+    let path = path_of(&root.trust(), &credential);
+    let bytes = path.to_bytes();
+    assert!(bytes.len() <= 108, "{}", bytes.len());
+    assert_eq!(CertificatePath::from_bytes(&bytes), Some(path));
+    assert!((0..bytes.len()).all(|len| CertificatePath::from_bytes(&bytes[..len]).is_none()));
+    assert_eq!(CertificatePath::from_bytes(&[&bytes[..], &[0]].concat()), None);
+    assert_eq!(CertificatePath::from_bytes(&[&[2], &bytes[1..]].concat()), None);
+    assert_eq!(CertificatePath::from_bytes(&[1, 0]), None);
+}
+
+#[test]
+fn a_stored_path_of_version_1_keeps_its_meaning() {
+    let root = Authority::root(authority_parameters("root"));
+    let key =
+        openssl::sha::sha256(&rcgen::PublicKeyData::subject_public_key_info(root.issuer.key()));
+    let path = CertificatePath::from_bytes(&[&[1, 1], &key[..16], &[0; 16], &[1, 7]].concat());
+    let path = path.unwrap();
+    assert!(trust(&[&root], &[&crl(&root, &[8])]).vouches_for(&path));
+    assert!(!trust(&[&root], &[&crl(&root, &[7])]).vouches_for(&path));
+}
+
+#[test]
+fn only_a_removed_ca_or_a_revocation_ends_the_vouching() {
+    let (root, issuing) = root_and_issuing();
+    let namesake = Authority::root(authority_parameters("issuing"));
+    let reissued = |change: fn(&mut CertificateParams)| {
+        let parameters = with(numbered(authority_parameters("issuing"), 10), change);
+        let pem = parameters.signed_by(issuing.issuer.key(), &root.issuer).unwrap().pem();
+        let key = KeyPair::from_pem(&issuing.issuer.key().serialize_pem()).unwrap();
+        Authority { issuer: Issuer::new(parameters, key), pem }
+    };
+    let expired = reissued(|it| it.not_after = date_time_ymd(2021, 1, 1));
+    let mut stale = List::of(&issuing, &[8]);
+    stale.until = 26;
+    for first in [root.trust(), trust(&[&root, &issuing], &[])] {
+        let path = path_of(&first, &peer(&issuing, 7));
+        for (case, later, expected) in [
+            ("the root alone", root.trust(), true),
+            ("the intermediate alone", issuing.trust(), true),
+            ("an expired CA with the same key", expired.trust(), true),
+            ("a stale CRL", trust(&[&root], &[&stale.signed(&issuing)]), true),
+            ("a missing CRL", trust(&[&root], &[&crl(&root, &[7])]), true),
+            ("another CA's CRL", trust(&[&root, &namesake], &[&crl(&namesake, &[7])]), true),
+            ("a superseded CA", trust(&[&root, &reissued(|_| ())], &[&crl(&root, &[9])]), true),
+            ("another key", namesake.trust(), false),
+            ("the peer revoked", trust(&[&issuing], &[&crl(&issuing, &[7])]), false),
+            ("by an unconfigured CA", trust(&[&root], &[&crl(&issuing, &[7])]), false),
+            ("its CA revoked", trust(&[&root], &[&crl(&root, &[9])]), false),
+            ("a configured CA revoked", trust(&[&root, &issuing], &[&crl(&root, &[9])]), false),
+        ] {
+            assert_eq!(later.vouches_for(&path), expected, "{case}");
+        }
+    }
+}
+
+fn store(entries: &[(&Authority, Option<String>, bool)]) -> Arc<CaStore> {
+    let entry = |(ca, crl, allow_missing): &(&Authority, Option<String>, bool)| {
+        let crls: Vec<&[u8]> = crl.iter().map(String::as_bytes).collect();
+        CaEntry::new(&[ca.pem.as_bytes()], &crls, *allow_missing).unwrap()
+    };
+    Arc::new(CaStore::new(entries.iter().map(entry).collect()))
+}
+
+#[test]
+fn a_crl_counts_in_connections_that_do_not_name_its_entry() {
+    let (root, issuing) = root_and_issuing();
+    let path = path_of(&issuing.trust(), &peer(&issuing, 7));
+    let store = store(&[(&root, Some(crl(&root, &[9])), false), (&issuing, None, false)]);
+    let trust = Trust::of(&store, &[1]);
+    assert_eq!(tried(&trust, &peer(&issuing, 7), &alice_name()), Err(PkiError::Revoked));
+    assert!(!trust.vouches_for(&path));
+    assert_eq!(trust.problems(), [CrlProblem::Revoked("O=Example, CN=issuing".into())].into());
+}
+
+#[test]
+fn a_missing_crl_is_allowed_for_each_entry_separately() {
+    let (root, issuing) = root_and_issuing();
+    let other = Authority::root(authority_parameters("other"));
+    for (allow_missing, expected) in [(false, Err(PkiError::NotInCrl)), (true, Ok(()))] {
+        let store = store(&[(&root, Some(crl(&root, &[7])), allow_missing), (&other, None, false)]);
+        let trust = Trust::of(&store, &[0, 1]);
+        assert_eq!(tried(&trust, &peer(&issuing, 7), &alice_name()), expected);
+        assert_eq!(tried(&trust, &peer(&root, 7), &alice_name()), Err(PkiError::Revoked));
+        assert_eq!(tried(&trust, &peer(&other, 7), &alice_name()), Ok(()));
+    }
+}
+
+#[test]
+fn crls_without_a_ca_and_cas_without_a_crl_are_reported() {
+    let (root, issuing) = root_and_issuing();
+    let other = Authority::root(authority_parameters("other"));
+    let name = |name: &str| format!("O=Example, CN={name}");
+    assert!(trust(&[&root, &issuing], &[&crl(&issuing, &[])]).problems().is_empty());
+    let foreign = trust(&[&root], &[&crl(&other, &[])]);
+    assert_eq!(foreign.problems(), [CrlProblem::Unbound(name("other"))].into());
+    let root_alone = trust(&[&root, &issuing], &[&crl(&root, &[])]);
+    assert_eq!(root_alone.problems(), [CrlProblem::Missing(name("issuing"))].into());
+}

@@ -1,0 +1,238 @@
+//! CRLs: which CA each belongs to, which one counts, and what happens without one.
+
+use super::*;
+use crate::trust::read_certificates;
+use rcgen::{CrlDistributionPoint, SerialNumber, SigningKey};
+
+fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let content = parts.concat();
+    let [high, low] = u16::try_from(content.len()).unwrap().to_be_bytes();
+    let header = match content.len() {
+        ..128 => vec![tag, low],
+        128..256 => vec![tag, 0x81, low],
+        _ => vec![tag, 0x82, high, low],
+    };
+    [header, content].concat()
+}
+
+/// Returns the extension 2.5.29.`number`.
+pub(super) fn extension(number: u8, is_critical: bool, value: &[u8]) -> Vec<u8> {
+    let critical: &[u8] = if is_critical { &[1, 1, 0xff] } else { &[] };
+    der(0x30, &[&[6, 3, 0x55, 29, number], critical, &der(4, &[value])])
+}
+
+/// A CRL that is encoded by hand, because rcgen writes only one form.
+#[derive(Clone)]
+pub(super) struct List {
+    issuer: Vec<u8>,
+    revoked: Vec<u8>,
+    /// The month of 2026 in which it was issued.
+    month: u8,
+    /// The year in which it becomes stale.
+    pub(super) until: u8,
+    is_version_1: bool,
+    extensions: Vec<Vec<u8>>,
+    entry_extension: Option<Vec<u8>>,
+}
+
+impl List {
+    pub(super) fn of(ca: &Authority, revoked: &[u8]) -> Self {
+        Self {
+            issuer: read_certificates(ca.pem.as_bytes()).unwrap()[0].subject.clone(),
+            revoked: revoked.to_vec(),
+            month: 1,
+            until: 49,
+            is_version_1: false,
+            extensions: vec![extension(20, false, &[2, 1, 1])],
+            entry_extension: None,
+        }
+    }
+
+    pub(super) fn signed(&self, ca: &Authority) -> String {
+        let time =
+            |year: u8, month: u8| der(0x17, &[format!("{year:02}{month:02}01000000Z").as_bytes()]);
+        let algorithm = der(0x30, &[&[6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2]]);
+        let more = self.entry_extension.as_ref().map(|it| der(0x30, &[it])).unwrap_or_default();
+        let entry = |serial: &u8| der(0x30, &[&[2, 1, *serial], &time(26, 1), &more]);
+        let entries: Vec<u8> = self.revoked.iter().flat_map(entry).collect();
+        let mut parts = vec![algorithm.clone(), self.issuer.clone()];
+        parts.extend([time(26, self.month), time(self.until, 1)]);
+        parts.extend((!entries.is_empty()).then(|| der(0x30, &[&entries])));
+        if !self.is_version_1 {
+            parts.insert(0, vec![2, 1, 1]);
+            let extensions = der(0xa0, &[&der(0x30, &[&self.extensions.concat()])]);
+            parts.extend((!self.extensions.is_empty()).then_some(extensions));
+        }
+        let body = der(0x30, &[&parts.concat()]);
+        let signature = der(3, &[&[0], &ca.issuer.key().sign(&body).unwrap()]);
+        let base64 = openssl::base64::encode_block(&der(0x30, &[&body, &algorithm, &signature]));
+        format!("-----BEGIN X509 CRL-----\n{base64}\n-----END X509 CRL-----\n")
+    }
+}
+
+pub(super) fn crl(ca: &Authority, revoked: &[u8]) -> String {
+    List::of(ca, revoked).signed(ca)
+}
+
+pub(super) fn numbered(parameters: CertificateParams, serial: u64) -> CertificateParams {
+    with(parameters, |it| it.serial_number = Some(SerialNumber::from(serial)))
+}
+
+/// Returns a peer with this serial number, which sends the certificate of its issuer along.
+pub(super) fn peer(ca: &Authority, serial: u64) -> Credential {
+    ca.issue(&numbered(alice(), serial), &KeyPair::generate().unwrap(), &ca.pem)
+}
+
+pub(super) fn trust(cas: &[&Authority], crls: &[&str]) -> Trust {
+    let cas: String = cas.iter().map(|ca| ca.pem.as_str()).collect();
+    let crls: Vec<&[u8]> = crls.iter().map(|crl| crl.as_bytes()).collect();
+    Trust::new(&[cas.as_bytes()], &crls).unwrap()
+}
+
+/// Returns the errors for the peers of `ca` with the serial numbers 7 and 8.
+fn verdicts(trust: &Trust, ca: &Authority) -> [Option<PkiError>; 2] {
+    [7, 8].map(|serial| tried(trust, &peer(ca, serial), &alice_name()).err())
+}
+
+const ONLY_7_REVOKED: [Option<PkiError>; 2] = [Some(PkiError::Revoked), None];
+const UNKNOWN: [Option<PkiError>; 2] = [Some(PkiError::NotInCrl); 2];
+
+pub(super) fn root_and_issuing() -> (Authority, Authority) {
+    let root = Authority::root(authority_parameters("root"));
+    let issuing = root.below(numbered(authority_parameters("issuing"), 9));
+    (root, issuing)
+}
+
+#[test]
+fn a_crl_is_bound_by_its_signature_whatever_its_issuer_name_looks_like() {
+    let (root, issuing) = root_and_issuing();
+    for (ca, name) in [
+        (&root, "O=Example, CN=root"),
+        (&root, "CN=ROOT, O=Example"),
+        (&root, "CN=root"),
+        (&issuing, "O=Example, CN=issuing"),
+    ] {
+        // These names are in PrintableString, and those of the certificates in UTF8String.
+        let issuer = name.parse::<crate::DistinguishedName>().unwrap().der().to_vec();
+        let list = List { issuer, ..List::of(ca, &[7]) }.signed(ca);
+        assert_eq!(verdicts(&trust(&[&root], &[&list]), ca), ONLY_7_REVOKED, "{name}");
+    }
+}
+
+#[test]
+fn version_1_crls_and_crls_without_extensions_are_applied() {
+    let root = Authority::root(authority_parameters("root"));
+    for is_version_1 in [true, false] {
+        let list = List { is_version_1, extensions: Vec::new(), ..List::of(&root, &[7]) };
+        assert_eq!(verdicts(&trust(&[&root], &[&list.signed(&root)]), &root), ONLY_7_REVOKED);
+    }
+}
+
+#[test]
+fn an_issuer_without_a_crl_is_refused_if_there_are_crls() {
+    let (root, issuing) = root_and_issuing();
+    let other = Authority::root(authority_parameters("other"));
+    assert_eq!(verdicts(&trust(&[&root], &[&crl(&other, &[7])]), &root), UNKNOWN);
+    assert_eq!(verdicts(&trust(&[&root], &[&crl(&root, &[])]), &issuing), UNKNOWN);
+    assert_eq!(verdicts(&trust(&[&root, &issuing], &[&crl(&issuing, &[])]), &root), UNKNOWN);
+}
+
+#[test]
+fn the_crl_of_the_issuing_ca_is_enough() {
+    let (root, issuing) = root_and_issuing();
+    for cas in [&[&root][..], &[&root, &issuing], &[&issuing]] {
+        assert_eq!(verdicts(&trust(cas, &[&crl(&issuing, &[7])]), &issuing), ONLY_7_REVOKED);
+    }
+}
+
+#[test]
+fn the_newest_crl_of_a_ca_counts_in_either_order() {
+    let (root, issuing) = root_and_issuing();
+    for ca in [&root, &issuing] {
+        // Number 8 was on hold and has been released.
+        let old = List::of(ca, &[8]).signed(ca);
+        let later = List { month: 2, ..List::of(ca, &[7]) };
+        let higher = List { extensions: vec![extension(20, false, &[2, 1, 2])], ..later.clone() };
+        for new in [later.signed(ca), List { month: 1, ..higher }.signed(ca)] {
+            for file in [[old.as_str(), &new].concat(), [new.as_str(), &old].concat()] {
+                assert_eq!(verdicts(&trust(&[&root], &[&file]), ca), ONLY_7_REVOKED);
+            }
+        }
+        // If neither is newer, both count.
+        let twins = [crl(ca, &[]), crl(ca, &[7]), crl(ca, &[])].concat();
+        assert_eq!(verdicts(&trust(&[&root], &[&twins]), ca), ONLY_7_REVOKED);
+    }
+}
+
+#[test]
+fn cas_with_the_same_name_each_have_their_own_crl() {
+    let [old, new] = [(); 2].map(|()| Authority::root(authority_parameters("root")));
+    let trust = trust(&[&old, &new], &[&crl(&old, &[7]), &crl(&new, &[8])]);
+    assert_eq!(verdicts(&trust, &old), ONLY_7_REVOKED);
+    assert_eq!(verdicts(&trust, &new), [None, Some(PkiError::Revoked)]);
+}
+
+#[test]
+fn the_crl_of_the_root_revokes_a_configured_intermediate_ca() {
+    let (root, issuing) = root_and_issuing();
+    let below = issuing.below(authority_parameters("below"));
+    let crls = [crl(&root, &[9]), crl(&issuing, &[]), crl(&below, &[])].concat();
+    let revoked = [Some(PkiError::Revoked); 2];
+    for cas in [&[&root, &issuing, &below][..], &[&below, &issuing]] {
+        assert_eq!(verdicts(&trust(cas, &[&crls]), &issuing), revoked);
+        assert_eq!(verdicts(&trust(cas, &[&crls]), &below), revoked);
+    }
+}
+
+#[test]
+fn a_partitioned_crl_covers_only_its_own_certificates() {
+    let root = Authority::root(authority_parameters("root"));
+    let part = |uri: &str, month, revoked: &[u8]| {
+        let point = der(0x30, &[&der(0xa0, &[&der(0xa0, &[&der(0x86, &[uri.as_bytes()])])])]);
+        let mut list = List { month, ..List::of(&root, revoked) };
+        list.extensions.push(extension(28, true, &point));
+        list.signed(&root)
+    };
+    let trust = trust(&[&root], &[&part("http://a/", 1, &[7]), &part("http://b/", 2, &[])]);
+    for (uri, serial, expected) in [
+        ("http://a/", 7, Err(PkiError::Revoked)),
+        ("http://a/", 8, Ok(())),
+        ("http://b/", 8, Ok(())),
+        ("http://c/", 8, Err(PkiError::NotInCrl)),
+    ] {
+        let points = vec![CrlDistributionPoint { uris: vec![uri.to_owned()] }];
+        let parameters = with(numbered(alice(), serial), |it| it.crl_distribution_points = points);
+        let peer = root.issue(&parameters, &KeyPair::generate().unwrap(), "");
+        assert_eq!(tried(&trust, &peer, &alice_name()), expected, "{uri} {serial}");
+    }
+}
+
+#[test]
+fn a_crl_for_ca_certificates_does_not_cover_peers() {
+    let root = Authority::root(authority_parameters("root"));
+    let mut list = List::of(&root, &[]);
+    list.extensions.push(extension(28, true, &[0x30, 3, 0x82, 1, 0xff]));
+    assert_eq!(verdicts(&trust(&[&root], &[&list.signed(&root)]), &root), UNKNOWN);
+}
+
+#[test]
+fn crls_that_cannot_be_applied_are_refused_with_the_reason() {
+    let root = Authority::root(authority_parameters("root"));
+    let plain = List::of(&root, &[7]);
+    let having = |extension| List { extensions: vec![extension], ..plain.clone() };
+    let entry = |extension| List { entry_extension: Some(extension), ..plain.clone() };
+    for (list, expected) in [
+        (having(extension(27, true, &[2, 1, 1])), "delta CRL"),
+        (having(extension(28, true, &[0x30, 3, 0x84, 1, 0xff])), "indirect CRL"),
+        (entry(extension(29, true, &[0x30, 3, 0x82, 1, b'a'])), "indirect CRL"),
+        (having(extension(28, true, &[0x30, 4, 0x83, 2, 6, 0x40])), "only some"),
+        (having(extension(99, true, &[5, 0])), "critical extension"),
+        (entry(extension(99, true, &[5, 0])), "critical extension"),
+    ] {
+        let error = Trust::new(&[root.pem.as_bytes()], &[list.signed(&root).as_bytes()]);
+        let error = error.unwrap_err().to_string();
+        assert!(error.contains(expected), "{expected}: {error}");
+    }
+    let harmless = having(extension(99, false, &[5, 0])).signed(&root);
+    assert_eq!(verdicts(&trust(&[&root], &[&harmless]), &root), ONLY_7_REVOKED);
+}
