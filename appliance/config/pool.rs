@@ -1,7 +1,7 @@
 //! `[[pool]]`: addresses that peers get inside the tunnel, and what they are told beside.
 
 use super::prefix::addresses;
-use super::read::{Section, list, parsed, text};
+use super::read::{Section, list, number, parsed, text};
 use holdfast_ike::{AddressPool, Identity};
 use holdfast_ipsec::AddressRange;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,6 +14,10 @@ pub(super) const POOLS_MAX: usize = 256;
 const DOMAIN_BYTES_MAX: usize = 253;
 /// DNS servers, and domains, that peers are told: an answer fits into a datagram or two.
 const TOLD_MAX: usize = 16;
+/// The largest `devices_per_user`: one login can probe so many devices.
+const DEVICES_MAX: u64 = 256;
+/// The number of entries in `reserved`, each of which every login looks at.
+const RESERVED_MAX: usize = 64;
 const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-10.9.0.99";
 
 /// Reads one pool.
@@ -23,15 +27,28 @@ pub(super) fn pool(s: Section<'_, '_>) -> Option<Arc<AddressPool>> {
         none if none.is_empty() => Err("is an empty list: there is nothing to give".to_owned()),
         ranges => Ok(ranges),
     });
-    let dns = s.or("dns", Vec::new(), few(parsed::<IpAddr>("an address such as 10.0.0.53"))).value;
-    let domains = s.or("domains", Vec::new(), few(domain)).value;
+    let dns = s
+        .or("dns", Vec::new(), few(TOLD_MAX, parsed::<IpAddr>("an address such as 10.0.0.53")))
+        .value;
+    let domains = s.or("domains", Vec::new(), few(TOLD_MAX, domain)).value;
     let fixed = s.or("fixed", Vec::new(), fixed).value;
+    let reserved = s.or("reserved", Vec::new(), few(RESERVED_MAX, range));
+    let devices_per_user = s.or("devices_per_user", 0, number(0, DEVICES_MAX)).value;
+    if let Some(ranges) = &ranges {
+        let is_outside =
+            |part: &&AddressRange| ranges.value.iter().all(|it| it.intersect(part).is_none());
+        for outside in reserved.value.iter().filter(is_outside) {
+            let what = format!("reserved: {outside} is not a part of this pool");
+            s.problems().add(reserved.offset, what, "add the range to `addresses` as well");
+        }
+    }
     s.finish();
-    Some(Arc::new(AddressPool { name: name?.value, ranges: ranges?.value, fixed, dns, domains }))
+    let (name, ranges, reserved) = (name?.value, ranges?.value, reserved.value);
+    Some(Arc::new(AddressPool { name, ranges, reserved, fixed, devices_per_user, dns, domains }))
 }
 
-/// The addresses of a range, or those of a prefix that hosts can have.
-fn leased(value: &DeValue<'_>) -> Result<AddressRange, String> {
+/// Reads a range, or all addresses of a prefix.
+fn range(value: &DeValue<'_>) -> Result<AddressRange, String> {
     let text = text(value)?;
     if let Some((first, last)) = text.split_once('-') {
         let form = |_| format!("{text:?} is not {FORM}");
@@ -47,7 +64,13 @@ fn leased(value: &DeValue<'_>) -> Result<AddressRange, String> {
             Ok(range)
         };
     }
-    Ok(match addresses(&text)? {
+    addresses(&text)
+}
+
+/// Reads a range, or the addresses of a prefix that hosts can have.
+fn leased(value: &DeValue<'_>) -> Result<AddressRange, String> {
+    Ok(match range(value)? {
+        range if text(value)?.contains('-') => range,
         // The first and the last address of a network are no host's (RFC 919, 7); of IPv6 the first (RFC 4291, 2.6.1).
         AddressRange::V4(first, last) if last.to_bits() - first.to_bits() > 1 => {
             let (first, last) = (first.to_bits() + 1, last.to_bits() - 1);
@@ -61,11 +84,12 @@ fn leased(value: &DeValue<'_>) -> Result<AddressRange, String> {
 }
 
 fn few<'i, T>(
+    most: usize,
     item: impl Fn(&DeValue<'i>) -> Result<T, String>,
 ) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {
     move |value| match list(&item)(value)? {
-        items if items.len() > TOLD_MAX => {
-            Err(format!("{} entries; at most {TOLD_MAX} are allowed", items.len()))
+        items if items.len() > most => {
+            Err(format!("{} entries; at most {most} are allowed", items.len()))
         }
         items => Ok(items),
     }
@@ -137,6 +161,15 @@ mod tests {
     }
 
     #[test]
+    fn a_reserved_prefix_includes_its_first_and_last_address() {
+        let pool = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]\nreserved = [\"10.9.0.16/28\"]\ndevices_per_user = 3";
+        let config = Config::parse(&with(pool, "pool = \"p\""), Path::new("/")).unwrap();
+        let pool = config.carrying().connections[0].pool.as_ref().unwrap();
+        assert_eq!(pool.reserved[0].ends(), (0x0a09_0010, 0x0a09_001f));
+        assert_eq!(pool.devices_per_user, 3);
+    }
+
+    #[test]
     fn mistakes_are_named() {
         let good = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]";
         for (pool, connection, what) in [
@@ -150,6 +183,12 @@ mod tests {
                 "pool = \"p\"",
                 "different versions",
             ),
+            (
+                &format!("{good}\nreserved = [\"10.9.1.0/28\"]"),
+                "pool = \"p\"",
+                "not a part of this pool",
+            ),
+            (&format!("{good}\ndevices_per_user = -1"), "pool = \"p\"", "from 0 to 256"),
             (&format!("{good}\ndomains = [\"a b\"]"), "pool = \"p\"", "not a domain"),
             (&format!("{good}\nfixed = {{ ann = \"x\" }}"), "pool = \"p\"", "an address such as"),
             ("name = \"p\"\naddresses = [\"198.51.100.0/24\"]", "pool = \"p\"", "198.51.100.100"),

@@ -19,12 +19,9 @@ use holdfast_packet::Nanos;
 use crate::child::narrowed;
 use crate::codec::Contents;
 use crate::config::Connection;
-use crate::sa::{IkeSa, Phase, Task};
+use crate::probe::{Inquiry, Presence};
+use crate::sa::IkeSa;
 use crate::{Ike, IkeSpi};
-
-/// Milliseconds in which a peer must answer when somebody else asks for its address. It is asked three times
-/// meanwhile; whoever wants the address is not answered, and repeats its request.
-const ANSWER_MS: u64 = 2_000;
 
 /// What every Child SA holds for its peer alone.
 #[derive(Debug, Default)]
@@ -153,9 +150,21 @@ impl Ike {
         remote
     }
 
-    /// Whether some peer has an address for itself.
-    pub(crate) fn is_held(&self, address: IpAddr) -> bool {
-        !self.holdings.against(&AddressRange::only(address)).is_empty()
+    /// Returns the number of the last address of the widest range around `address` that a peer holds for itself.
+    pub(crate) fn held_up_to(&self, address: IpAddr) -> Option<u128> {
+        let (is_v6, (number, _)) = (address.is_ipv6(), AddressRange::only(address).ends());
+        let widths = self.holdings.networks.range((is_v6, 0)..=(is_v6, u128::MAX));
+        let ends = widths.filter_map(|((_, span), held)| {
+            let (first, _) = held.range(number.saturating_sub(*span)..=number).next_back()?;
+            Some(first.saturating_add(*span))
+        });
+        ends.max().or_else(|| (!self.holdings.of_host(address).is_empty()).then_some(number))
+    }
+
+    /// Returns the IKE SA of a peer that holds an address for itself.
+    pub(crate) fn claimant_of(&self, address: IpAddr) -> Option<&IkeSa> {
+        let children = self.holdings.against(&AddressRange::only(address));
+        self.sas.get(self.child_owners.get(children.first()?)?).map(Box::as_ref)
     }
 
     /// Whose some addresses are, if they are not this peer's: in the words of the log.
@@ -198,44 +207,31 @@ impl Ike {
         connection: &Connection,
         (wanted, since): (&[TrafficSelector], &mut Option<Nanos>),
     ) -> bool {
+        // The pool decides about the addresses of such a peer, whatever its selectors ask for.
+        if connection.pool.is_some() && sa.lease.is_empty() {
+            return false;
+        }
         let ranges = claims(connection, wanted).into_iter();
         let mine = ranges.filter(|range| self.narrower_connection(sa, connection, range).is_none());
         let holders: BTreeSet<Holder> =
             mine.flat_map(|range| self.holders(sa, connection, &range)).collect();
-        let (is_first, mut waits) = (since.is_none(), false);
+        let (mut inquiry, mut waits) = (Inquiry::patient(now, since.unwrap_or(now)), false);
         for holder in holders {
-            let begun = *since.get_or_insert(now);
-            let Some(mut other) = self.sas.remove(&holder.ike) else { continue };
-            if holder.is_outranked || other.is_silent(now, begun) {
+            *since = Some(inquiry.since);
+            let presence = match holder.is_outranked {
+                true => Presence::Gone,
+                false => self.probe(&mut inquiry, holder.ike),
+            };
+            waits |= presence == Presence::Pending;
+            if presence == Presence::Gone
+                && let Some(mut other) = self.sas.remove(&holder.ike)
+            {
                 self.withdraw_child(&mut other, holder.child);
                 self.start_next(now, &mut other);
                 self.keep(other);
-                continue;
             }
-            if other.heard_at <= begun {
-                waits = true;
-                if is_first {
-                    self.ask_whether_it_lives(now, &mut other);
-                }
-            }
-            self.put_back(other);
         }
         waits
-    }
-
-    /// Has a peer show that it lives, or repeats what it was asked already.
-    pub(crate) fn ask_whether_it_lives(&mut self, now: Nanos, sa: &mut IkeSa) {
-        match &mut sa.outstanding {
-            Some(outstanding) => {
-                // Out of turn, so it costs the peer none of its attempts: others may ask for its address ever again.
-                outstanding.attempt = outstanding.attempt.saturating_sub(1);
-                outstanding.deadline = now;
-            }
-            None => {
-                sa.tasks.insert(Task::Liveness);
-                self.start_next(now, sa);
-            }
-        }
     }
 
     /// The Child SAs that hold some addresses for another peer; none when this one holds them itself.
@@ -305,13 +301,6 @@ impl IkeSa {
         let child = self.children.get(&child);
         child.is_some_and(|child| child.parameters.mode.is_transport())
             && self.path.remote.ip() == other.path.remote.ip()
-    }
-
-    /// Whether the peer was asked at `begun` whether it lives, and has had its time to answer.
-    pub(crate) fn is_silent(&self, now: Nanos, begun: Nanos) -> bool {
-        let had_its_time = now.ms_since(begun) >= ANSWER_MS;
-        self.phase == Phase::Closing
-            || self.outstanding.is_some() && self.heard_at <= begun && had_its_time
     }
 }
 

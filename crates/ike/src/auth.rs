@@ -238,7 +238,7 @@ impl Ike {
         let account = by_server.map(|success| Account::of(now, unix_s, spi, success));
         sa.account = account.map(Box::new);
         let mut since = half_open.contested;
-        let lease = self.lease(now, &sa, &connection, (contents, &mut since));
+        let lease = self.lease(now, &sa, &connection, (contents, &mut since))?;
         let connection = match &lease {
             Ok(Leased::Given(addresses, _)) => connection.for_lease(addresses),
             _ => connection,
@@ -263,7 +263,7 @@ impl Ike {
         self.tell_reading(&connection, key);
         self.schedule(now, &mut sa);
         let nonces = Nonces { i: &nonce_i, r: &nonce_r };
-        if self.grant_lease(&mut sa, lease, contents, &mut chain) {
+        if self.grant_lease(&mut sa, lease, &mut chain) {
             self.first_child(now, &mut sa, &connection, contents, nonces, &mut chain);
         }
         self.begin_session(now, &mut sa, &mut chain);

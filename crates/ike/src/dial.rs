@@ -65,6 +65,8 @@ pub struct Double {
     pub keep: IkeSpi,
     /// The other one.
     pub close: IkeSpi,
+    /// The number of IKE SAs with this peer, these two included.
+    pub count: usize,
 }
 
 impl Ike {
@@ -118,14 +120,15 @@ impl Ike {
             return None;
         }
         let all: Vec<&IkeSa> = self.established_of(connection).collect();
-        let behind = |(place, one): (usize, &&IkeSa)| {
+        let (one, other) = all.iter().enumerate().find_map(|(place, one)| {
             let other = all.iter().skip(place + 1).find(|other| other.is_beside(one))?;
-            Some((other.local_spi, one.local_spi, (other.spis(), one.spis())))
-        };
-        let (one, other, (of_one, of_other)) = all.iter().enumerate().find_map(behind)?;
-        // Both ends see the same SPIs.
-        let (keep, close) = if of_one < of_other { (one, other) } else { (other, one) };
-        Some(Double { keep, close })
+            Some((*one, *other))
+        })?;
+        // Both ends see the same Child SAs and the same SPIs.
+        let rank = |sa: &IkeSa| (sa.children.is_empty(), sa.spis());
+        let (keep, close) = if rank(one) < rank(other) { (one, other) } else { (other, one) };
+        let count = all.iter().filter(|sa| sa.is_beside(keep)).count();
+        Some(Double { keep: keep.local_spi, close: close.local_spi, count })
     }
 
     /// Whether the peer of an IKE SA has said anything there since a moment.
@@ -142,10 +145,18 @@ impl Ike {
 
     /// Every IKE SA of this peer and connection.
     pub(crate) fn of_peer(&self, identity: &Identity, connection: &Connection) -> Vec<IkeSpi> {
+        self.sas_of_peer(identity, connection).map(|sa| sa.local_spi).collect()
+    }
+
+    pub(crate) fn sas_of_peer(
+        &self,
+        identity: &Identity,
+        connection: &Connection,
+    ) -> impl Iterator<Item = &IkeSa> {
         let mark = mark_of(identity, &connection.name);
         let marked = self.by_peer.range((mark, IkeSpi(0))..=(mark, IkeSpi(u64::MAX)));
-        let sas = marked.filter_map(|(_, spi)| self.sas.get(spi));
-        sas.filter(|sa| sa.belongs_to(identity, connection)).map(|sa| sa.local_spi).collect()
+        let sas = marked.filter_map(|(_, spi)| self.sas.get(spi).map(Box::as_ref));
+        sas.filter(move |sa| sa.belongs_to(identity, connection))
     }
 
     /// A peer has proved itself on a new IKE SA of ours: others on which it does not answer it has forgotten.

@@ -75,6 +75,7 @@ mod nat;
 mod offers;
 mod pairs;
 mod per_worker;
+mod probe;
 mod protect;
 mod ready;
 mod refused;

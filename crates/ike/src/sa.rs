@@ -19,6 +19,7 @@ use crate::fragment::Reassembly;
 use crate::keys::IkeKeys;
 use crate::nat::Nat;
 use crate::pairs::Opening;
+use crate::probe::Probe;
 use crate::protect::DirectionKeys;
 use crate::ready::KEEPALIVE;
 use crate::sync::{MessageIdSync, SyncSupport};
@@ -299,6 +300,8 @@ pub(crate) struct IkeSa {
     pub(crate) left: Option<Box<(Nanos, Path)>>,
     /// When the peer last said anything here.
     pub(crate) heard_at: Nanos,
+    /// The latest probe on behalf of another peer that needs its address. Not part of the record.
+    pub(crate) probe: Option<Probe>,
     /// The Message ID of a request that waits until those answer who have what it asks for, and since when.
     pub(crate) contested: Option<(u32, Nanos)>,
     pub(crate) request_fragments: Option<Box<Reassembly>>,
@@ -366,6 +369,7 @@ impl IkeSa {
             keepalive_at: None,
             left: None,
             heard_at: Nanos::ZERO,
+            probe: None,
             contested: None,
             request_fragments: None,
             response_fragments: None,

@@ -3,6 +3,7 @@
 //! Only the owner dials. What its predecessor began and committed IKE carries on; the rest is begun anew once all IKE
 //! SAs of the records are loaded, so that nobody begins what stands already.
 
+mod double;
 mod line;
 
 use crate::event::MemberEvent;
@@ -10,7 +11,8 @@ use crate::limits;
 use crate::member::Member;
 use crate::operator::{OperatorReply, RefusedKind};
 use crate::sas::renewals::mix;
-use holdfast_ike::{Connection, Double, Refusal, Start};
+use double::Action;
+use holdfast_ike::{Connection, Refusal, Start};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use holdfast_packet::Nanos;
 pub use line::DialState;
@@ -45,8 +47,6 @@ struct Waiting {
 #[derive(Debug, Default)]
 pub(crate) struct Dialling {
     lines: BTreeMap<String, Line>,
-    /// Two IKE SAs of one connection where one is enough, and since when.
-    doubles: BTreeMap<String, (Double, Nanos)>,
     waiting: Vec<Waiting>,
     /// When the connections are looked at next.
     due: Nanos,
@@ -113,7 +113,6 @@ impl Member {
     /// This member owns from now on, and knows nothing yet of what stands.
     pub(crate) fn begin_dialling(&mut self, now: Nanos) {
         self.dialling.lines.clear();
-        self.dialling.doubles.clear();
         self.dialling.follow(now, self.config.connections());
     }
 
@@ -143,8 +142,8 @@ impl Member {
                 begun += 1;
                 self.begin_connection(now, name, line);
             }
+            self.settle_double(now, name, line);
             if let Some(ike) = seen.ike {
-                self.settle_double(now, name);
                 if line.completes(now, seen) {
                     // One that is being replaced has an heir by the next look.
                     drop(self.ike.complete(now, ike));
@@ -176,30 +175,31 @@ impl Member {
     }
 
     /// Where both ends dialled at one time, the same IKE SA stays at both, once its peer has shown that it has it.
-    fn settle_double(&mut self, now: Nanos, name: &str) {
-        let Some(double) = self.ike.double(name) else {
-            self.dialling.doubles.remove(name);
-            return;
-        };
-        let known = self.dialling.doubles.get(name).filter(|(known, _)| *known == double);
-        let Some((_, since)) = known.copied() else {
-            self.dialling.doubles.insert(name.to_owned(), (double, now));
-            for ike in [double.keep, double.close] {
-                // One that is busy is being asked something already.
-                drop(self.ike.check_liveness(now, ike));
+    fn settle_double(&mut self, now: Nanos, name: &str, line: &mut Line) {
+        let has_answered = |ike, since| self.ike.has_heard_since(ike, since);
+        match line.doubles.look(now, self.ike.double(name), has_answered) {
+            Some(Action::CheckLiveness(both)) => {
+                for ike in both {
+                    // An IKE SA that is busy already has a request outstanding.
+                    drop(self.ike.check_liveness(now, ike));
+                }
             }
-            return;
-        };
-        let lasted_ms = now.ms_since(since);
-        let is_there = |ike| self.ike.has_heard_since(ike, since);
-        let superfluous = match () {
-            () if lasted_ms < limits::DOUBLE_MS => None,
-            () if is_there(double.keep) => Some(double.close),
-            () if lasted_ms >= 2 * limits::DOUBLE_MS && is_there(double.close) => Some(double.keep),
-            () => None,
-        };
-        if let Some(ike) = superfluous {
-            drop(self.ike.delete_ike(now, ike));
+            Some(Action::Close(ike)) => drop(self.ike.delete_ike(now, ike)),
+            None => {}
+        }
+    }
+
+    /// Reports the connections that keep duplicate IKE SAs.
+    pub(crate) fn dialling_problems(&self, add: &mut impl FnMut(String, &str)) {
+        for (name, line) in self.dialling.lines.iter().filter(|_| self.is_owner()) {
+            if let Some(count) = line.doubles.kept() {
+                add(
+                    format!(
+                        "connection {name} keeps {count} IKE SAs, because its peer initiates again whenever one is closed"
+                    ),
+                    "traffic is not affected; to have one IKE SA, stop the peer from initiating after a Delete (strongSwan: close_action) and close one with `holdfast sa close`",
+                );
+            }
         }
     }
 

@@ -205,6 +205,8 @@ impl Member {
             self.sas.load_ike_anew(self.replica.state());
             self.event(MemberEvent::IkeReloaded);
         }
+        // A login that waits for the last SAs to be loaded goes on without another datagram.
+        self.ike.set_partial(!self.ike_is_complete());
         self.take_steps(Source::UNVERIFIED);
         while !self.exchanges.outbox.is_full()
             && let Some(job) = self.ike.poll_job()

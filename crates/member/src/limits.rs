@@ -468,6 +468,12 @@ pub const DIAL_STEADY_MS: u64 = 10_000;
 /// Two IKE SAs with one peer stay side by side for so long: one that authenticates anew closes the old one itself.
 pub const DOUBLE_MS: u64 = 5_000;
 
+/// The number of times that a peer may replace a duplicate IKE SA that was closed here, before both IKE SAs are kept.
+pub const DOUBLE_ROUNDS_MAX: u32 = 2;
+
+/// The time without duplicate IKE SAs after which these rounds are forgotten. Some peers wait minutes to initiate again.
+pub const DOUBLE_MEMORY_MS: u64 = 600_000;
+
 /// An operator who starts a connection waits no longer for what comes of it; its attempt may go on.
 pub const DIAL_PATIENCE_MS: u64 = 20_000;
 

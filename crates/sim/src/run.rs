@@ -283,7 +283,7 @@ impl<'a> Run<'a> {
         }
         if self.plan.loses_history() && self.is_well() {
             // A member that was restarted just now still has the lost history. The verdict compares the states.
-            self.world.run_until(LIVENESS_MS, states_agree);
+            let _ = self.world.run_until(LIVENESS_MS, states_agree);
         }
         if self.plan.setup.shared_settings
             && self.is_well()

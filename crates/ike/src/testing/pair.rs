@@ -13,6 +13,15 @@ use crate::testing::certificates::UNIX_S;
 use crate::testing::{Client, ClientConfig};
 use crate::{Change, Datagram, Ike, IkeConfig, IkeSpi};
 
+/// Milliseconds within which a login succeeds on a network without loss, unless a test sets [`Pair::login_ms`].
+const LOGIN_MS: u64 = 3_000;
+/// Milliseconds within which a login is refused on such a network. Android waits no longer for an answer.
+const REFUSAL_MS: u64 = 15_000;
+/// Milliseconds within which every wait ends. Both ends give up on a request sooner.
+const WAIT_MS: u64 = 300_000;
+/// The number of steps within which every wait ends, also if virtual time stands still.
+const WAIT_STEPS: u32 = 100_000;
+
 /// What the network does to datagrams.
 #[derive(Clone, Copy, Debug)]
 pub struct Network {
@@ -104,6 +113,10 @@ pub struct Pair {
     pub committed: Committed,
     /// Every datagram that was sent, with `true` for those of the gateway.
     pub sent: Vec<(bool, Datagram)>,
+    /// Milliseconds within which a login must succeed if the network loses nothing.
+    pub login_ms: u64,
+    /// The start of the present series of [steps](Self::step), and their number.
+    waiting: Option<(Nanos, u32)>,
     config: IkeConfig,
     client_address: IpAddr,
     under_way: BTreeMap<(Nanos, u64), (End, Datagram)>,
@@ -134,6 +147,8 @@ impl Pair {
             network: Network::GOOD,
             committed: Committed::default(),
             sent: Vec::new(),
+            login_ms: LOGIN_MS,
+            waiting: None,
             config,
             under_way: BTreeMap::new(),
             number: 0,
@@ -146,36 +161,76 @@ impl Pair {
         self.client_address = address.into();
     }
 
-    /// Connects and runs until the handshake is over.
+    /// Connects, and returns whether the handshake succeeded.
+    ///
+    /// # Panics
+    /// If the handshake takes too long; see [`login_ms`](Self::login_ms).
     pub fn connect(&mut self) -> bool {
         self.client.connect(self.now);
-        self.connect_on()
+        self.finish_handshake(self.now)
     }
 
-    /// Runs until a handshake under way is over.
+    /// Finishes a handshake that is under way, and returns whether it succeeded.
+    ///
+    /// # Panics
+    /// If the handshake takes too long after the client's next retransmission: its last request may have been lost.
     pub fn connect_on(&mut self) -> bool {
-        for _ in 0..10_000 {
+        let retransmission = self.client.poll_timeout().filter(|_| !self.is_handshake_over());
+        self.finish_handshake(retransmission.unwrap_or(self.now))
+    }
+
+    fn finish_handshake(&mut self, start: Nanos) -> bool {
+        self.waiting = None;
+        self.collect();
+        while !self.is_handshake_over() {
             self.step();
-            if self.client.established() || self.client.failure().is_some() {
-                break;
-            }
         }
+        let limit_ms = match self.client.failure() {
+            _ if self.network.loss_percent > 0 => WAIT_MS,
+            None => self.login_ms,
+            // The client gave up because it got no answer.
+            Some(0) => WAIT_MS,
+            Some(_) => self.login_ms.max(REFUSAL_MS),
+        };
+        let ms = self.now.ms_since(start);
+        assert!(ms <= limit_ms, "the handshake took {ms} ms; `Pair::login_ms` allows {limit_ms}");
         self.client.established()
+    }
+
+    fn is_handshake_over(&self) -> bool {
+        self.client.established() || self.client.failure().is_some()
     }
 
     /// Runs for `ms` of virtual time.
     pub fn run_ms(&mut self, ms: u64) {
         let end = self.now.plus_ms(ms);
+        self.waiting = None;
         self.collect();
         while self.next_event().is_some_and(|at| at <= end) {
-            self.step();
+            self.advance();
         }
         self.now = end;
         self.work();
     }
 
     /// Jumps to the next event and does everything that is due.
+    ///
+    /// # Panics
+    /// If a series of steps lasts longer than any exchange can, so that every loop that waits for something is bounded.
     pub fn step(&mut self) {
+        let (start, steps) = self.waiting.unwrap_or((self.now, 0));
+        let ms = self.now.ms_since(start);
+        assert!(ms <= WAIT_MS && steps < WAIT_STEPS, "still waiting after {ms} ms, {steps} steps");
+        self.waiting = Some((start, steps + 1));
+        self.advance();
+    }
+
+    /// Runs through a fixed number of events, however far apart they are.
+    pub fn run_events(&mut self, count: u64) {
+        (0..count).for_each(|_| self.advance());
+    }
+
+    fn advance(&mut self) {
         self.collect();
         if let Some(at) = self.next_event() {
             self.now = self.now.max(at);

@@ -1,35 +1,16 @@
 //! Several peers of one gateway, who ask for each other's inner addresses.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 
 use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::{Selectors, Spi, TrafficSelector};
-use holdfast_packet::Nanos;
 
-use super::{GATEWAY, client, config};
+use super::crowd::{Crowd, outer};
+use super::{client, config};
 use crate::algorithm::ChildSuite;
 use crate::codec::{Chain, Notify, NotifyType};
-use crate::testing::{Client, ClientConfig, Committed};
-use crate::{Connection, Datagram, Identity, Ike, IkeConfig, Refusal, Remark, Unique};
-
-const LATENCY_MS: u64 = 10;
-
-/// A gateway and its peers, by their outer addresses.
-struct Crowd {
-    config: IkeConfig,
-    gateway: Ike,
-    peers: BTreeMap<IpAddr, Client>,
-    committed: Committed,
-    now: Nanos,
-    /// Due datagrams, and the peer each is for; without one, the gateway's.
-    under_way: VecDeque<(Nanos, Option<IpAddr>, Datagram)>,
-    remarks: Vec<Remark>,
-}
-
-const fn outer(n: u8) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(198, 51, 100, n))
-}
+use crate::testing::ClientConfig;
+use crate::{Connection, Identity, Refusal, Remark, Unique};
 
 const fn inner(n: u8) -> TrafficSelector {
     TrafficSelector::host(Ipv4Addr::new(10, 77, 0, n))
@@ -50,112 +31,6 @@ fn peer(n: u8, asks_for: TrafficSelector) -> ClientConfig {
 }
 
 impl Crowd {
-    fn new(config: IkeConfig) -> Self {
-        Self {
-            gateway: Ike::new(config.clone(), [1; 32]),
-            config,
-            peers: BTreeMap::new(),
-            committed: Committed::default(),
-            now: Nanos::from_ms(1),
-            under_way: VecDeque::new(),
-            remarks: Vec::new(),
-        }
-    }
-
-    /// Has a peer connect, and gives what is behind it by the Child SA it got.
-    fn connect(&mut self, peer: ClientConfig) -> Vec<TrafficSelector> {
-        let (address, seed) = (peer.address, [self.now.ms() as u8; 32]);
-        let mut client = Client::new(peer, seed);
-        client.connect(self.now);
-        self.peers.insert(address, client);
-        self.run_ms(10_000);
-        assert!(self.peers[&address].established(), "{:?}", self.peers[&address].failure());
-        self.held_by(address)
-    }
-
-    fn held_by(&self, address: IpAddr) -> Vec<TrafficSelector> {
-        let children = self.peers[&address].children();
-        children.flat_map(|child| child.selectors.local.clone()).collect()
-    }
-
-    /// What the gateway has committed for whoever is at an address.
-    fn committed_for(&self, address: IpAddr) -> Vec<TrafficSelector> {
-        let children = self.committed.children.values().map(|(_, child)| child);
-        let theirs = children.filter(|child| child.remote == address);
-        theirs.flat_map(|child| child.selectors.remote.clone()).collect()
-    }
-
-    fn run_ms(&mut self, ms: u64) {
-        let end = self.now.plus_ms(ms);
-        self.collect();
-        while self.now < end {
-            let arrival = self.under_way.front().map(|(at, ..)| *at);
-            let peers = self.peers.values().filter_map(Client::poll_timeout);
-            let next = peers.chain(arrival).chain(self.gateway.poll_timeout()).min();
-            self.now = next.unwrap_or(end).clamp(self.now, end);
-            while let Some((_, to, datagram)) =
-                self.under_way.pop_front_if(|(at, ..)| *at <= self.now)
-            {
-                match to {
-                    None => self.gateway.handle_datagram(self.now, &datagram),
-                    Some(to) => {
-                        if let Some(peer) = self.peers.get_mut(&to) {
-                            peer.handle_datagram(self.now, &datagram);
-                        }
-                    }
-                }
-            }
-            self.gateway.handle_timeout(self.now);
-            self.peers.values_mut().for_each(|peer| peer.handle_timeout(self.now));
-            self.collect();
-        }
-    }
-
-    fn collect(&mut self) {
-        let at = self.now.plus_ms(LATENCY_MS);
-        while let Some(Datagram { local_port, remote, payload, .. }) = self.next_sent() {
-            let back = SocketAddr::new(GATEWAY.into(), local_port);
-            let seen = Datagram { local: None, local_port: remote.port(), remote: back, payload };
-            self.under_way.push_back((at, Some(remote.ip()), seen));
-        }
-        for (address, peer) in &mut self.peers {
-            while let Some(ready) = peer.poll_ready() {
-                for Datagram { local_port, remote, payload, .. } in ready.datagrams {
-                    let from = SocketAddr::new(*address, local_port);
-                    let seen =
-                        Datagram { local: None, local_port: remote.port(), remote: from, payload };
-                    self.under_way.push_back((at, None, seen));
-                }
-            }
-        }
-        self.remarks.extend(std::iter::from_fn(|| self.gateway.poll_remark()));
-    }
-
-    fn next_sent(&mut self) -> Option<Datagram> {
-        loop {
-            let mut ready = self.gateway.poll_ready()?;
-            self.committed.apply(&ready.changes);
-            ready.datagrams.retain(|datagram| !datagram.is_keepalive());
-            if let Some(first) = ready.datagrams.pop() {
-                for Datagram { local_port, remote, payload, .. } in ready.datagrams {
-                    let back = SocketAddr::new(GATEWAY.into(), local_port);
-                    let seen =
-                        Datagram { local: None, local_port: remote.port(), remote: back, payload };
-                    let at = self.now.plus_ms(LATENCY_MS);
-                    self.under_way.push_back((at, Some(remote.ip()), seen));
-                }
-                return Some(first);
-            }
-        }
-    }
-
-    /// Another gateway goes on with what was committed.
-    fn take_over(&mut self) {
-        self.gateway = Ike::new(self.config.clone(), [self.now.ms() as u8 ^ 0x55; 32]);
-        let records = self.committed.ike_sas.iter().map(|(spi, state)| (*spi, state.as_bytes()));
-        assert!(self.gateway.restore(self.now, records).is_empty());
-    }
-
     /// Has a peer ask for one more Child SA, or for one in place of that it has.
     fn ask(&mut self, address: IpAddr, wanted: TrafficSelector, rekeys: bool) {
         self.ask_all(address, vec![wanted], rekeys);

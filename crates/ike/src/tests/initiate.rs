@@ -112,9 +112,7 @@ fn takeovers_at_every_moment_end_with_one_ike_sa() {
             let old = pair.gateway.sas().map(|sa| sa.spi).next().unwrap();
             // Busy is fine.
             drop(pair.gateway.reestablish(pair.now, old));
-            for _ in 0..(seed * 7 + round) % 13 {
-                pair.step();
-            }
+            pair.run_events((seed * 7 + round) % 13);
             pair.take_over();
             pair.run_ms(400);
         }

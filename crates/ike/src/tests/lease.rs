@@ -15,7 +15,7 @@ const ANY_V4: [u8; 12] = [1, 0, 0, 0, 0, 1, 0, 0, 0, 3, 0, 0];
 const PHONE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 20);
 const TABLET: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 30);
 
-fn pool() -> AddressPool {
+pub(super) fn pool() -> AddressPool {
     AddressPool {
         name: "phones".to_owned(),
         ranges: vec![AddressRange::V4([10, 9, 0, 1].into(), [10, 9, 0, 100].into())],
@@ -24,7 +24,7 @@ fn pool() -> AddressPool {
     }
 }
 
-fn leasing(pool: AddressPool) -> IkeConfig {
+pub(super) fn leasing(pool: AddressPool) -> IkeConfig {
     let mut config = config();
     let connection = &mut config.connections[0];
     connection.remote_ts = pool.selectors();
@@ -34,7 +34,7 @@ fn leasing(pool: AddressPool) -> IkeConfig {
 }
 
 /// As phones do: everything goes into the tunnel.
-fn device(address: Ipv4Addr) -> ClientConfig {
+pub(super) fn device(address: Ipv4Addr) -> ClientConfig {
     let everything = vec![TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)];
     ClientConfig {
         address: address.into(),
@@ -112,12 +112,12 @@ fn devices_of_one_user_have_an_address_each() {
     let child = the_child(&pair);
     come_with(&mut pair, device(TABLET));
     pair.client.connect(pair.now);
-    while !pair.client.established() {
+    for _ in 0..10 {
         // The phone sends all the time.
         pair.gateway.alive(pair.now, child);
         pair.run_ms(20);
     }
-    pair.run_ms(100);
+    assert!(pair.client.established());
     let leases = leases(&pair);
     let peers: Vec<IpAddr> = leases.iter().map(|(peer, _)| *peer).collect();
     assert!(peers.contains(&PHONE.into()) && peers.contains(&TABLET.into()), "{leases:?}");
@@ -162,8 +162,12 @@ fn without_an_address_there_is_no_child_sa() {
     let mut full = connected(one, device(PHONE), 1008);
     let mut other = device(TABLET);
     other.identity = "other@example.org".parse().unwrap();
+    let child = the_child(&full);
     come_with(&mut full, other);
-    assert!(full.connect(), "the IKE SA stands");
+    full.client.connect(full.now);
+    full.run_ms(500);
+    full.gateway.alive(full.now, child);
+    assert!(full.connect_on(), "the IKE SA stands");
     assert_eq!(full.gateway.counters().refused(Refusal::PoolExhausted), 1);
     assert_eq!(full.client.children().count(), 0);
     let silent = ClientConfig { configuration: Vec::new(), ..device(PHONE) };

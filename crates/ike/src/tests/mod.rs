@@ -2,11 +2,14 @@
 
 mod addresses;
 mod admission;
+mod assigned;
 mod behind;
 mod certificates;
 mod clients;
 mod collisions;
 mod commons;
+mod crowd;
+mod devices;
 mod dial;
 mod disown;
 mod eap;

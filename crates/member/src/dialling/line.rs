@@ -9,6 +9,7 @@
 //!      '--- gone: at once, or as after a failure when it did not stand for long -------------'
 //! ```
 
+use super::double::Doubles;
 use crate::limits;
 use crate::sas::renewals::mix;
 use holdfast_ike::{Connection, ConnectionState, Refusal, Start};
@@ -50,6 +51,10 @@ pub(super) struct Line {
     completed: Option<(Nanos, u32)>,
     /// Since when its IKE SA has no Child SA.
     bare_since: Option<Nanos>,
+    /// The number of IKE SAs without a Child SA that were closed since the connection last worked, and when the last
+    /// one was.
+    bare_closed: (u32, Nanos),
+    pub(super) doubles: Doubles,
     /// Spreads the attempts.
     seed: u64,
 }
@@ -67,6 +72,8 @@ impl Line {
             refusal: None,
             completed: None,
             bare_since: None,
+            bare_closed: (0, now),
+            doubles: Doubles::default(),
             seed,
         })
     }
@@ -78,7 +85,7 @@ impl Line {
             DialState::Down { .. } => self.state,
             state => state,
         };
-        Self { state, ordered: before.ordered, ..self }
+        Self { state, ordered: before.ordered, doubles: before.doubles.clone(), ..self }
     }
 
     /// How it is.
@@ -142,7 +149,7 @@ impl Line {
             (self.ordered, self.refusal) = (0, None);
             return false;
         }
-        self.completed = None;
+        (self.completed, self.bare_since) = (None, None);
         if seen.is_begun {
             if !matches!(self.state, DialState::Dialling { .. }) {
                 self.state = DialState::Dialling { since: now };
@@ -172,13 +179,25 @@ impl Line {
         completes
     }
 
-    /// Whether the IKE SA of a connection that is to be up has been without a Child SA for a while: the peer has ended
-    /// it.
+    /// Returns whether to close the IKE SA of a connection that is to be up, because it has had no Child SA for a while.
+    /// The while doubles each time, because some peers answer every Delete with another such IKE SA.
     pub(super) fn is_bare_for_long(&mut self, now: Nanos, seen: ConnectionState) -> bool {
-        let is_bare = self.start == Start::Now && !seen.has_child;
+        let (closed, closed_at) = self.bare_closed;
         let since = self.bare_since.take().unwrap_or(now);
-        self.bare_since = is_bare.then_some(since);
-        is_bare && now.ms_since(since) >= limits::DIAL_LOOK_MS
+        if self.start != Start::Now || seen.has_child {
+            if now.ms_since(closed_at) >= limits::DIAL_STEADY_MS {
+                self.bare_closed = (0, now);
+            }
+            return false;
+        }
+        let patience_ms = (limits::DIAL_LOOK_MS << closed.min(16)).min(limits::REDIAL_MS_MAX);
+        let is_over = now.ms_since(since) >= patience_ms;
+        if is_over {
+            self.bare_closed = (closed.saturating_add(1), now);
+        } else {
+            self.bare_since = Some(since);
+        }
+        is_over
     }
 
     /// Whether what the peer does not want is news.
@@ -294,6 +313,17 @@ mod tests {
         let soon = long.plus_ms(50);
         assert!(!line.look(soon, NOTHING), "the peer takes it and ends it: not in a loop");
         assert!(line.due().is_some_and(|due| due > soon && due <= soon.plus_ms(1_000)));
+    }
+
+    #[test]
+    fn ike_sas_without_a_child_sa_are_closed_more_and_more_rarely() {
+        let mut line = line(Start::Now, 1);
+        let bare = ConnectionState { has_child: false, ..UP };
+        let closed = (0..200).filter(|s| line.is_bare_for_long(Nanos::from_secs(*s), bare));
+        assert_eq!(closed.collect::<Vec<_>>(), [1, 4, 9, 18, 35, 68, 129, 190]);
+        assert!(!line.is_bare_for_long(Nanos::from_secs(200), UP));
+        assert!(!line.is_bare_for_long(Nanos::from_secs(201), bare));
+        assert!(line.is_bare_for_long(Nanos::from_secs(202), bare), "the connection worked");
     }
 
     #[test]

@@ -269,6 +269,7 @@ impl Member {
         }
         self.certificate_problems(now, &mut add);
         self.renewal_problems(&mut add);
+        self.dialling_problems(&mut add);
         problems
     }
 

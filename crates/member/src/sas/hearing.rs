@@ -5,7 +5,8 @@
 //!                                                              '--> as much: IKE asks the peer
 //! ```
 //!
-//! Only accepted packets count: authentic, and newer than what was accepted before.
+//! Only accepted packets count: authentic, and newer than what was accepted before. A count does not say when the
+//! packets arrived, so IKE also learns the time of the previous count.
 
 use crate::limits;
 use crate::member::Member;
@@ -18,17 +19,19 @@ use std::collections::BTreeMap;
 /// Names the question to the workers; those of operators count from below.
 pub(crate) const QUESTION: u64 = u64::MAX;
 
-/// Packets that SAs had accepted when they were last asked.
+/// The number of packets that each SA had accepted when its worker last reported, and the time of that report.
 #[derive(Debug, Default)]
 pub(crate) struct Hearing {
-    accepted: BTreeMap<Spi, u64>,
+    accepted: BTreeMap<Spi, (u64, Nanos)>,
 }
 
 impl Hearing {
-    /// Whether an SA has accepted packets since the last question. One that is new to its worker counts anew.
-    fn hears(&mut self, info: &SaInfo) -> bool {
+    /// Returns the time of the previous report, if an SA has accepted packets since then. An SA that is new to its
+    /// worker counts from zero again.
+    fn hears(&mut self, now: Nanos, info: &SaInfo) -> Option<Nanos> {
         let packets = info.inbound_packets;
-        self.accepted.insert(info.id, packets).unwrap_or(0) != packets && packets > 0
+        let (before, since) = self.accepted.insert(info.id, (packets, now)).unwrap_or_default();
+        (before != packets && packets > 0).then_some(since)
     }
 
     /// The SA is gone.
@@ -56,8 +59,8 @@ impl Member {
     /// A worker has told what some SAs accepted.
     pub(crate) fn on_heard(&mut self, now: Nanos, sas: &[SaInfo]) {
         for info in sas {
-            if self.sas.hearing.hears(info) {
-                self.ike.alive(now, info.id);
+            if let Some(since) = self.sas.hearing.hears(now, info) {
+                self.ike.alive_since(now, info.id, since);
             }
         }
     }
@@ -71,8 +74,9 @@ mod tests {
     fn a_peer_is_heard_when_more_was_accepted_than_last_time() {
         let mut hearing = Hearing::default();
         let spi = Spi::new(0x1000).unwrap();
-        let mut hears =
-            |inbound_packets| hearing.hears(&SaInfo { inbound_packets, ..SaInfo::of(spi) });
+        let mut hears = |inbound_packets| {
+            hearing.hears(Nanos::ZERO, &SaInfo { inbound_packets, ..SaInfo::of(spi) }).is_some()
+        };
         assert!(!hears(0));
         assert!(hears(3) && !hears(3) && hears(4));
         assert!(!hears(0) && hears(1), "its worker has it anew");

@@ -294,6 +294,7 @@ impl World {
     }
 
     /// Lets time pass until `wanted` is true, for `limit_ms` at most; returns the time it took.
+    #[must_use = "`None` means that the time ran out"]
     pub fn run_until(
         &mut self,
         limit_ms: u64,

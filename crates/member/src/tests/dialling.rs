@@ -252,3 +252,43 @@ fn a_peer_with_a_child_sa_for_each_of_120_subnets_keeps_them_through_a_takeover(
     assert_eq!((peer.refused().len(), peer.calls()), (0, u64::from(SUBNETS)), "{peer:?}");
     assert_lawful(&mut world);
 }
+
+/// Runs with a peer that initiates whenever it has fewer than two IKE SAs. Returns how many IKE SAs were established.
+fn run_with_insistent_peer(world: &mut World, seconds: u64) -> u64 {
+    let established =
+        |world: &World| world.node(owner(world)).unwrap().member().ike_counters().established;
+    let before = established(world);
+    for _ in 0..2 * seconds {
+        let now = world.now();
+        if world.peers_mut()[0].ike_sas() < 2 {
+            world.peers_mut()[0].dial(now);
+        }
+        world.run_for_ms(500);
+    }
+    established(world) - before
+}
+
+#[test]
+fn both_ike_sas_stay_if_the_peer_initiates_after_every_delete_also_after_a_takeover() {
+    let mut world = up(dials(Start::Now));
+    // The peer has the first IKE SA a moment before the owner counts it.
+    world.run_for_ms(100);
+    let is_reported = |world: &mut World| {
+        let member = owner(world);
+        problems(world, member).iter().any(|(what, _)| what.contains("site0 keeps 2 IKE SAs"))
+    };
+    for established in [3, 2] {
+        assert_eq!(run_with_insistent_peer(&mut world, 24), established);
+        assert!(is_reported(&mut world));
+        if established == 3 {
+            let first = owner(&world);
+            world.kill(first);
+            takeover_done(&mut world, first);
+        }
+    }
+    let now = world.now();
+    world.peers_mut()[0].delete_ike(now);
+    world.run_for_ms(2 * limits::DIAL_LOOK_MS);
+    assert!(!is_reported(&mut world));
+    assert_one_tunnel(&mut world);
+}

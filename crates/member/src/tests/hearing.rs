@@ -24,3 +24,28 @@ fn a_peer_whose_packets_arrive_is_not_asked_whether_it_lives() {
     assert!(exchanges(&world) != before, "it is silent, and asked");
     assert_lawful(&mut world);
 }
+
+/// The second peer asks for the inner address of the first one, which has sent packets and then becomes `deaf` or
+/// `silent`. Returns whether the second peer has a Child SA after 3 s.
+fn gets_the_address(deaf: bool, silent: bool) -> bool {
+    let mut world = world(Setup { peers: 2, ..Setup::default() });
+    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+    let now = world.now();
+    world.peers_mut()[0].connect(now);
+    world.peers_mut()[0].set_traffic(now, Some(100_000));
+    world.run_until(PATIENCE_MS, |world| world.peers()[0].answers() > 0).expect("an answer");
+    world.peers_mut()[0].set_deaf(deaf);
+    world.peers_mut()[0].set_silent(silent);
+    let now = world.now();
+    world.peers_mut()[1].ask_for(holdfast_ipsec::TrafficSelector::host([10, 77, 0, 10].into()));
+    world.peers_mut()[1].connect(now);
+    world.run_for_ms(3_000);
+    assert_eq!(world.peers_mut()[1].ike_sas(), 1, "the login has ended");
+    world.peers()[1].is_connected()
+}
+
+#[test]
+fn only_packets_that_arrive_during_a_probe_defend_an_address() {
+    assert!(gets_the_address(false, true), "old packets are not a sign of life");
+    assert!(!gets_the_address(true, false), "a holder that sends ESP need not answer");
+}

@@ -118,7 +118,9 @@ fn nothing_replayed_passes_not_even_at_a_successor() {
     world.run_for_ms(100);
     let first = owner(&world);
     world.kill(first);
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first));
+    world
+        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .expect("a new owner");
     for after_ms in [0, 1, 20, 100, 1_000] {
         world.run_for_ms(after_ms);
         world.replay_everything();

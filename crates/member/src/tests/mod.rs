@@ -92,6 +92,12 @@ fn connect(mut world: World) -> World {
     world
 }
 
+/// Returns the next deadline of a member that a test drives by hand from second 1 on, and bounds the test's waits.
+fn next_moment(member: &crate::Member, now: holdfast_packet::Nanos) -> holdfast_packet::Nanos {
+    assert!(now.ms() < 6 * PATIENCE_MS, "the test still waits at {now:?}");
+    member.next_deadline().unwrap().max(now)
+}
+
 fn owner(world: &World) -> MemberId {
     world.owner().expect("an owner")
 }

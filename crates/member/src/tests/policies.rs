@@ -13,7 +13,9 @@ fn paused_takeover(setup: Setup) -> (World, MemberId) {
     world.run_for_ms(100);
     let first = owner(&world);
     world.kill(first);
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first));
+    world
+        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .expect("a new owner");
     world.run_for_ms(5);
     (world, first)
 }

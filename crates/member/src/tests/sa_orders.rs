@@ -187,7 +187,7 @@ fn go_on(member: &mut Member, now: &mut Nanos) -> Option<OperatorReply> {
     match persisted {
         Some(number) => member.handle(*now, Input::Persisted(number)),
         None => {
-            *now = member.next_deadline().unwrap().max(*now);
+            *now = next_moment(member, *now);
             member.handle_timeout(*now);
         }
     }

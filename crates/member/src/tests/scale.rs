@@ -223,7 +223,7 @@ fn a_takeover_installs_every_sa_once_and_in_slices() {
             member.handle(now, Input::Persisted(number));
             continue;
         }
-        now = member.next_deadline().unwrap().max(now);
+        now = next_moment(&member, now);
         assert!(now < Nanos::from_secs(2), "{} installed", installed.len());
         member.handle_timeout(now);
     }
@@ -240,7 +240,7 @@ fn new_owner(now: &mut Nanos) -> Member {
             assert!(!matches!(command, WorkerCommand::Serve), "nothing to serve yet");
         }
         if member.ownership.owner().is_none() {
-            *now = member.next_deadline().unwrap().max(*now);
+            *now = next_moment(&member, *now);
             member.handle_timeout(*now);
         }
     }
@@ -330,7 +330,7 @@ fn workers_serve_after_the_lease_also_without_any_sa() {
                 _ => {}
             }
         }
-        now = member.next_deadline().unwrap().max(now);
+        now = next_moment(&member, now);
         member.handle_timeout(now);
     }
     assert_eq!(served, 2);
@@ -483,7 +483,7 @@ fn log_and_queues_of_a_hundred_thousand_sas_under_load_stay_within_their_bounds(
     let (mut log, mut asked) = (LogSize::default(), BTreeSet::new());
     let mut step = |member: &mut Member, asked: &mut BTreeSet<Spi>| {
         serve(member, now, &mut log, asked);
-        now = member.next_deadline().unwrap().max(now);
+        now = next_moment(member, now);
         member.handle_timeout(now);
         now
     };

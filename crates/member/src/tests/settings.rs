@@ -183,9 +183,8 @@ fn a_successor_cuts_off_a_user_whom_the_dead_owner_had_not_removed_yet() {
         let (first, standbys) = (owner(&world), others(&world));
         world.ask(first, OperatorRequest::ChangeSettings(Box::new(edit("user.user0", None))));
         // The owner dies in the step in which it uses the revision, before its deletion is replicated.
-        while world.node(first).unwrap().member().settings.used() < 2 {
-            world.step();
-        }
+        let is_used = |world: &World| world.node(first).unwrap().member().settings.used() >= 2;
+        world.run_until(PATIENCE_MS, is_used).expect("the revision in use");
         for standby in &standbys {
             world.cut(first, *standby);
         }

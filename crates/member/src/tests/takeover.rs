@@ -106,7 +106,9 @@ fn a_flow_that_paused_is_rekeyed_within_a_round_trip() {
     world.run_for_ms(100);
     let (first, sa) = (owner(&world), world.peers()[0].sending());
     world.kill(first);
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first));
+    world
+        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .expect("a new owner");
     world.run_for_ms(50);
 
     // One packet at a time, as after a retransmission timer: its number is ambiguous.
@@ -273,15 +275,20 @@ fn a_renewal_survives_the_new_owner() {
         world.run_for_ms(50);
         let first = owner(&world);
         world.kill(first);
-        world.run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first));
+        world
+            .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+            .expect("a new owner");
         let start = world.now();
         world.peers_mut()[0].set_traffic(start, Some(50_000));
-        world.run_until(PATIENCE_MS, |world| {
-            world.nodes().any(|(_, node)| {
-                let renews = |event: &MemberEvent| matches!(event, MemberEvent::SaRenewing { .. });
-                node.events().iter().any(|(_, event)| renews(event))
+        world
+            .run_until(PATIENCE_MS, |world| {
+                world.nodes().any(|(_, node)| {
+                    let renews =
+                        |event: &MemberEvent| matches!(event, MemberEvent::SaRenewing { .. });
+                    node.events().iter().any(|(_, event)| renews(event))
+                })
             })
-        });
+            .expect("a renewal");
         world.run_for_us(after_us);
         let second = owner(&world);
         world.kill(second);
@@ -303,7 +310,9 @@ fn many_flows_that_paused_are_rekeyed_with_a_bound_on_those_under_way() {
     world.run_for_ms(100);
     let first = owner(&world);
     world.kill(first);
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first));
+    world
+        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .expect("a new owner");
     world.run_for_ms(20);
     let start = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(start, Some(100_000)));

@@ -50,7 +50,9 @@ fn every_target_is_told_of_a_takeover_at_once_and_until_it_acknowledges() {
     let first = owner(&world);
     assert_eq!(told(&world, first, Nanos::ZERO).len(), 3 + 3, "joined, and once repeated");
     world.kill(first);
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first));
+    world
+        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .expect("a new owner");
     let (second, taken) = (owner(&world), world.now());
     world.run_for_ms(1);
     let notices = told(&world, second, taken);
@@ -83,7 +85,9 @@ fn a_frozen_owner_tells_nobody_anything_when_it_wakes_up() {
     let mut world = joined(Setup::default());
     let first = owner(&world);
     world.freeze(first, true);
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first));
+    world
+        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .expect("a new owner");
     let thawed = world.now();
     world.freeze(first, false);
     world.run_for_ms(3_000);
@@ -100,7 +104,9 @@ fn a_marked_target_shares_a_key_of_the_epoch_with_each_owner() {
     let keys: Vec<_> = others.iter().rev().take(3).map(|(_, n)| n.key.clone().unwrap()).collect();
     assert!(keys[0] != keys[1] && keys[1] != keys[2], "each target has its own");
     world.kill(first);
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first));
+    world
+        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .expect("a new owner");
     let second = owner(&world);
     world.run_for_ms(1);
     let told = told(&world, second, Nanos::ZERO);

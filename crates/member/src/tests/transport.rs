@@ -53,7 +53,9 @@ fn whatever_a_successor_negotiates_is_in_transport_mode_too() {
         world.run_for_ms(100);
         let (first, sa) = (owner(&world), world.peers()[0].sending());
         world.kill(first);
-        world.run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first));
+        world
+            .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+            .expect("a new owner");
         let now = world.now();
         world.peers_mut()[0].set_traffic(now, Some(5_000));
         world.run_for_ms(5_000);

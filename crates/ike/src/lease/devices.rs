@@ -1,0 +1,107 @@
+//! The other devices of an identity that logs in, and the limit on their number.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::Login;
+use crate::probe::{Inquiry, Presence, STARTS_MAX};
+use crate::sa::{IkeSa, Phase};
+use crate::{Ike, IkeSpi};
+
+/// The number of IKE SAs up to which an identity is taken for one user, whose devices are all probed at a login.
+/// Beyond it, unrelated clients share the identity, and the address of a silent one is no better than any other.
+const PERSONAL_SAS_MAX: usize = STARTS_MAX;
+
+impl IkeSa {
+    /// Returns whether two IKE SAs belong to one device, which creates a new IKE SA before it deletes the old one.
+    pub(super) fn is_same_device(&self, other: &Self) -> bool {
+        self.path.remote == other.path.remote && self.is_same_user(other)
+    }
+
+    pub(super) fn is_same_user(&self, other: &Self) -> bool {
+        self.authenticated.identity() == other.authenticated.identity()
+            && self.authenticated.connection() == other.authenticated.connection()
+    }
+
+    /// Returns whether the name is only the claim of a user whom a RADIUS server accepted.
+    pub(super) fn has_unproven_name(&self) -> bool {
+        self.account.as_ref().is_some_and(|account| account.wishes.is_name_unproven)
+    }
+}
+
+impl Ike {
+    /// Returns the IKE SAs in use that have the identity of a login. An SA that was rekeyed is not in use.
+    fn sas_of_user(&self, login: &Login<'_>) -> impl Iterator<Item = &IkeSa> {
+        let sas = self.sas_of_peer(login.sa.authenticated.identity(), login.connection);
+        sas.filter(|sa| sa.phase == Phase::Established)
+    }
+
+    /// Returns the addresses that the device of a login already has.
+    pub(super) fn addresses_of_device(&self, login: &Login<'_>) -> Vec<IpAddr> {
+        let outer = login.sa.path.remote.ip();
+        let there = self.places.range((outer, IkeSpi(0))..=(outer, IkeSpi(u64::MAX)));
+        let mut there = there.filter_map(|(_, spi)| self.sas.get(spi));
+        let own = there.find(|sa| sa.is_same_device(login.sa) && !sa.lease.is_empty());
+        own.map(|sa| sa.lease.clone()).unwrap_or_default()
+    }
+
+    /// Returns the addresses of the user's devices. The likeliest former self of the device that logs in comes first:
+    /// a device at the same outer address, and then the device that was heard last.
+    pub(super) fn addresses_of_user(&self, login: &Login<'_>) -> Vec<IpAddr> {
+        let most = PERSONAL_SAS_MAX.max(login.pool.devices_per_user);
+        let mut sas: Vec<&IkeSa> = self.sas_of_user(login).take(most.saturating_add(1)).collect();
+        if sas.len() > most {
+            return Vec::new();
+        }
+        let outer = login.sa.path.remote.ip();
+        sas.sort_by_key(|sa| (sa.path.remote.ip() != outer, Reverse(sa.heard_at)));
+        sas.into_iter().flat_map(|sa| sa.lease.iter().copied()).collect()
+    }
+
+    /// Applies `devices_per_user`. Returns the state of the devices that are in the way of a login, and the IKE SAs to
+    /// close if they are [gone](Presence::Gone).
+    pub(super) fn check_device_limit(
+        &mut self,
+        inquiry: &mut Inquiry,
+        login: &Login<'_>,
+    ) -> (Presence, Vec<IkeSpi>) {
+        let limit = login.pool.devices_per_user;
+        if limit == 0 {
+            return (Presence::Gone, Vec::new());
+        }
+        let own_lease = self.addresses_of_device(login);
+        let (mut own, mut others) = (Vec::new(), BTreeMap::<_, Vec<IkeSpi>>::new());
+        for sa in self.sas_of_user(login) {
+            if sa.is_same_device(login.sa) && (sa.lease.is_empty() || sa.lease == own_lease) {
+                own.push((sa.heard_at, sa.local_spi));
+            } else if !sa.has_unproven_name() || login.sa.has_unproven_name() {
+                // Devices are told apart by their leases, because MOBIKE can move many IKE SAs to one port.
+                let device = (sa.lease.clone(), sa.lease.is_empty().then_some(sa.path.remote));
+                others.entry(device).or_default().push(sa.local_spi);
+            }
+        }
+        // A reauthentication needs only one IKE SA beside the new one.
+        own.sort_unstable();
+        own.pop();
+        let mut replaced: Vec<IkeSpi> = own.into_iter().map(|(_, spi)| spi).collect();
+        if others.len() < limit {
+            return (Presence::Gone, replaced);
+        }
+        let mut states = Vec::new();
+        for sas in others.into_values() {
+            let state = self.probe_all(inquiry, &sas);
+            if state == Presence::Gone && replaced.len() < STARTS_MAX {
+                replaced.extend(sas);
+            }
+            states.push(state);
+        }
+        // There is room if fewer devices than the limit remain.
+        states.sort_unstable_by_key(|state| Reverse(*state));
+        (states.get(limit - 1).copied().unwrap_or(Presence::Gone), replaced)
+    }
+
+    pub(super) fn probe_all(&mut self, inquiry: &mut Inquiry, holders: &[IkeSpi]) -> Presence {
+        holders.iter().map(|holder| self.probe(inquiry, *holder)).max().unwrap_or(Presence::Gone)
+    }
+}

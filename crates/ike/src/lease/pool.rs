@@ -1,0 +1,155 @@
+//! The configuration of an address pool, and the arithmetic on its ranges.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use holdfast_eap::normal_name;
+use holdfast_ipsec::{AddressRange, TrafficSelector};
+
+use crate::config::Identity;
+
+/// The inner addresses for the peers of a connection, and the settings that are sent with them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AddressPool {
+    /// The operator's name for the pool.
+    pub name: String,
+    /// The IPv4 and IPv6 addresses. A peer gets at most one address of each version.
+    pub ranges: Vec<AddressRange>,
+    /// The parts of `ranges` that only a RADIUS server or `fixed` gives out.
+    pub reserved: Vec<AddressRange>,
+    /// Addresses that belong to one identity.
+    pub fixed: Vec<(Identity, IpAddr)>,
+    /// The number of devices that one identity may have connected to one connection; 0 for no limit.
+    pub devices_per_user: usize,
+    /// DNS servers that answer through the tunnel.
+    pub dns: Vec<IpAddr>,
+    /// The domains that these servers resolve (RFC 8598).
+    pub domains: Vec<String>,
+}
+
+impl AddressPool {
+    /// Returns selectors for all addresses of the pool.
+    #[must_use]
+    pub fn selectors(&self) -> Vec<TrafficSelector> {
+        let elsewhere = self.fixed.iter().map(|(_, address)| *address);
+        let elsewhere =
+            elsewhere.filter(|own| !self.ranges.iter().any(|range| range.contains(*own)));
+        let ranges = self.ranges.iter().copied().chain(elsewhere.map(AddressRange::only));
+        ranges.map(TrafficSelector::any_of).collect()
+    }
+
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
+        self.ranges.iter().any(|range| range.contains(address))
+            || self.fixed.iter().any(|(_, fixed)| *fixed == address)
+    }
+
+    /// Returns the fixed addresses of an identity. The identity of an EAP user is a name in its normal form.
+    pub(super) fn fixed_for(&self, identity: &Identity, is_user: bool) -> Vec<IpAddr> {
+        let is_own = |entry: &Identity| match (entry, identity) {
+            _ if entry == identity => true,
+            (
+                Identity::Fqdn(entry) | Identity::Email(entry),
+                Identity::Fqdn(name) | Identity::Email(name),
+            ) => is_user && normal_name(entry) == *name,
+            _ => false,
+        };
+        self.fixed.iter().filter(|(entry, _)| is_own(entry)).map(|(_, address)| *address).collect()
+    }
+
+    /// Returns the addresses of one IP version that are not reserved.
+    pub(super) fn unreserved(&self, is_v6: bool) -> Ranges {
+        let of_version = |range: &&AddressRange| range.first().is_ipv6() == is_v6;
+        let mut ends: Vec<_> = self.ranges.iter().filter(of_version).map(|it| it.ends()).collect();
+        for (from, to) in self.reserved.iter().filter(of_version).map(|it| it.ends()) {
+            let remains = |(first, last): (u128, u128)| {
+                let below = (first < from).then(|| (first, last.min(from - 1)));
+                let above = (to < last).then(|| (first.max(to + 1), last));
+                below.into_iter().chain(above)
+            };
+            ends = ends.into_iter().flat_map(remains).collect();
+        }
+        Ranges { is_v6, ends }
+    }
+}
+
+/// Ranges of addresses of one IP version, as numbers.
+#[derive(Debug)]
+pub(super) struct Ranges {
+    pub(super) is_v6: bool,
+    /// The first and the last address of each range.
+    pub(super) ends: Vec<(u128, u128)>,
+}
+
+impl Ranges {
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
+        let (is_v6, number) = number_of(address);
+        is_v6 == self.is_v6 && self.ends.iter().any(|(from, to)| (from..=to).contains(&&number))
+    }
+
+    pub(super) fn first(&self) -> Option<IpAddr> {
+        self.ends.first().map(|(first, _)| address_of(self.is_v6, *first))
+    }
+
+    /// Returns the same addresses in an order that starts at a place that `hash` selects, and goes once around.
+    pub(super) fn starting_at(&self, hash: u128) -> Self {
+        let size = |(first, last): &(u128, u128)| last.saturating_sub(*first).saturating_add(1);
+        let total = self.ends.iter().map(size).fold(0, u128::saturating_add);
+        let mut skipped = hash.checked_rem(total).unwrap_or(0);
+        let (mut ends, mut before) = (Vec::new(), Vec::new());
+        for range @ (first, last) in &self.ends {
+            let here = skipped.min(size(range));
+            skipped -= here;
+            before.extend((here > 0).then(|| (*first, first + (here - 1))));
+            ends.extend((here < size(range)).then(|| (first + here, *last)));
+        }
+        ends.extend(before);
+        Self { is_v6: self.is_v6, ends }
+    }
+}
+
+/// Returns the hash that selects the usual address of an identity. The identity gets that address whenever it is free,
+/// and no member has to remember it.
+pub(super) fn usual_hash(identity: &Identity) -> u128 {
+    // FNV-1a with 128 bits, because an IPv6 pool has room for all of them.
+    identity.emit().to_ascii_lowercase().into_iter().fold(
+        0x6c62_272e_07bb_0142_62b8_2175_6295_c58d_u128,
+        |hash, byte| {
+            (hash ^ u128::from(byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
+        },
+    )
+}
+
+/// Returns whether an address is an IPv6 address, and its number.
+pub(super) fn number_of(address: IpAddr) -> (bool, u128) {
+    (address.is_ipv6(), AddressRange::only(address).ends().0)
+}
+
+pub(super) fn address_of(is_v6: bool, number: u128) -> IpAddr {
+    if is_v6 {
+        return Ipv6Addr::from(number).into();
+    }
+    // All numbers of an IPv4 range fit.
+    Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_order_of_a_pool_has_each_unreserved_address_once() {
+        let range = |first: u32, last: u32| AddressRange::V4(first.into(), last.into());
+        let pool = AddressPool {
+            ranges: vec![range(0, 5), range(10, 12), range(20, 20)],
+            reserved: vec![range(2, 3), range(8, 10), range(20, u32::MAX)],
+            ..AddressPool::default()
+        };
+        let mut expected = [0, 1, 4, 5, 11, 12];
+        for hash in 0..14 {
+            let order = pool.unreserved(false).starting_at(hash).ends;
+            let order: Vec<_> = order.into_iter().flat_map(|(first, last)| first..=last).collect();
+            assert_eq!(order, expected);
+            expected.rotate_left(1);
+        }
+        assert_eq!(pool.unreserved(true).starting_at(7).first(), None);
+    }
+}

@@ -1,0 +1,156 @@
+//! Quick liveness checks of peers that hold something that another peer needs (RFC 7296 section 2.4).
+//!
+//! ```text
+//!   0 ms              750 ms            1500 ms           2000 ms
+//!   send a request    send it again     send it again     no IKE message and no ESP so far: the peer is gone
+//!   count its ESP     count again       count again
+//! ```
+//!
+//! A probe belongs to the IKE SA of the holder, so all requests that wait for one holder share it. It has no timer: a
+//! waiting request is handled again and again, and each time it advances the probes that it depends on.
+
+use holdfast_ipsec::Spi;
+use holdfast_packet::Nanos;
+
+use crate::sa::{IkeSa, Phase, Task};
+use crate::{Ike, IkeSpi, Outcome};
+
+/// Milliseconds in which a holder must show that it is alive.
+const ANSWER_MS: u64 = 2_000;
+/// Milliseconds between the transmissions of a probe, beside the ordinary retransmissions.
+const REPEAT_MS: u64 = 750;
+/// Milliseconds after its start for which an unanswered probe also counts for new requests.
+const VALID_MS: u64 = 3_000;
+/// Milliseconds between two probes of one holder for logins, however many logins there are.
+const PAUSE_MS: u64 = 250;
+/// Milliseconds in which a login may start probes. With [`ANSWER_MS`] this bounds its wait.
+const START_MS: u64 = 400;
+/// The number of probes that one request starts at a time. Each changes a record, and all share one log entry.
+pub(crate) const STARTS_MAX: usize = 32;
+
+/// The latest probe of a peer. It is not replicated: a new owner probes again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Probe {
+    started: Nanos,
+    repeated: Nanos,
+}
+
+/// The state of a holder. The maximum over several holders is the state of what they hold together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Presence {
+    /// The holder did not answer, or its IKE SA is no longer in use.
+    Gone,
+    /// The holder still has time to answer.
+    Pending,
+    /// The holder answered, or there was no time to ask it.
+    Present,
+}
+
+/// One look of a waiting request at the holders of what it needs.
+#[derive(Debug)]
+pub(crate) struct Inquiry {
+    pub(crate) now: Nanos,
+    /// The time at which the request began to wait. Only later signs of life count.
+    pub(crate) since: Nanos,
+    last_start: Nanos,
+    pause_ms: u64,
+    starts_left: usize,
+}
+
+impl Inquiry {
+    /// Returns an inquiry that waits for 2.4 s at most, for a login that is handled again every few milliseconds.
+    pub(crate) const fn brief(now: Nanos, since: Nanos) -> Self {
+        let last_start = since.plus_ms(START_MS);
+        Self { now, since, last_start, pause_ms: PAUSE_MS, starts_left: STARTS_MAX }
+    }
+
+    /// Returns an inquiry for a request that may be handled again only when its sender retransmits it.
+    pub(crate) const fn patient(now: Nanos, since: Nanos) -> Self {
+        Self { now, since, last_start: Nanos::MAX, pause_ms: 0, starts_left: STARTS_MAX }
+    }
+}
+
+impl Ike {
+    /// Returns the state of a holder, and starts or advances its probe if the state is not known yet.
+    pub(crate) fn probe(&mut self, inquiry: &mut Inquiry, holder: IkeSpi) -> Presence {
+        let Inquiry { now, since, .. } = *inquiry;
+        let Some(sa) = self.sas.get(&holder) else { return Presence::Gone };
+        if sa.phase != Phase::Established || sa.is_silent(now, since) {
+            return Presence::Gone;
+        }
+        if sa.heard_at > since {
+            return Presence::Present;
+        }
+        let is_paused = sa.probe.is_some_and(|last| now.ms_since(last.started) < inquiry.pause_ms);
+        let started = match sa.open_probe(since) {
+            Some(probe) if probe.started > inquiry.last_start => return Presence::Present,
+            Some(probe) if now.ms_since(probe.repeated) < REPEAT_MS => return Presence::Pending,
+            Some(probe) => probe.started,
+            None if now > inquiry.last_start => return Presence::Present,
+            None if is_paused || inquiry.starts_left == 0 => return Presence::Pending,
+            None => {
+                inquiry.starts_left -= 1;
+                now
+            }
+        };
+        if let Some(mut sa) = self.sas.remove(&holder) {
+            sa.probe = Some(Probe { started, repeated: now });
+            self.send_liveness_check(now, &mut sa);
+            self.put_back(sa);
+            // A peer that ignores our outstanding request, as some do with a rekey, can only be heard by its ESP.
+            self.outcomes.push_back(Outcome::Silent(holder));
+        }
+        Presence::Pending
+    }
+
+    /// Reports that a Child SA accepted a packet at some time after `since`. This is a sign of life as with
+    /// [`alive`](Self::alive), unless the peer is being probed and the packet may be older than the probe.
+    pub fn alive_since(&mut self, now: Nanos, inbound: Spi, since: Nanos) {
+        let sa = self.child_owners.get(&inbound).and_then(|owner| self.sas.get(owner));
+        if sa.and_then(|sa| sa.open_probe(now)).is_none_or(|probe| probe.started <= since) {
+            self.alive(now, inbound);
+        }
+    }
+
+    /// Checks the liveness of a peer without waiting for the result. Peers with a lease are left to [`Self::probe`],
+    /// because thousands of them may share one identity.
+    pub(crate) fn ask_whether_it_lives(&mut self, now: Nanos, sa: &mut IkeSa) {
+        if sa.lease.is_empty() {
+            self.send_liveness_check(now, sa);
+        }
+    }
+
+    /// Sends an empty request, or retransmits the outstanding request at once.
+    fn send_liveness_check(&mut self, now: Nanos, sa: &mut IkeSa) {
+        match &mut sa.outstanding {
+            Some(outstanding) => {
+                // This does not use up one of the peer's attempts, because others can cause it again and again.
+                outstanding.attempt = outstanding.attempt.saturating_sub(1);
+                outstanding.deadline = now;
+            }
+            None => {
+                sa.tasks.insert(Task::Liveness);
+                self.start_next(now, sa);
+            }
+        }
+    }
+}
+
+impl IkeSa {
+    /// Returns the unanswered probe, if it is recent enough for a request that began to wait at `since`.
+    fn open_probe(&self, since: Nanos) -> Option<Probe> {
+        self.probe.filter(|it| self.heard_at <= it.started && since.ms_since(it.started) < VALID_MS)
+    }
+
+    /// Returns whether the peer has lost its claims against a request that began to wait at `since`.
+    pub(crate) fn is_silent(&self, now: Nanos, since: Nanos) -> bool {
+        let has_failed = |probe: Probe| now.ms_since(probe.started) >= ANSWER_MS;
+        self.phase == Phase::Closing
+            || self.heard_at <= since && self.open_probe(since).is_some_and(has_failed)
+    }
+
+    /// Returns whether the peer answered a probe that started in the last `ms` milliseconds.
+    pub(crate) fn has_answered_probe(&self, now: Nanos, ms: u64) -> bool {
+        self.probe.is_some_and(|it| self.heard_at > it.started && now.ms_since(it.started) < ms)
+    }
+}

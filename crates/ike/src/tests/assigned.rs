@@ -1,0 +1,145 @@
+//! Addresses that a RADIUS server assigns, and fixed addresses.
+
+use std::net::IpAddr;
+
+use holdfast_crypto::SecretBytes;
+use holdfast_eap::Offer;
+use holdfast_eap::radius::Terms;
+use holdfast_eap::testing::Peer;
+
+use super::crowd::{Crowd, MSK, outer};
+use super::devices::{at, dual_stack, gateway, inner, range, v6, wishing};
+use super::lease::pool;
+use crate::testing::ClientConfig;
+use crate::{AddressPool, Identity, Refusal, RemoteAuth};
+
+fn with_server(pool: AddressPool) -> Crowd {
+    let mut config = gateway(pool);
+    config.connections[0].remote_auth = RemoteAuth::Eap(Offer::Relay);
+    Crowd::new(config)
+}
+
+/// Logs a device in as `name`, which the server accepts with these terms.
+fn log_in(crowd: &mut Crowd, name: &str, device: ClientConfig, terms: Terms) -> Vec<IpAddr> {
+    crowd.accept = (name.to_owned(), terms);
+    let certificate = Some(SecretBytes::new(MSK.to_vec()));
+    crowd.log_in(ClientConfig { eap: Some(Peer { certificate, ..Peer::new(name, &[]) }), ..device })
+}
+
+fn assigning(n: u8) -> Terms {
+    Terms { address: Some([10, 9, 0, n].into()), ..Terms::default() }
+}
+
+fn unproven() -> Terms {
+    Terms { is_name_unproven: true, ..Terms::default() }
+}
+
+#[test]
+fn a_wish_for_a_free_address_is_ignored_where_a_server_assigns_addresses() {
+    let mut crowd = with_server(pool());
+    assert_eq!(log_in(&mut crowd, "admin", at(1), assigning(5)), [inner(5)]);
+    crowd.log_out(1);
+    let lease = log_in(&mut crowd, "guest", wishing(at(2), inner(5)), Terms::default());
+    assert!(lease.len() == 1 && lease != [inner(5)], "{lease:?}");
+}
+
+#[test]
+fn a_user_whose_assigned_address_is_in_use_gets_no_other() {
+    let mut crowd = with_server(pool());
+    assert_eq!(log_in(&mut crowd, "bob", at(1), assigning(5)), [inner(5)]);
+    assert!(log_in(&mut crowd, "bob", at(2), assigning(5)).is_empty());
+    let [row] = crowd.refusals(Refusal::AddressTaken)[..] else { panic!("{:?}", crowd.remarks) };
+    assert_eq!(row.offered, "10.9.0.5, assigned by the RADIUS server");
+    assert_eq!(row.accepted, "10.9.0.5 is held by bob at 198.51.100.1");
+    // The server's assignment also beats another user who no longer answers.
+    crowd.vanish(1);
+    assert_eq!(log_in(&mut crowd, "carol", at(3), assigning(5)), [inner(5)]);
+    assert_eq!(crowd.committed_for(outer(1)), []);
+}
+
+#[test]
+fn an_assigned_address_is_not_inherited_by_claiming_the_name_of_its_silent_holder() {
+    let mut crowd = with_server(pool());
+    log_in(&mut crowd, "admin", at(1), assigning(5));
+    crowd.vanish(1);
+    let lease = log_in(&mut crowd, "admin", wishing(at(2), inner(5)), unproven());
+    assert!(lease.len() == 1 && lease != [inner(5)], "{lease:?}");
+}
+
+#[test]
+fn a_fixed_address_needs_a_proven_name() {
+    let fixed = vec![(Identity::Fqdn("admin".to_owned()), inner(7))];
+    let mut crowd = with_server(AddressPool { fixed, ..pool() });
+    let lease = log_in(&mut crowd, "admin", wishing(at(1), inner(7)), unproven());
+    assert!(lease.len() == 1 && lease != [inner(7)], "{lease:?}");
+    assert_eq!(log_in(&mut crowd, "admin", at(2), Terms::default()), [inner(7)]);
+}
+
+#[test]
+fn fixed_names_match_users_in_the_normal_form_and_other_identities_exactly() {
+    let entries = [("OFFICE\\Bob", 7), ("JÜRG", 8), ("OFFICE\\Ann@Example.org", 9)];
+    let fixed = entries.map(|(name, n)| (name.parse().unwrap(), inner(n))).to_vec();
+    let pool = AddressPool { fixed, ..pool() };
+    let mut crowd = with_server(pool.clone());
+    for (name, n) in [("bob", 7), ("jürg", 8), ("ann@example.org", 9)] {
+        assert_eq!(log_in(&mut crowd, name, at(n), Terms::default()), [inner(n)], "{name}");
+    }
+    let by_key = ClientConfig { identity: Identity::Fqdn("bob".to_owned()), ..at(1) };
+    assert_ne!(Crowd::new(gateway(pool)).log_in(by_key), [inner(7)]);
+}
+
+#[test]
+fn reserved_addresses_go_only_to_users_for_whom_they_are_assigned_or_fixed() {
+    let fixed = vec![(Identity::Fqdn("ann".to_owned()), inner(2))];
+    let pool =
+        AddressPool { ranges: vec![range(1, 4)], reserved: vec![range(1, 3)], fixed, ..pool() };
+    assert_eq!(Crowd::new(gateway(pool.clone())).log_in(wishing(at(1), inner(1))), [inner(4)]);
+    let mut crowd = with_server(pool);
+    assert_eq!(log_in(&mut crowd, "admin", at(1), assigning(1)), [inner(1)]);
+    assert_eq!(log_in(&mut crowd, "ann", at(2), Terms::default()), [inner(2)]);
+    assert_eq!(log_in(&mut crowd, "guest", at(3), Terms::default()), [inner(4)]);
+    // Neither a claimed name nor a full pool gets a silent holder's address, although a new owner does not know how
+    // the holder got it.
+    crowd.vanish(1);
+    crowd.take_over();
+    assert!(log_in(&mut crowd, "admin", wishing(at(4), inner(1)), unproven()).is_empty());
+    crowd.log_out(2);
+    assert!(log_in(&mut crowd, "eve", at(5), assigning(2)).is_empty());
+    assert_eq!(crowd.refusals(Refusal::AddressTaken)[0].accepted, "10.9.0.2 is fixed for ann");
+}
+
+#[test]
+fn an_assigned_address_outside_the_pool_is_reported_and_replaced_only_without_reserved() {
+    for reserved in [vec![], vec![range(1, 9)]] {
+        let is_replaced = reserved.is_empty();
+        let mut crowd = with_server(AddressPool { reserved, ..pool() });
+        let lease = log_in(&mut crowd, "bob", at(1), assigning(200));
+        assert_eq!(lease.len(), usize::from(is_replaced));
+        let [row] = crowd.refusals(Refusal::AddressOutsidePool)[..] else { panic!("no row") };
+        assert_eq!(row.offered, "10.9.0.200, assigned by the RADIUS server");
+        assert_eq!(row.accepted.contains("instead"), is_replaced, "{row:?}");
+    }
+}
+
+#[test]
+fn an_assigned_ipv6_address_is_treated_like_an_ipv4_address() {
+    let mut both = pool();
+    both.ranges.push(v6("fd00:9::", 64).addresses);
+    let address = "fd00:9::5".parse().unwrap();
+    let terms = Terms { address_v6: Some(address), ..Terms::default() };
+    let mut crowd = with_server(both);
+    assert!(log_in(&mut crowd, "bob", dual_stack(at(1)), terms.clone()).contains(&address.into()));
+    assert!(log_in(&mut crowd, "bob", dual_stack(at(2)), terms.clone()).is_empty());
+    // A pool without IPv6 gives no unrestricted IPv6 address either.
+    let mut crowd = with_server(AddressPool { reserved: vec![range(1, 9)], ..pool() });
+    assert_eq!(log_in(&mut crowd, "bob", dual_stack(at(1)), terms).len(), 1);
+}
+
+#[test]
+fn a_claimed_name_does_not_use_up_the_devices_of_its_real_user() {
+    let mut crowd = with_server(AddressPool { devices_per_user: 1, ..pool() });
+    assert_eq!(log_in(&mut crowd, "bob", at(1), unproven()).len(), 1);
+    assert_eq!(log_in(&mut crowd, "bob", at(2), Terms::default()).len(), 1);
+    assert!(log_in(&mut crowd, "bob", at(3), unproven()).is_empty());
+    assert_eq!(crowd.refusals(Refusal::DeviceLimit).len(), 1);
+}

@@ -1,0 +1,205 @@
+//! A gateway with several peers, in virtual time.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use holdfast_crypto::SecretBytes;
+use holdfast_eap::Question;
+use holdfast_eap::radius::{Answer, Conversation, Terms};
+use holdfast_ipsec::TrafficSelector;
+use holdfast_packet::Nanos;
+
+use super::GATEWAY;
+use crate::testing::certificates::UNIX_S;
+use crate::testing::{Client, ClientConfig, Committed};
+use crate::{Datagram, Ike, IkeConfig, Outcome, Refusal, RefusedPeer, Remark};
+
+const LATENCY_MS: u64 = 10;
+const LOGIN_MS: u64 = 3_000;
+/// The key that EAP yields with the RADIUS server of a crowd.
+pub(super) const MSK: [u8; 64] = [5; 64];
+
+/// A gateway and its peers, by their outer addresses.
+pub(super) struct Crowd {
+    config: IkeConfig,
+    pub(super) gateway: Ike,
+    pub(super) peers: BTreeMap<IpAddr, Client>,
+    committed: Committed,
+    pub(super) now: Nanos,
+    /// Due datagrams, and the peer each is for; without one, the gateway's.
+    under_way: VecDeque<(Nanos, Option<IpAddr>, Datagram)>,
+    pub(super) remarks: Vec<Remark>,
+    /// The user name and the terms with which the RADIUS server accepts the next login.
+    pub(super) accept: (String, Terms),
+    /// The number of clients so far, which makes each seed unique.
+    clients: u64,
+}
+
+pub(super) const fn outer(n: u8) -> IpAddr {
+    IpAddr::V4(Ipv4Addr::new(198, 51, 100, n))
+}
+
+impl Crowd {
+    pub(super) fn new(config: IkeConfig) -> Self {
+        let mut gateway = Ike::new(config.clone(), [1; 32]);
+        gateway.set_clock(Nanos::ZERO, UNIX_S);
+        Self {
+            gateway,
+            config,
+            peers: BTreeMap::new(),
+            committed: Committed::default(),
+            now: Nanos::from_ms(1),
+            under_way: VecDeque::new(),
+            remarks: Vec::new(),
+            accept: Default::default(),
+            clients: 0,
+        }
+    }
+
+    /// Starts a login. The new client replaces any other at its outer address.
+    pub(super) fn start(&mut self, peer: ClientConfig) -> IpAddr {
+        self.clients += 1;
+        let mut seed = [0; 32];
+        seed[..8].copy_from_slice(&self.clients.to_be_bytes());
+        let address = peer.address;
+        let mut client = Client::new(peer, seed);
+        client.ike().set_clock(Nanos::ZERO, UNIX_S);
+        client.connect(self.now);
+        self.peers.insert(address, client);
+        address
+    }
+
+    /// Waits for the end of a login, which must come within 3 s, and returns the inner addresses of the peer.
+    pub(super) fn finish(&mut self, address: IpAddr) -> Vec<IpAddr> {
+        let end = self.now.plus_ms(LOGIN_MS);
+        while !self.peers[&address].established() && self.peers[&address].failure().is_none() {
+            assert!(self.now < end, "the login from {address} takes more than {LOGIN_MS} ms");
+            self.run_ms(LATENCY_MS);
+        }
+        self.held_by(address).iter().map(|selector| selector.addresses.first()).collect()
+    }
+
+    /// Runs a whole login; see [`Self::finish`].
+    pub(super) fn log_in(&mut self, peer: ClientConfig) -> Vec<IpAddr> {
+        let address = self.start(peer);
+        self.finish(address)
+    }
+
+    /// Has a peer connect, lets everything settle, and returns the selectors of the peer's side.
+    pub(super) fn connect(&mut self, peer: ClientConfig) -> Vec<TrafficSelector> {
+        let address = peer.address;
+        self.log_in(peer);
+        self.run_ms(10_000);
+        assert!(self.peers[&address].established(), "{:?}", self.peers[&address].failure());
+        self.held_by(address)
+    }
+
+    /// Removes a peer without telling the gateway.
+    pub(super) fn vanish(&mut self, n: u8) {
+        self.peers.remove(&outer(n)).unwrap();
+    }
+
+    /// Has a peer delete its IKE SA.
+    pub(super) fn log_out(&mut self, n: u8) {
+        let ike = self.peers.get_mut(&outer(n)).unwrap().ike();
+        let spi = ike.sas().next().unwrap().spi;
+        ike.delete_ike(self.now, spi).unwrap();
+        self.run_ms(100);
+    }
+
+    pub(super) fn held_by(&self, address: IpAddr) -> Vec<TrafficSelector> {
+        let children = self.peers[&address].children();
+        children.flat_map(|child| child.selectors.local.clone()).collect()
+    }
+
+    /// Returns the selectors that the gateway has committed for the peer at an outer address.
+    pub(super) fn committed_for(&self, address: IpAddr) -> Vec<TrafficSelector> {
+        let children = self.committed.children.values().map(|(_, child)| child);
+        let theirs = children.filter(|child| child.remote == address);
+        theirs.flat_map(|child| child.selectors.remote.clone()).collect()
+    }
+
+    /// Returns the rows for `holdfast refusals` that have this reason.
+    pub(super) fn refusals(&self, reason: Refusal) -> Vec<&RefusedPeer> {
+        let rows = self.remarks.iter().filter_map(|remark| match remark {
+            Remark::Refused(refused) if refused.reason == reason => Some(refused),
+            _ => None,
+        });
+        rows.collect()
+    }
+
+    pub(super) fn run_ms(&mut self, ms: u64) {
+        let end = self.now.plus_ms(ms);
+        self.collect();
+        while self.now < end {
+            let arrival = self.under_way.front().map(|(at, ..)| *at);
+            let peers = self.peers.values().filter_map(Client::poll_timeout);
+            let next = peers.chain(arrival).chain(self.gateway.poll_timeout()).min();
+            self.now = next.unwrap_or(end).clamp(self.now, end);
+            while let Some((_, to, datagram)) =
+                self.under_way.pop_front_if(|(at, ..)| *at <= self.now)
+            {
+                match to {
+                    None => self.gateway.handle_datagram(self.now, &datagram),
+                    Some(to) => {
+                        if let Some(peer) = self.peers.get_mut(&to) {
+                            peer.handle_datagram(self.now, &datagram);
+                        }
+                    }
+                }
+            }
+            self.gateway.handle_timeout(self.now);
+            self.peers.values_mut().for_each(|peer| peer.handle_timeout(self.now));
+            self.collect();
+        }
+    }
+
+    fn collect(&mut self) {
+        while let Some(outcome) = self.gateway.poll_outcome() {
+            if let Outcome::AskServer { ike, question, .. } = outcome {
+                self.gateway.server_answered(self.now, ike, self.server_answer(&question));
+            }
+        }
+        let at = self.now.plus_ms(LATENCY_MS);
+        while let Some(ready) = self.gateway.poll_ready() {
+            self.committed.apply(&ready.changes);
+            let sent = ready.datagrams.into_iter().filter(|datagram| !datagram.is_keepalive());
+            for Datagram { local_port, remote, payload, .. } in sent {
+                let back = SocketAddr::new(GATEWAY.into(), local_port);
+                let seen =
+                    Datagram { local: None, local_port: remote.port(), remote: back, payload };
+                self.under_way.push_back((at, Some(remote.ip()), seen));
+            }
+        }
+        for (address, peer) in &mut self.peers {
+            while let Some(ready) = peer.poll_ready() {
+                for Datagram { local_port, remote, payload, .. } in ready.datagrams {
+                    let from = SocketAddr::new(*address, local_port);
+                    let seen =
+                        Datagram { local: None, local_port: remote.port(), remote: from, payload };
+                    self.under_way.push_back((at, None, seen));
+                }
+            }
+        }
+        self.remarks.extend(std::iter::from_fn(|| self.gateway.poll_remark()));
+    }
+
+    /// Plays a RADIUS server that accepts after one round of EAP-TLS.
+    fn server_answer(&self, question: &Question) -> Answer {
+        if question.conversation.is_none() {
+            let eap = vec![1, question.eap[1].wrapping_add(1), 0, 6, 13, 0x20];
+            return Answer::Challenge { eap, conversation: Conversation::default() };
+        }
+        let (name, mut terms) = self.accept.clone();
+        terms.trusts_user_name = !terms.is_name_unproven;
+        Answer::Accept { msk: Some(SecretBytes::new(MSK.to_vec())), user_name: Some(name), terms }
+    }
+
+    /// Replaces the gateway by another one that continues with the committed records.
+    pub(super) fn take_over(&mut self) {
+        self.gateway = Ike::new(self.config.clone(), [self.now.ms() as u8 ^ 0x55; 32]);
+        self.gateway.set_clock(Nanos::ZERO, UNIX_S);
+        let records = self.committed.ike_sas.iter().map(|(spi, state)| (*spi, state.as_bytes()));
+        assert!(self.gateway.restore(self.now, records).is_empty());
+    }
+}

@@ -1,0 +1,306 @@
+//! Several devices of one user, devices that vanish and return, and full pools. Every login here must end within 3 s.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use holdfast_eap::testing::Peer;
+use holdfast_eap::{Offer, PasswordHash};
+use holdfast_ipsec::{AddressRange, TrafficSelector};
+
+use super::crowd::{Crowd, outer};
+use super::lease::{device, leasing, pool};
+use super::{certificates, client};
+use crate::testing::ClientConfig;
+use crate::testing::certificates::CLIENT;
+use crate::{AddressPool, Connection, IkeConfig, Refusal, RemoteAuth};
+
+pub(super) const fn inner(n: u8) -> IpAddr {
+    IpAddr::V4(Ipv4Addr::new(10, 9, 0, n))
+}
+
+pub(super) fn range(first: u8, last: u8) -> AddressRange {
+    AddressRange::V4([10, 9, 0, first].into(), [10, 9, 0, last].into())
+}
+
+/// Returns a device of the usual identity at the outer address `n`.
+pub(super) fn at(n: u8) -> ClientConfig {
+    device([198, 51, 100, n].into())
+}
+
+/// Returns a device with an identity of its own.
+fn other_user(n: u8) -> ClientConfig {
+    ClientConfig { identity: format!("user{n}@example.org").parse().unwrap(), ..at(n) }
+}
+
+pub(super) fn wishing(device: ClientConfig, wish: IpAddr) -> ClientConfig {
+    let IpAddr::V4(wish) = wish else { panic!("{wish}") };
+    let configuration = [&[1, 0, 0, 0, 0, 1, 0, 4][..], &wish.octets()].concat();
+    ClientConfig { configuration, ..device }
+}
+
+/// Makes a device ask for an IPv4 and an IPv6 address.
+pub(super) fn dual_stack(mut device: ClientConfig) -> ClientConfig {
+    device.configuration.extend([0, 8, 0, 0]);
+    device.local_ts.push(v6("::", 0));
+    device.remote_ts.push(v6("::", 0));
+    device
+}
+
+pub(super) fn v6(address: &str, length: u8) -> TrafficSelector {
+    TrafficSelector::any_of(AddressRange::prefix_v6(address.parse().unwrap(), length))
+}
+
+/// Returns a gateway that never checks liveness by itself.
+pub(super) fn gateway(pool: AddressPool) -> IkeConfig {
+    let mut config = leasing(pool);
+    config.connections[0].liveness_s = None;
+    config.connections[0].local_ts.push(v6("fd00:1::", 64));
+    config
+}
+
+fn is_served(crowd: &Crowd, n: u8) -> bool {
+    !crowd.committed_for(outer(n)).is_empty()
+}
+
+#[test]
+fn a_second_device_and_a_returning_phone_get_in_with_every_kind_of_login() {
+    let by_key = gateway(pool());
+    let mut by_certificate = certificates::gateway();
+    by_certificate.connections[0].remote_ts = pool().selectors();
+    by_certificate.connections[0].pool = Some(Arc::new(pool()));
+    let mut by_password = gateway(pool());
+    by_password.connections[0].remote_auth = RemoteAuth::Eap(Offer::Passwords);
+    by_password.users = [("alice".to_owned(), PasswordHash::of("wonderland"))].into();
+    let alice = ClientConfig { eap: Some(Peer::new("alice", &["wonderland"])), ..client() };
+    let kinds =
+        [(by_key, client()), (by_certificate, certificates::with(CLIENT)), (by_password, alice)];
+    for (mut config, proof) in kinds {
+        for (liveness_s, takes_over) in [(None, false), (Some(300), true)] {
+            config.connections[0].liveness_s = liveness_s;
+            let ClientConfig { credential, trust, eap, .. } = &proof;
+            let device = |n| ClientConfig {
+                credential: credential.clone(),
+                trust: trust.clone(),
+                eap: eap.clone(),
+                ..at(n)
+            };
+            let mut crowd = Crowd::new(config.clone());
+            let phone = crowd.log_in(device(1));
+            let laptop = crowd.log_in(device(2));
+            assert!(phone.len() == 1 && laptop.len() == 1 && phone != laptop);
+            crowd.vanish(1);
+            if takes_over {
+                crowd.take_over();
+            }
+            assert_eq!(crowd.log_in(device(3)), phone);
+            assert!(!is_served(&crowd, 1) && is_served(&crowd, 2));
+        }
+    }
+}
+
+#[test]
+fn each_of_four_devices_returns_to_its_own_addresses() {
+    let mut both = pool();
+    both.ranges.push(v6("fd00:9::", 64).addresses);
+    for initial_contact in [false, true] {
+        let device = |n| dual_stack(ClientConfig { initial_contact, ..at(n) });
+        let mut crowd = Crowd::new(gateway(both.clone()));
+        let leases: Vec<_> = (1..=4).map(|n| crowd.log_in(device(n))).collect();
+        assert_eq!(leases.iter().flatten().collect::<BTreeSet<_>>().len(), 8);
+        // The usual addresses of the identity are free from now on.
+        crowd.log_out(1);
+        for (n, lease) in (2..).zip(&leases[1..]) {
+            crowd.vanish(n);
+            assert_eq!(crowd.log_in(device(n + 10)), *lease, "device {n}");
+        }
+    }
+}
+
+#[test]
+fn a_wish_picks_among_the_addresses_of_several_silent_devices() {
+    for returning in 0..3 {
+        let mut crowd = Crowd::new(gateway(pool()));
+        let leases: Vec<_> = (1..=3).map(|n| crowd.log_in(at(n))).collect();
+        (1..=3).for_each(|n| crowd.vanish(n));
+        assert_eq!(crowd.log_in(wishing(at(9), leases[returning][0])), leases[returning]);
+    }
+}
+
+#[test]
+fn a_second_device_that_reauthenticates_keeps_its_address() {
+    let mut crowd = Crowd::new(gateway(pool()));
+    crowd.log_in(at(1));
+    let second = crowd.log_in(at(2));
+    let again = ClientConfig { initial_contact: false, ..at(2) };
+    assert_eq!(crowd.log_in(again.clone()), second);
+    assert_eq!(crowd.log_in(wishing(again, inner(42))), second, "one device has one address");
+}
+
+#[test]
+fn a_holder_with_an_outstanding_request_is_asked_again_at_once() {
+    for comes_back in [false, true] {
+        let mut crowd = Crowd::new(gateway(pool()));
+        let first = crowd.log_in(at(1));
+        let phone = crowd.peers.remove(&outer(1)).unwrap();
+        let spi = crowd.gateway.sas().next().unwrap().spi;
+        crowd.gateway.check_liveness(crowd.now, spi).unwrap();
+        // The next retransmission is more than 7 s away.
+        crowd.run_ms(16_000);
+        crowd.start(at(2));
+        // The first probe is lost as well.
+        crowd.run_ms(500);
+        if comes_back {
+            crowd.peers.insert(outer(1), phone);
+        }
+        assert_eq!(crowd.finish(outer(2)) == first, !comes_back);
+        assert_eq!(is_served(&crowd, 1), comes_back);
+    }
+}
+
+#[test]
+fn a_holder_whose_ike_sa_was_just_rekeyed_delays_no_login() {
+    let mut crowd = Crowd::new(gateway(pool()));
+    let first = crowd.log_in(at(1));
+    rekey_and_vanish(&mut crowd, 1);
+    assert_eq!(crowd.log_in(at(2)), first);
+}
+
+/// Has a peer rekey its IKE SA and vanish before it deletes the old one.
+fn rekey_and_vanish(crowd: &mut Crowd, n: u8) {
+    let ike = crowd.peers.get_mut(&outer(n)).unwrap().ike();
+    let spi = ike.sas().next().unwrap().spi;
+    ike.rekey_ike(crowd.now, spi).unwrap();
+    crowd.run_ms(15);
+    crowd.vanish(n);
+    assert_eq!(crowd.gateway.sas().filter(|sa| sa.state == "replaced").count(), 1);
+}
+
+#[test]
+fn many_clients_with_one_identity_get_in_at_once_and_few_of_them_are_probed() {
+    const CLIENTS: u8 = 48;
+    let mut config = gateway(pool());
+    config.half_open_cookie_threshold = 1_000;
+    let mut crowd = Crowd::new(config);
+    let first = crowd.log_in(at(1));
+    crowd.vanish(1);
+    let addresses: Vec<_> = (2..=CLIENTS).map(|n| crowd.start(at(n))).collect();
+    let begun = crowd.now;
+    let leases: Vec<_> = addresses.into_iter().map(|address| crowd.finish(address)).collect();
+    assert!(crowd.now.ms_since(begun) <= 3_000);
+    assert_eq!(leases.iter().flatten().collect::<BTreeSet<_>>().len(), leases.len());
+    assert!(leases.contains(&first));
+    crowd.run_ms(1_000);
+    let requests =
+        |crowd: &Crowd| crowd.gateway.sas.values().map(|sa| sa.next_request).sum::<u32>();
+    let before = requests(&crowd);
+    crowd.vanish(30);
+    assert_eq!(crowd.log_in(wishing(at(200), leases[28][0])), leases[28]);
+    assert!(requests(&crowd) - before <= 4, "{} requests", requests(&crowd) - before);
+}
+
+#[test]
+fn a_full_pool_frees_the_address_of_a_silent_holder_and_no_other() {
+    let mut crowd = Crowd::new(gateway(AddressPool { ranges: vec![range(1, 40)], ..pool() }));
+    let leases: Vec<_> = (1..=40).map(|n| crowd.log_in(other_user(n))).collect();
+    assert!(crowd.log_in(other_user(41)).is_empty());
+    assert_eq!(crowd.refusals(Refusal::PoolExhausted).len(), 1);
+    let requests =
+        |crowd: &Crowd| crowd.gateway.sas.values().map(|sa| sa.next_request).sum::<u32>();
+    assert_eq!(requests(&crowd), 40, "every holder was probed once");
+    assert!(crowd.log_in(other_user(42)).is_empty());
+    assert_eq!(requests(&crowd), 40, "and not again so soon");
+    crowd.vanish(17);
+    crowd.run_ms(10_000);
+    assert_eq!(crowd.log_in(other_user(43)), leases[16]);
+    assert!((1..=40).all(|n| is_served(&crowd, n) == (n != 17)));
+}
+
+#[test]
+fn no_address_is_leased_before_a_new_owner_has_loaded_all_sas() {
+    let mut crowd = Crowd::new(gateway(pool()));
+    crowd.gateway.set_partial(true);
+    crowd.start(at(1));
+    crowd.run_ms(300);
+    assert_eq!(crowd.gateway.sas().count(), 0);
+    crowd.gateway.set_partial(false);
+    assert_eq!(crowd.finish(outer(1)).len(), 1);
+}
+
+#[test]
+fn the_address_search_skips_a_network_that_an_office_holds() {
+    let network = v6("fd00:9::", 64).addresses;
+    let spare = "fd00:a::1".parse().unwrap();
+    let mut config =
+        gateway(AddressPool { ranges: vec![network, AddressRange::only(spare)], ..pool() });
+    config.connections.push(Connection {
+        name: "office".to_owned(),
+        psk: b"another key"[..].into(),
+        remote_ts: vec![v6("fd00::", 16)],
+        pool: None,
+        ..config.connections[0].clone()
+    });
+    let mut crowd = Crowd::new(config);
+    let office = ClientConfig {
+        psk: b"another key"[..].into(),
+        local_ts: vec![v6("fd00:9::", 48)],
+        remote_ts: vec![v6("::", 0)],
+        configuration: Vec::new(),
+        ..other_user(1)
+    };
+    assert_eq!(crowd.connect(office), [v6("fd00:9::", 48)]);
+    assert_eq!(crowd.log_in(dual_stack(at(2))), [spare]);
+    assert!(crowd.log_in(dual_stack(other_user(3))).is_empty());
+}
+
+fn limited(devices_per_user: usize) -> Crowd {
+    Crowd::new(gateway(AddressPool { devices_per_user, ..pool() }))
+}
+
+#[test]
+fn a_login_beyond_the_device_limit_is_refused_and_reported() {
+    let mut crowd = limited(2);
+    crowd.log_in(at(1));
+    crowd.log_in(at(2));
+    crowd.take_over();
+    let without_address = ClientConfig { configuration: Vec::new(), ..at(4) };
+    for device in [at(3), without_address] {
+        let address = device.address;
+        crowd.log_in(device);
+        assert_eq!(crowd.peers[&address].failure(), Some(24));
+    }
+    assert_eq!(crowd.gateway.sas().count(), 2);
+    let rows = crowd.refusals(Refusal::DeviceLimit);
+    assert_eq!((rows.len(), &rows[0].identity), (2, &Some(client().identity)));
+    assert_eq!(crowd.log_in(other_user(5)).len(), 1);
+}
+
+#[test]
+fn a_silent_device_is_replaced_at_the_device_limit() {
+    let mut crowd = limited(2);
+    crowd.log_in(at(1));
+    let phone = crowd.log_in(at(2));
+    crowd.vanish(2);
+    assert_eq!(crowd.log_in(at(3)), phone);
+    // A device that takes another address replaces the silent one all the same.
+    crowd.vanish(3);
+    let other = wishing(ClientConfig { initial_contact: false, ..at(4) }, inner(42));
+    assert_eq!(crowd.log_in(other), [inner(42)]);
+    assert_eq!([1, 2, 3, 4].map(|n| is_served(&crowd, n)), [true, false, false, true]);
+}
+
+#[test]
+fn reauthentications_and_rekeys_do_not_count_as_devices() {
+    let mut crowd = limited(1);
+    let again = ClientConfig { initial_contact: false, ..at(1) };
+    let lease = crowd.log_in(at(1));
+    for _ in 0..3 {
+        assert_eq!(crowd.log_in(again.clone()), lease);
+        assert_eq!(crowd.gateway.sas().count(), 2, "the new IKE SA and the one before it");
+    }
+    let mut crowd = limited(2);
+    crowd.log_in(at(1));
+    rekey_and_vanish(&mut crowd, 1);
+    assert_eq!(crowd.log_in(wishing(at(2), inner(42))), [inner(42)]);
+    assert!(is_served(&crowd, 1), "there was room for both");
+}

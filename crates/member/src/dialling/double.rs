@@ -1,0 +1,120 @@
+//! Decides what happens when a connection has two IKE SAs with one peer, as after both sides initiated at once.
+//!
+//! ```text
+//!   two IKE SAs --> check the liveness of both --> after 5 s, close one --> the peer initiates again: one round
+//!                                              '-> after two rounds, keep both and report a problem
+//! ```
+
+use crate::limits;
+use holdfast_ike::{Double, IkeSpi};
+use holdfast_packet::Nanos;
+
+/// The next thing to do about two IKE SAs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    CheckLiveness([IkeSpi; 2]),
+    Close(IkeSpi),
+}
+
+/// The duplicate IKE SAs of one connection, and their history. It is not replicated: a new owner counts again.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Doubles {
+    /// The present pair, and when it was first seen.
+    seen: Option<(Double, Nanos)>,
+    /// The number of IKE SAs that there were when a working one was last closed, until there are as many again.
+    closed_at_count: Option<usize>,
+    /// How often the peer has replaced an IKE SA that was closed here.
+    rounds: u32,
+    /// The last time at which two working IKE SAs had lasted longer than a reauthentication does.
+    lasted_at: Nanos,
+    is_kept: bool,
+}
+
+impl Doubles {
+    /// Takes the present pair, if there is one. `has_answered` returns whether an IKE SA was heard after a given time.
+    pub(super) fn look(
+        &mut self,
+        now: Nanos,
+        double: Option<Double>,
+        has_answered: impl Fn(IkeSpi, Nanos) -> bool,
+    ) -> Option<Action> {
+        if now.ms_since(self.lasted_at) >= limits::DOUBLE_MEMORY_MS {
+            (self.rounds, self.closed_at_count) = (0, None);
+        }
+        let Some(double) = double else {
+            (self.seen, self.is_kept) = (None, false);
+            return None;
+        };
+        let Some((_, since)) = self.seen.filter(|(known, _)| *known == double) else {
+            self.seen = Some((double, now));
+            if self.closed_at_count.take_if(|count| double.count >= *count).is_some() {
+                self.rounds = self.rounds.saturating_add(1);
+            }
+            return Some(Action::CheckLiveness([double.keep, double.close]));
+        };
+        let lasted_ms = now.ms_since(since);
+        match (has_answered(double.keep, since), has_answered(double.close, since)) {
+            _ if lasted_ms < limits::DOUBLE_MS => None,
+            (true, true) => {
+                self.lasted_at = now;
+                self.is_kept = self.rounds >= limits::DOUBLE_ROUNDS_MAX;
+                if self.is_kept {
+                    return None;
+                }
+                self.closed_at_count = Some(double.count);
+                Some(Action::Close(double.close))
+            }
+            (true, false) => Some(Action::Close(double.close)),
+            (false, true) if lasted_ms >= 2 * limits::DOUBLE_MS => Some(Action::Close(double.keep)),
+            (false, _) => None,
+        }
+    }
+
+    /// Returns the number of IKE SAs that are kept because closing one is of no use.
+    pub(super) fn kept(&self) -> Option<usize> {
+        self.seen.filter(|_| self.is_kept).map(|(double, _)| double.count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Shows a new pair among `count` IKE SAs for 5 s, and then none. Returns whether one of the pair was closed.
+    fn closes(doubles: &mut Doubles, at_s: u64, count: usize, both_answer: bool) -> bool {
+        let double = Double { keep: IkeSpi(0), close: IkeSpi(at_s), count };
+        let has_answered = |ike, _| both_answer || ike == double.keep;
+        let now = Nanos::from_secs(at_s);
+        let first = doubles.look(now, Some(double), has_answered);
+        assert_eq!(first, Some(Action::CheckLiveness([double.keep, double.close])));
+        let now = now.plus_ms(limits::DOUBLE_MS);
+        let is_closed = doubles.look(now, Some(double), has_answered).is_some();
+        assert_eq!(doubles.kept(), (!is_closed).then_some(count));
+        assert_eq!((doubles.look(now, None, has_answered), doubles.kept()), (None, None));
+        is_closed
+    }
+
+    #[test]
+    fn a_peer_that_initiates_again_minutes_after_each_delete_keeps_both_ike_sas() {
+        let mut doubles = Doubles::default();
+        let closed = [1, 300, 600, 900].map(|at_s| closes(&mut doubles, at_s, 2, true));
+        assert_eq!(closed, [true, true, false, false]);
+        assert!(closes(&mut doubles, 910, 2, false), "an IKE SA that does not answer is not kept");
+        assert!(closes(&mut doubles, 2_000, 2, true), "old rounds are forgotten");
+    }
+
+    #[test]
+    fn a_pile_of_ike_sas_is_reduced_to_one_unless_the_peer_refills_it() {
+        let mut doubles = Doubles::default();
+        assert!((2..=6).rev().all(|count| closes(
+            &mut doubles,
+            100 - 10 * count as u64,
+            count,
+            true
+        )));
+        let mut doubles = Doubles::default();
+        let rounds = [(10, 3), (20, 2), (30, 3), (40, 2), (50, 3)];
+        let closed = rounds.map(|(at_s, count)| closes(&mut doubles, at_s, count, true));
+        assert_eq!(closed, [true, true, true, true, false]);
+    }
+}
