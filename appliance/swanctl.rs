@@ -99,7 +99,9 @@ pub(crate) fn identity(identity: &Identity) -> String {
         Identity::Email(name) => format!("email:{}", hexadecimal(name.as_bytes())),
         Identity::Distinguished(name) => format!("asn1dn:{}", hexadecimal(name.der())),
         Identity::KeyId(id) => format!("keyid:{}", hexadecimal(id)),
-        Identity::Ipv4(_) | Identity::Ipv6(_) | Identity::Other(..) => identity.to_string(),
+        Identity::Ipv4(_) | Identity::Ipv6(_) | Identity::Other(..) | Identity::Pattern(_) => {
+            identity.to_string()
+        }
     }
 }
 

@@ -168,7 +168,7 @@ pub(super) fn written(identity: &Identity) -> Option<String> {
         Identity::Fqdn(name) if name.parse() == Ok(identity.clone()) => name.clone(),
         Identity::Fqdn(name) => format!("@{name}"),
         Identity::Distinguished(name) => name.to_string(),
-        Identity::Other(..) => return None,
+        Identity::Other(..) | Identity::Pattern(_) => return None,
     };
     let is_plain = !text.is_empty() && !text.chars().any(char::is_control);
     (is_plain && text.parse() == Ok(identity.clone())).then_some(text)

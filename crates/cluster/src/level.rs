@@ -91,11 +91,46 @@ pub const SAFE_OPERATIONS: u32 = 14;
 /// IKE records say what a peer proved and who vouched for it, and a peer gets the most specific connection.
 pub const ACCESS_RULES: u32 = 15;
 
-/// Returns the level from which every member can parse the shared option `name`, such as `tunnel.fail_open`.
+/// The shared options that came after [`SETTINGS`], each with the level from which every member can parse it.
+const OPTIONS: [(&str, u32); 6] = [
+    ("tunnel.fail_open", SAFE_OPERATIONS),
+    ("authority.allow_missing_crl", ACCESS_RULES),
+    ("pool.devices_per_user", ACCESS_RULES),
+    ("pool.reserved", ACCESS_RULES),
+    ("radius.timeout_s", ACCESS_RULES),
+    ("radius.trust_user_name", ACCESS_RULES),
+];
+
+/// Returns an option in the setting `name` that a member at `level` could not parse, and the level that the option needs.
+/// The `text` of a setting has one `option = value` on each line.
 #[must_use]
-pub fn of_setting(name: &str) -> u32 {
-    match name {
-        "tunnel.fail_open" => SAFE_OPERATIONS,
-        _ => SETTINGS,
+pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str, u32)> {
+    let (section, _) = name.split_once('.')?;
+    let is_set = |option: &str| {
+        let mut lines = text.split(|byte| *byte == b'\n');
+        lines.any(|line| {
+            line.strip_prefix(option.as_bytes()).is_some_and(|it| it.starts_with(b" ="))
+        })
+    };
+    OPTIONS.into_iter().find(|(option, needed)| {
+        let within = option.split_once('.').filter(|(of, _)| *of == section);
+        *needed > level && (*option == name || within.is_some_and(|(_, option)| is_set(option)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_option_of_a_list_entry_needs_its_level() {
+        let text = b"name = \"phones\"\ndevices_per_user = 2\n";
+        let needed = Some(("pool.devices_per_user", ACCESS_RULES));
+        assert_eq!(option_above(SAFE_OPERATIONS, "pool.phones", text), needed);
+        assert_eq!(option_above(ACCESS_RULES, "pool.phones", text), None);
+        assert_eq!(
+            option_above(SAFE_OPERATIONS, "pool.phones", b"name = \"reserved = 1\"\n"),
+            None
+        );
     }
 }

@@ -157,7 +157,7 @@ impl IkeSa {
         Some(SessionNews {
             ike: self.local_spi,
             session: account.session,
-            user_name: self.authenticated.identity().plain(),
+            user_name: self.authenticated.account_name(),
             peer: self.path.remote.ip(),
             lease: self.lease.clone(),
             class: account.class.clone(),

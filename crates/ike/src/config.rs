@@ -1,181 +1,23 @@
 //! What the operator decides.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::str::FromStr;
 use std::sync::Arc;
 
 use holdfast_crypto::{AeadAlgorithm, Group, SecretBytes};
 use holdfast_eap::PasswordHash;
 use holdfast_ipsec::{Limits, Spi, TrafficSelector};
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
-use holdfast_pki::{Credential, DistinguishedName};
+use holdfast_pki::Credential;
 
 use crate::algorithm::{ChildSuite, EsnPolicy, EspProposal, IkeProposal};
-use crate::codec::{Cursor, Malformed, Proposal, Transform, TransformType, Writer};
+use crate::codec::{Proposal, Transform, TransformType};
 use crate::credentials::{LocalAuth, RemoteAuth};
 use crate::dial::Start;
+pub use crate::identity::Identity;
 use crate::lease::AddressPool;
 use crate::sa::Path;
 use crate::sync::SyncSupport;
-
-/// A name one end authenticates under (RFC 7296 section 3.5). Two domain names or e-mail addresses that differ
-/// in case alone are equal.
-#[derive(Clone, Debug)]
-pub enum Identity {
-    /// ID_IPV4_ADDR.
-    Ipv4(Ipv4Addr),
-    /// ID_FQDN.
-    Fqdn(String),
-    /// ID_IPV6_ADDR.
-    Ipv6(Ipv6Addr),
-    /// ID_RFC822_ADDR.
-    Email(String),
-    /// ID_DER_ASN1_DN.
-    Distinguished(DistinguishedName),
-    /// ID_KEY_ID.
-    KeyId(Vec<u8>),
-    /// Any other type, compared octet by octet.
-    Other(u8, Vec<u8>),
-}
-
-impl PartialEq for Identity {
-    fn eq(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Fqdn(a), Self::Fqdn(b)) | (Self::Email(a), Self::Email(b)) => {
-                a.eq_ignore_ascii_case(b)
-            }
-            (Self::Ipv4(a), Self::Ipv4(b)) => a == b,
-            (Self::Ipv6(a), Self::Ipv6(b)) => a == b,
-            (Self::KeyId(a), Self::KeyId(b)) => a == b,
-            (Self::Distinguished(a), Self::Distinguished(b)) => a == b,
-            (Self::Other(kind, a), Self::Other(other_kind, b)) => (kind, a) == (other_kind, b),
-            _ => false,
-        }
-    }
-}
-
-impl Eq for Identity {}
-
-impl Hash for Identity {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        match self {
-            Self::Fqdn(name) | Self::Email(name) => name.to_ascii_lowercase().hash(state),
-            Self::Ipv4(address) => address.hash(state),
-            Self::Ipv6(address) => address.hash(state),
-            Self::Distinguished(name) => name.hash(state),
-            Self::KeyId(octets) | Self::Other(_, octets) => octets.hash(state),
-        }
-    }
-}
-
-/// Octets of an identity we are willing to keep; a longer one cannot be configured either.
-const IDENTITY_LEN_MAX: usize = 1024;
-
-impl Identity {
-    /// Reads the body of an Identification payload.
-    pub(crate) fn parse(body: &[u8]) -> Result<Self, Malformed> {
-        let mut cursor = Cursor::new(body);
-        let kind = cursor.u8()?;
-        cursor.take(3)?;
-        let data = cursor.rest();
-        if data.len() > IDENTITY_LEN_MAX {
-            return Err(Malformed::TooMany);
-        }
-        let text = || std::str::from_utf8(data).map(str::to_owned);
-        Ok(match kind {
-            1 => Self::Ipv4(Ipv4Addr::from(
-                <[u8; 4]>::try_from(data).map_err(|_| Malformed::Length)?,
-            )),
-            2 => text().map_or_else(|_| Self::Other(kind, data.to_vec()), Self::Fqdn),
-            3 => text().map_or_else(|_| Self::Other(kind, data.to_vec()), Self::Email),
-            5 => Self::Ipv6(Ipv6Addr::from(
-                <[u8; 16]>::try_from(data).map_err(|_| Malformed::Length)?,
-            )),
-            9 => DistinguishedName::from_der(data)
-                .map_or_else(|| Self::Other(kind, data.to_vec()), Self::Distinguished),
-            11 => Self::KeyId(data.to_vec()),
-            _ => Self::Other(kind, data.to_vec()),
-        })
-    }
-
-    /// Whether this is an address that hosts of many networks have, as peers behind NATs name themselves.
-    #[must_use]
-    pub fn is_private_address(&self) -> bool {
-        match self {
-            Self::Ipv4(address) => {
-                // Private use, link-local, and what providers use for their own NATs (RFC 6598).
-                let [a, b, ..] = address.octets();
-                address.is_private() || address.is_link_local() || (a, b & 0xc0) == (100, 64)
-            }
-            Self::Ipv6(address) => address.is_unique_local() || address.is_unicast_link_local(),
-            _ => false,
-        }
-    }
-
-    /// The body of an Identification payload.
-    pub(crate) fn emit(&self) -> Vec<u8> {
-        let (address, address_v6);
-        let (kind, data): (u8, &[u8]) = match self {
-            Self::Ipv4(ip) => {
-                address = ip.octets();
-                (1, &address)
-            }
-            Self::Ipv6(ip) => {
-                address_v6 = ip.octets();
-                (5, &address_v6)
-            }
-            Self::Fqdn(name) => (2, name.as_bytes()),
-            Self::Email(name) => (3, name.as_bytes()),
-            Self::KeyId(id) => (11, id),
-            Self::Distinguished(name) => (9, name.der()),
-            Self::Other(kind, data) => (*kind, data),
-        };
-        let mut writer = Writer::new();
-        writer.u8(kind).bytes(&[0; 3]).bytes(data);
-        writer.into_bytes()
-    }
-}
-
-/// An IP address, an e-mail address (with `@` inside), a key id (`keyid:text`), the subject of a certificate
-/// (`O=Example, CN=alice`), else a domain name.
-impl FromStr for Identity {
-    type Err = std::convert::Infallible;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.parse() {
-            Ok(IpAddr::V4(address)) => return Ok(Self::Ipv4(address)),
-            Ok(IpAddr::V6(address)) => return Ok(Self::Ipv6(address)),
-            Err(_) => {}
-        }
-        if let Some(id) = text.strip_prefix("keyid:") {
-            return Ok(Self::KeyId(id.as_bytes().to_vec()));
-        }
-        if let Ok(name) = text.parse() {
-            return Ok(Self::Distinguished(name));
-        }
-        Ok(match text.strip_prefix('@') {
-            Some(name) => Self::Fqdn(name.to_owned()),
-            None if text.contains('@') => Self::Email(text.to_owned()),
-            None => Self::Fqdn(text.to_owned()),
-        })
-    }
-}
-
-impl fmt::Display for Identity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ipv4(address) => write!(f, "{address}"),
-            Self::Ipv6(address) => write!(f, "{address}"),
-            Self::Fqdn(name) | Self::Email(name) => write!(f, "{}", name.escape_debug()),
-            Self::KeyId(id) => write!(f, "keyid:{}", id.escape_ascii()),
-            Self::Distinguished(name) => write!(f, "{name}"),
-            Self::Other(kind, data) => write!(f, "id{kind}:{}", data.escape_ascii()),
-        }
-    }
-}
 
 /// Who may connect, and to what: one entry of the Peer Authorization Database joined with the policy
 /// its Child SAs get.
@@ -183,7 +25,7 @@ impl fmt::Display for Identity {
 pub struct Connection {
     /// The operator's name for it.
     pub name: String,
-    /// The only identity that may use it; `None` lets in whoever knows the key.
+    /// The identity, or the pattern of identities, that may use the connection; `None` admits every identity.
     pub remote_identity: Option<Identity>,
     /// How we prove who we are.
     pub local_auth: LocalAuth,
@@ -355,7 +197,7 @@ pub struct IkeConfig {
     /// Certificates of ours, for connections that show one: the first that serves is taken, and before all others
     /// one for the name that the peer asks for.
     pub credentials: Vec<Arc<Credential>>,
-    /// Who may connect; the first that fits the peer is taken.
+    /// The connections. A peer gets the most specific one that its proof opens, and the first of several equal ones.
     pub connections: Vec<Connection>,
     /// Passwords of users, by their names: for connections with EAP.
     pub users: BTreeMap<String, PasswordHash>,
@@ -452,7 +294,7 @@ impl Connection {
 
     /// Whether a peer of this identity may use it, if it knows the key.
     pub(crate) fn admits(&self, identity: &Identity) -> bool {
-        self.remote_identity.as_ref().is_none_or(|wanted| wanted == identity)
+        self.remote_identity.as_ref().is_none_or(|wanted| wanted.matches(identity))
     }
 
     /// The groups a Child SA may be rekeyed in where its proposal names none. That of the IKE SA is among them

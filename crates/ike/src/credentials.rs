@@ -18,7 +18,8 @@ use holdfast_crypto::SecretBytes;
 use holdfast_eap::Offer;
 use holdfast_packet::Nanos;
 use holdfast_pki::{
-    AuthData, Credential, Hashes, METHOD_SHARED_KEY, Name, PkiError, Presented, Trust,
+    AuthData, CertificatePath, Credential, Hashes, METHOD_SHARED_KEY, Name, PkiError, Presented,
+    Trust,
 };
 
 use crate::auth::{FAILED, SignedOctets, Stop};
@@ -65,7 +66,7 @@ impl Identity {
             Self::Fqdn(name) => Name::Dns(name.clone()),
             Self::Email(name) => Name::Email(name.clone()),
             Self::Distinguished(name) => Name::Subject(name.clone()),
-            Self::KeyId(_) | Self::Other(..) => return None,
+            Self::KeyId(_) | Self::Other(..) | Self::Pattern(_) => return None,
         })
     }
 
@@ -147,7 +148,7 @@ pub(crate) struct PeerProof<'a> {
     certificates: &'a [&'a [u8]],
     unix_s: u64,
     /// What became of it before the same authorities.
-    pub(crate) verdicts: Vec<(Arc<Trust>, Result<(), Refusal>)>,
+    pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
 }
 
 impl<'a> PeerProof<'a> {
@@ -170,14 +171,14 @@ impl<'a> PeerProof<'a> {
         }))
     }
 
-    /// Whether it is a certificate of one of these authorities, for this name, with its signature.
-    pub(crate) fn convinces(&mut self, trust: &Arc<Trust>) -> Result<(), Refusal> {
+    /// Verifies the certificate against these CAs, the name and the signature, and returns the verified path.
+    pub(crate) fn convinces(&mut self, trust: &Arc<Trust>) -> Result<CertificatePath, Refusal> {
         let known = self.verdicts.iter().find(|(known, _)| Arc::ptr_eq(known, trust));
         if let Some((_, verdict)) = known {
-            return *verdict;
+            return verdict.clone();
         }
         let verdict = self.authenticate(trust).map_err(Refusal::from);
-        self.verdicts.push((Arc::clone(trust), verdict));
+        self.verdicts.push((Arc::clone(trust), verdict.clone()));
         verdict
     }
 
@@ -196,7 +197,7 @@ impl<'a> PeerProof<'a> {
         })
     }
 
-    fn authenticate(&self, trust: &Trust) -> Result<(), PkiError> {
+    fn authenticate(&self, trust: &Trust) -> Result<CertificatePath, PkiError> {
         let name = self.identity.to_name().ok_or(PkiError::Identity)?;
         let presented = Presented {
             certificates: self.certificates,
@@ -205,7 +206,7 @@ impl<'a> PeerProof<'a> {
             data: self.data,
             octets: &self.signed.whole(),
         };
-        trust.authenticate(self.unix_s, &presented)
+        trust.verify_peer(self.unix_s, &presented)
     }
 }
 

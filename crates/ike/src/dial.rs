@@ -85,7 +85,10 @@ impl Ike {
             local: self.config.own_for(known, address),
             local_port: PORT_IKE,
             peer: (address, PORT_IKE).into(),
-            identity: known.remote_identity.clone(),
+            identity: known
+                .remote_identity
+                .clone()
+                .filter(|it| !matches!(it, Identity::Pattern(_))),
             selectors: known.coverages().into_iter().next().ok_or(nothing)?,
             replaces: None,
         };

@@ -125,7 +125,8 @@ impl Rounds {
 impl Ike {
     /// Lets in these users from now on, by name and password. Those who are in stay.
     pub fn set_users(&mut self, users: impl IntoIterator<Item = (String, PasswordHash)>) {
-        self.config.users = users.into_iter().collect();
+        let previous = std::mem::replace(&mut self.config.users, users.into_iter().collect());
+        self.end_logins_with_old_passwords(&previous);
         self.user_names = UserNames::new(self.config.users.keys());
     }
 

@@ -11,6 +11,7 @@ use holdfast_packet::Nanos;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 
+use crate::access::ConnectionIndex;
 use crate::addresses::Holdings;
 use crate::behind::Footing;
 use crate::codec::{
@@ -64,6 +65,7 @@ pub(crate) enum Fate {
 #[derive(Debug)]
 pub struct Ike {
     pub(crate) config: IkeConfig,
+    pub(crate) connection_index: ConnectionIndex,
     /// What it says of certificates.
     pub(crate) announcement: Announcement,
     /// A moment, and how many seconds after 1970 it was.
@@ -159,6 +161,7 @@ impl Ike {
         let mut random = ChaCha20Rng::from_seed(seed);
         let cookies = CookieJar::new(&mut random);
         Self {
+            connection_index: ConnectionIndex::of(&config.connections),
             announcement: Announcement::of(&config.connections),
             clock: (Nanos::ZERO, 0),
             suites: Suites::of(&config.connections),
@@ -204,6 +207,7 @@ impl Ike {
     /// From now on these connections count, also for SAs there are when they are rekeyed.
     pub fn set_connections(&mut self, connections: Vec<Connection>) {
         self.suites = Suites::of(&connections);
+        self.connection_index = ConnectionIndex::of(&connections);
         self.announcement = Announcement::of(&connections);
         // Which of other keys a peer has is news again.
         let present = &self.config.connections;
@@ -332,7 +336,8 @@ impl Ike {
         self.ike_task(now, spi, Task::RekeyIke)
     }
 
-    /// Closes an IKE SA and all its Child SAs.
+    /// Asks the peer to delete an IKE SA. The Child SAs carry traffic until the peer answers; [`enforce`](Self::enforce)
+    /// removes them at once.
     ///
     /// # Errors
     /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] when it is being closed already.

@@ -148,7 +148,7 @@ impl Ike {
         };
         let identity = match user {
             "" => half_open.claimed.clone(),
-            user => Some(Identity::of_user(user)),
+            user => Some(Identity::named(user)),
         };
         let tried = self.config.connections.iter().filter(|it| match (stage, &identity) {
             (Some(_), _) => it.offer().is_some(),

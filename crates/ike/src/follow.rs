@@ -14,7 +14,7 @@ use holdfast_ipsec::{Encapsulation, Spi};
 use holdfast_packet::Nanos;
 
 use crate::Ike;
-use crate::sa::{ChildPhase, IkeSa, Path, Task};
+use crate::sa::{ChildPhase, IkeSa, Path, Phase, Task};
 use crate::state::RecordFormat;
 
 /// Milliseconds between two times that a peer is followed to where its ESP comes from, but for the way back.
@@ -92,9 +92,12 @@ impl Ike {
 
 impl IkeSa {
     /// What we ask went where the peer is no more: it goes once more at once, and as patiently as the first time.
+    /// A peer cannot prolong an SA that is being closed in this way.
     pub(crate) fn ask_again_at(&mut self, now: Nanos) {
         if let Some(outstanding) = &mut self.outstanding {
-            outstanding.attempt = 0;
+            if self.phase != Phase::Closing {
+                outstanding.attempt = 0;
+            }
             outstanding.deadline = now;
         }
     }

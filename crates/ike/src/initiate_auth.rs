@@ -71,7 +71,7 @@ impl Ike {
         });
         let proof = match proof {
             None => Err(Refusal::UnknownIdentity),
-            Some(Ok(proven)) => Ok(proven),
+            Some(Ok((proof, key))) => Ok((self.rules().record(proof, None), key)),
             Some(Err(Stop::Refused((_, refusal)))) => Err(refusal),
             Some(Err(Stop::Needs(work))) => {
                 drop(contents);
@@ -303,7 +303,7 @@ fn verify(
     let unproven = |_| failed;
     let id = contents.id_r().map_err(unproven)?;
     let identity = Identity::parse(id).map_err(unproven)?;
-    let meant = |wanted: &Identity| *wanted == identity;
+    let meant = |wanted: &Identity| wanted.matches(&identity);
     if !wanted.is_none_or(meant) || !connection.remote_identity.as_ref().is_none_or(meant) {
         return Err(failed.into());
     }

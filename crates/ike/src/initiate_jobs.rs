@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
-use holdfast_pki::Trust;
+use holdfast_pki::{CertificatePath, Trust};
 
 use crate::codec::{Contents, HEADER_LEN, Header, PayloadType};
 use crate::initiate::Initiation;
@@ -36,7 +36,7 @@ pub(crate) struct AuthResponse {
     pub(crate) datagram: Datagram,
     pub(crate) first: PayloadType,
     pub(crate) content: Vec<u8>,
-    pub(crate) verdicts: Vec<(Arc<Trust>, Result<(), Refusal>)>,
+    pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
 }
 
 /// A response whose job is queued or running.

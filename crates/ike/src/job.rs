@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use holdfast_crypto::{Group, Kem, PrivateKey, SecretBytes};
 use holdfast_packet::Nanos;
-use holdfast_pki::{AuthData, Credential, Hashes, Name, Presented, Trust};
+use holdfast_pki::{AuthData, CertificatePath, Credential, Hashes, Name, Presented, Trust};
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 
@@ -81,7 +81,7 @@ pub(crate) type Exchanged = Option<(Vec<u8>, SecretBytes)>;
 pub(crate) enum Output {
     Agreed(Exchanged),
     Encapsulated(Exchanged),
-    Verified(Arc<Trust>, Result<(), Refusal>),
+    Verified(Arc<Trust>, Result<CertificatePath, Refusal>),
     Signed(Signature),
 }
 
@@ -100,7 +100,7 @@ pub(crate) struct Computed {
     pub(crate) waiting: Option<Request>,
     /// The plaintext of the request that the results below belong to.
     request: Option<(PayloadType, Vec<u8>)>,
-    pub(crate) verdicts: Vec<(Arc<Trust>, Result<(), Refusal>)>,
+    pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
     pub(crate) signature: Option<Signature>,
 }
 
@@ -160,7 +160,7 @@ impl Job {
                         data: &auth.data,
                         octets: &signed,
                     };
-                    trust.authenticate(unix_s, &presented).map_err(Refusal::from)
+                    trust.verify_peer(unix_s, &presented).map_err(Refusal::from)
                 });
                 Output::Verified(trust, verdict)
             }

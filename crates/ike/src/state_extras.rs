@@ -22,6 +22,8 @@ const ACCOUNT: u16 = 4;
 /// The address of ours that the peer talks to, where that is not the first common one. There are such IKE SAs only once
 /// every member knows it.
 const OWN_ADDRESS: u16 = 5;
+/// The evidence of the peer's login. Only logins from cluster level 15 on have it.
+const LOGIN: u16 = 6;
 
 impl Out {
     pub(crate) fn extras(&mut self, sa: &IkeSa, known: RecordFormat) {
@@ -53,6 +55,12 @@ impl Out {
         if let Some(own) = sa.path.local {
             self.writer.u16(OWN_ADDRESS);
             self.host(own);
+        }
+        if let Some(login) =
+            sa.authenticated.login.as_ref().filter(|_| known == RecordFormat::Newest)
+        {
+            self.writer.u16(LOGIN);
+            self.login(login);
         }
         self.writer.u16(0);
     }
@@ -89,6 +97,7 @@ impl In<'_> {
                 }
                 MOBIKE => sa.mobike = true,
                 OWN_ADDRESS => sa.path.local = Some(self.host()?),
+                LOGIN => sa.authenticated.login = Some(self.login()?.into()),
                 ACCOUNT => sa.account = Some(Box::new(self.account()?)),
                 _ => return Err(Malformed::Value),
             }

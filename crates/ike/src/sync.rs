@@ -223,7 +223,7 @@ impl Ike {
 
     /// The peer has shown another place: asks it there at once, and as patiently as the first time.
     pub(crate) fn repeat_sync_there(&mut self, now: Nanos, sa: &mut IkeSa) {
-        if let Some(outstanding) = &mut sa.outstanding {
+        if let Some(outstanding) = sa.outstanding.as_mut().filter(|_| sa.phase != Phase::Closing) {
             outstanding.attempt = 0;
         }
         let wait_ms = self.config.retransmit.wait_ms(0).unwrap_or_default();

@@ -8,7 +8,7 @@ pub(crate) mod refused_peers;
 
 use crate::event::MemberEvent;
 use crate::ike::outbox::Outbox;
-use crate::ike::readable::readable;
+use crate::ike::readable::{readable, record_format};
 use crate::ike::refused_peers::{RefusedPeerReply, RefusedPeers};
 use crate::io::{Discarded, Output};
 use crate::limits;
@@ -17,7 +17,7 @@ use crate::networks::frames;
 use crate::sas::carrying::records_of;
 use holdfast_cluster::{Command, Owner, level};
 use holdfast_eap::radius::Answer;
-use holdfast_ike::{Datagram, JobResult, RecordFormat, Source};
+use holdfast_ike::{Datagram, JobResult, Source};
 use holdfast_ipsec::Spi;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use holdfast_replica::{ProposalId, ProposeError};
@@ -187,13 +187,7 @@ impl Member {
         if self.exchanges.level != self.level() {
             self.exchanges.level = self.level();
             self.ike.set_connections(readable(self.config.connections(), self.exchanges.level));
-            self.ike.set_record_format(match self.exchanges.level {
-                level::ACCESS_RULES.. => RecordFormat::Newest,
-                level::ACCOUNTS.. => RecordFormat::Accounts,
-                level::ACCESS.. => RecordFormat::Seventh,
-                level::REDIRECTION.. => RecordFormat::Sixth,
-                _ => RecordFormat::Fourth,
-            });
+            self.ike.set_record_format(record_format(self.exchanges.level));
         }
         if !self.is_owner() {
             return;

@@ -344,9 +344,8 @@ pub const SETTINGS_PATIENCE_MS: u64 = 10_000;
 /// How often the owner looks how far a change of the configuration is, beside when something is heard of it.
 pub const SETTINGS_LOOK_MS: u64 = 50;
 
-/// IKE SAs of removed connections whose records a plan decodes to see whether they go on under another name. The
-/// plan counts all further ones as ending.
-pub const PLANNED_SAS_MAX: usize = 1_000;
+/// Steps of [`SWEEP_STEPS`] that decoding one record counts as in a plan.
+pub const DECODING_STEPS: usize = 1;
 
 /// Plans that may be in preparation at once. Each holds a copy of the configuration.
 pub const PLANS_MAX: usize = 32;

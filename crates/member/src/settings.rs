@@ -383,9 +383,11 @@ impl Member {
             return self.answer_requester(requester, Err(not_now(why)));
         }
         // A member that is away gives no verdict, and could not parse the option when it comes back.
-        let mut written = edits.iter().filter(|edit| edit.to.is_some());
-        if let Some(edit) = written.find(|edit| level::of_setting(&edit.name) > self.level()) {
-            let (name, needed, level) = (&edit.name, level::of_setting(&edit.name), self.level());
+        let level = self.level();
+        let mut written = edits.iter().filter_map(|edit| {
+            level::option_above(level, &edit.name, edit.to.as_ref()?.text().as_bytes())
+        });
+        if let Some((name, needed)) = written.next() {
             let refused = RefusedReply {
                 kind: RefusedKind::Degraded,
                 message: format!("{name} needs cluster level {needed}, and the cluster is at level {level}"),

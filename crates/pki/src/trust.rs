@@ -164,6 +164,12 @@ impl Trust {
         }
     }
 
+    /// Returns whether a root CA is trusted, and not only intermediate CAs.
+    #[must_use]
+    pub fn has_root(&self) -> bool {
+        self.cas().any(|ca| ca.certificate.subject == ca.certificate.issuer)
+    }
+
     /// The subjects of the authorities, in DER: what a peer chooses its certificate by.
     pub fn subjects(&self) -> impl Iterator<Item = &[u8]> {
         self.cas().map(|ca| ca.certificate.subject.as_slice())

@@ -48,25 +48,25 @@ fn gateway(kinds: &[&str]) -> IkeConfig {
     config
 }
 
-fn device(peer: Peer) -> ClientConfig {
+pub(super) fn device(peer: Peer) -> ClientConfig {
     ClientConfig { eap: Some(peer), identity: Identity::Ipv4(DEVICE), ..client() }
 }
 
-fn alice() -> Peer {
+pub(super) fn alice() -> Peer {
     Peer::new("alice", &["wonderland"])
 }
 
-fn bob() -> Peer {
+pub(super) fn bob() -> Peer {
     Peer::new("bob", &["builder"])
 }
 
-fn laptop() -> Peer {
+pub(super) fn laptop() -> Peer {
     Peer { certificate: Some(SecretBytes::new(vec![5; 64])), ..Peer::new("eve", &[]) }
 }
 
 /// The behaviour of the RADIUS server, at which every password is "builder".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Directory {
+pub(super) enum Directory {
     ProposesMschapv2,
     ProposesTls,
     RejectsEveryName,
@@ -78,8 +78,8 @@ enum Directory {
 }
 
 /// A client and a gateway, with the RADIUS server and the TLS server behind it.
-struct Scene {
-    pair: Pair,
+pub(super) struct Scene {
+    pub(super) pair: Pair,
     directory: Directory,
     server: Option<Authenticator>,
     /// The EAP responses that the RADIUS server has received.
@@ -87,7 +87,7 @@ struct Scene {
 }
 
 impl Scene {
-    fn new(config: IkeConfig, client: ClientConfig, directory: Directory) -> Self {
+    pub(super) fn new(config: IkeConfig, client: ClientConfig, directory: Directory) -> Self {
         let mut pair = Pair::new(config, client, 41);
         pair.client.connect(pair.now);
         Self { pair, directory, server: None, relayed: Vec::new() }
@@ -110,13 +110,13 @@ impl Scene {
     }
 
     /// Runs the login to its end, and returns the user's name and whether the RADIUS server accepted it.
-    fn log_in(&mut self, limit_ms: u64) -> Option<(String, bool)> {
+    pub(super) fn log_in(&mut self, limit_ms: u64) -> Option<(String, bool)> {
         self.run(limit_ms, |pair| pair.client.established() || pair.client.failure().is_some());
         let sa = self.pair.gateway.sas.values().next()?;
         Some((sa.authenticated.identity().to_string(), sa.account.is_some()))
     }
 
-    fn run_to_response(&mut self, number: usize) {
+    pub(super) fn run_to_response(&mut self, number: usize) {
         self.run(5_000, |pair| responses(pair, ExchangeType::IkeAuth) >= number);
     }
 

@@ -1,5 +1,6 @@
 //! Both ends in virtual time.
 
+mod access;
 mod addresses;
 mod admission;
 mod assigned;

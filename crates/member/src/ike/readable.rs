@@ -6,7 +6,18 @@
 
 use holdfast_cluster::level;
 use holdfast_crypto::{AeadAlgorithm, Group};
-use holdfast_ike::Connection;
+use holdfast_ike::{Connection, RecordFormat};
+
+/// Returns the newest format of IKE records that all members of a cluster of this level read.
+pub(crate) const fn record_format(level: u32) -> RecordFormat {
+    match level {
+        level::ACCESS_RULES.. => RecordFormat::Newest,
+        level::ACCOUNTS.. => RecordFormat::Accounts,
+        level::ACCESS.. => RecordFormat::Seventh,
+        level::REDIRECTION.. => RecordFormat::Sixth,
+        _ => RecordFormat::Fourth,
+    }
+}
 
 /// The connections as far as members of a cluster of this level can read their SAs.
 pub(crate) fn readable(connections: &[Connection], level: u32) -> Vec<Connection> {

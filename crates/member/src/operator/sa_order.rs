@@ -229,7 +229,8 @@ impl Member {
         let begun = match (change, exchange) {
             (SaChange::Close, Subject::Child(spi)) => self.ike.delete_child(now, spi),
             (SaChange::Close, Subject::Ike(IkeSpi(spi))) => {
-                self.ike.delete_ike(now, holdfast_ike::IkeSpi(spi))
+                self.ike.enforce(now, holdfast_ike::IkeSpi(spi), holdfast_ike::Verdict::Ends);
+                Ok(())
             }
             (SaChange::Rekey, Subject::Child(spi)) => self.ike.rekey_child(now, spi),
             (SaChange::Rekey, Subject::Ike(IkeSpi(spi))) => {

@@ -4,15 +4,16 @@
 //! at a time and in slices, so that neither many SAs nor many questions delay a heartbeat.
 
 use super::not_now;
-use super::rules::{Budget, Forbidden, Index, Withdrawn, forbidden};
+use super::rules::{Budget, Index, Withdrawn, verdict};
 use crate::config::SharedConfig;
+use crate::ike::readable::record_format;
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
 use crate::operator::{OperatorReply, RefusedKind};
 use crate::settings::ReadingPurpose;
 use holdfast_cluster::{IkeSpi, SettingEdit, State};
-use holdfast_ike::{Connection, goes_on};
+use holdfast_ike::{AccessPolicy, Verdict};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -62,37 +63,38 @@ impl Plans {
 struct Count {
     operator: u64,
     plan: SettingsPlan,
-    connections: Vec<Connection>,
+    policy: AccessPolicy,
     index: Index,
     withdrawn: Withdrawn,
     /// The last IKE SA that was looked at.
     behind: Option<IkeSpi>,
-    /// The records that may still be decoded, of [`limits::PLANNED_SAS_MAX`].
-    decodings_left: usize,
 }
 
 impl Count {
     /// Counts one slice, and returns whether that was the last.
-    fn advance(&mut self, now: Nanos, state: &State) -> bool {
+    fn advance(&mut self, state: &State) -> bool {
         let mut budget = Budget::new();
         for (spi, record) in state.ike_sas_after(self.behind) {
             if budget.is_spent() {
                 return false;
             }
             self.behind = Some(spi);
-            let connection = self.index.find(&self.connections, &record.connection);
-            let verdict = forbidden(state, (spi, record), connection, &self.withdrawn, &mut budget);
-            let (peers, children) = match verdict {
-                Forbidden::Connection if self.decodings_left > 0 => {
-                    self.decodings_left = self.decodings_left.saturating_sub(1);
-                    budget.spend(limits::CLOSING_STEPS.saturating_add(self.index.rename_steps));
-                    let ike = holdfast_ike::IkeSpi(spi.0);
-                    // The SA may survive under a renamed connection.
-                    (usize::from(!goes_on(now, ike, record.state.as_bytes(), &self.connections)), 0)
-                }
-                Forbidden::Connection | Forbidden::User => (1, 0),
-                Forbidden::Children(children) => (0, children.len()),
+            budget.spend(limits::DECODING_STEPS);
+            let judge = |has_new_selectors| {
+                let ike = holdfast_ike::IkeSpi(spi.0);
+                let verdict = self.policy.judge(ike, record.state.as_bytes(), has_new_selectors);
+                // A login or an initiation that is under way ends with its connection.
+                let is_gone = !self.index.has(&record.connection);
+                verdict.unwrap_or(if is_gone { Verdict::Ends } else { Verdict::Stays })
             };
+            let configured = (self.policy.connections(), &self.index);
+            let withdrawn = (&self.withdrawn, &mut budget);
+            let (peers, children) =
+                match verdict(state, (spi, record), configured, withdrawn, judge) {
+                    Verdict::Stays | Verdict::Moves(_) => (0, 0),
+                    Verdict::Loses(children) => (0, children.len()),
+                    Verdict::Ends => (1, 0),
+                };
             if (peers, children) != (0, 0) {
                 let sum = self.plan.ends.entry((*record.connection).to_owned()).or_default();
                 *sum = (sum.0.saturating_add(peers), sum.1.saturating_add(children));
@@ -144,14 +146,14 @@ impl Member {
         };
         let between = |ike| Withdrawn::between(ike, &shared, |_| !spares_users);
         let withdrawn = self.config.traffic.as_ref().map(|traffic| between(&traffic.ike));
+        let format = record_format(self.level());
         self.settings.plans.counting.push_back(Count {
             operator,
             plan: SettingsPlan { at_next_start: shared.at_next_start, ..plan },
             index: Index::of(&shared.connections),
-            connections: shared.connections,
+            policy: AccessPolicy::new(shared.connections, shared.users, format),
             withdrawn: withdrawn.unwrap_or_default(),
             behind: None,
-            decodings_left: limits::PLANNED_SAS_MAX,
         });
     }
 
@@ -163,7 +165,7 @@ impl Member {
         }
         plans.due = now.plus_ms(limits::SWEEP_PAUSE_MS);
         let state = self.replica.state();
-        if plans.counting.front_mut().is_some_and(|count| count.advance(now, state))
+        if plans.counting.front_mut().is_some_and(|count| count.advance(state))
             && let Some(Count { operator, plan, .. }) = plans.counting.pop_front()
         {
             self.reply(operator, OperatorReply::SettingsPlan(Box::new(plan)));

@@ -2,24 +2,13 @@
 
 use crate::config::SharedConfig;
 use crate::limits;
-use holdfast_cluster::{ChildRecord, IkeRecord, IkeSpi, State};
+use holdfast_cluster::{IkeRecord, IkeSpi, State};
 use holdfast_eap::Offer;
-use holdfast_ike::{Connection, IkeConfig, RemoteAuth, user_of};
-use holdfast_ipsec::Spi;
+use holdfast_ike::{Connection, Identity, IkeConfig, RemoteAuth, Verdict, user_of};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Connection names that can be compared in the time of one step of [`limits::SWEEP_STEPS`].
 const NAMES_PER_STEP: usize = 32;
-
-/// The part of one peer's SAs that has to end.
-pub(super) enum Forbidden {
-    /// All SAs, because the connection is gone. They may go on if it was only renamed.
-    Connection,
-    /// All SAs, because the user's login was withdrawn.
-    User,
-    /// These Child SAs, which are outside the connection's selectors.
-    Children(Vec<Spi>),
-}
 
 /// The permissions that a change takes away, apart from whole connections.
 #[derive(Debug, Default)]
@@ -57,7 +46,9 @@ impl Withdrawn {
 pub(super) struct Index {
     places: BTreeMap<String, usize>,
     /// The steps it takes to find out whether an SA goes on under a renamed connection.
-    pub(super) rename_steps: usize,
+    rename_steps: usize,
+    /// The steps it takes to compare an identity with all patterns.
+    pattern_steps: usize,
 }
 
 impl Index {
@@ -66,11 +57,18 @@ impl Index {
         // Each connection that admits any identity costs an HMAC.
         let open = connections.iter().filter(|it| it.remote_identity.is_none()).count();
         let search = (connections.len() / NAMES_PER_STEP).saturating_add(open.saturating_mul(2));
-        Self { places: places.collect(), rename_steps: search }
+        let is_pattern =
+            |it: &&Connection| matches!(it.remote_identity, Some(Identity::Pattern(_)));
+        let pattern_steps = connections.iter().filter(is_pattern).count() / NAMES_PER_STEP;
+        Self { places: places.collect(), rename_steps: search, pattern_steps }
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.places.contains_key(name)
     }
 
     /// Returns the connection with this name from the list that was indexed.
-    pub(super) fn find<'a>(&self, all: &'a [Connection], name: &str) -> Option<&'a Connection> {
+    fn find<'a>(&self, all: &'a [Connection], name: &str) -> Option<&'a Connection> {
         all.get(*self.places.get(name)?)
     }
 }
@@ -93,25 +91,22 @@ impl Budget {
     }
 }
 
-/// Returns what has to end of an IKE SA whose record names `connection`.
-pub(super) fn forbidden(
+/// Returns the verdict on a recorded IKE SA. The log says whether a local user's login was withdrawn, and `judge` decides
+/// everything else. It is told whether the selectors of the connection have just changed.
+pub(super) fn verdict(
     state: &State,
     (ike, record): (IkeSpi, &IkeRecord),
-    connection: Option<&Connection>,
-    withdrawn: &Withdrawn,
-    budget: &mut Budget,
-) -> Forbidden {
-    budget.spend(1);
+    (connections, index): (&[Connection], &Index),
+    (withdrawn, budget): (&Withdrawn, &mut Budget),
+    judge: impl FnOnce(bool) -> Verdict,
+) -> Verdict {
+    let connection = index.find(connections, &record.connection);
+    let search = if connection.is_some() { index.pattern_steps } else { index.rename_steps };
+    budget.spend(state.children_of(ike).count().max(1).saturating_add(search));
     if takes_passwords(connection) && is_withdrawn_user(state, record, &withdrawn.users) {
-        return Forbidden::User;
+        return Verdict::Ends;
     }
-    let Some(connection) = connection else { return Forbidden::Connection };
-    if !withdrawn.selectors.contains(&connection.name) {
-        return Forbidden::Children(Vec::new());
-    }
-    let children = state.children_of(ike).filter_map(|spi| state.child(spi));
-    let children = children.inspect(|_| budget.spend(1)).filter(|it| !allows(connection, it));
-    Forbidden::Children(children.map(|child| child.parameters.inbound_spi).collect())
+    judge(withdrawn.selectors.contains(&*record.connection))
 }
 
 /// Returns whether peers of a connection may have logged in by password. That is assumed of a connection that is
@@ -133,9 +128,4 @@ pub(super) fn is_withdrawn_user(
         && user_of(record.state.as_bytes()).is_some_and(|user| {
             users.contains(&user) || settings.has_withdrawn(&user, record.login_revision)
         })
-}
-
-fn allows(connection: &Connection, child: &ChildRecord) -> bool {
-    // In transport mode they name the hosts themselves, which agreed on more than a network.
-    child.parameters.mode.is_transport() || connection.covers(&child.parameters.selectors)
 }

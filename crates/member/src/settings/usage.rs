@@ -1,16 +1,14 @@
 //! What the shared configuration changes in a running member, and what it ends.
 
 use super::Keeper;
-use super::rules::{
-    Budget, Forbidden, Index, Withdrawn, forbidden, is_withdrawn_user, takes_passwords,
-};
+use super::rules::{Budget, Index, Withdrawn, is_withdrawn_user, takes_passwords, verdict};
 use crate::config::SharedConfig;
 use crate::event::MemberEvent;
 use crate::ike::readable::readable;
 use crate::limits;
 use crate::member::Member;
 use holdfast_cluster::{IkeSpi, StateChange, level};
-use holdfast_ike::user_of;
+use holdfast_ike::{Verdict, user_of};
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
 
@@ -22,6 +20,8 @@ pub(super) struct Sweep {
     withdrawn: Withdrawn,
     /// IKE SAs of withdrawn users that this member closes as soon as it owns.
     condemned: BTreeSet<IkeSpi>,
+    /// IKE SAs that were recorded during a change and do not fit the new configuration. They are judged again.
+    suspects: BTreeSet<IkeSpi>,
     /// When the next slice is looked at; `None` while this member has nothing to do.
     due: Option<Nanos>,
 }
@@ -55,7 +55,7 @@ impl Sweep {
     /// to note their SAs now, because after a takeover it could not distinguish them from later logins.
     fn has_work(&self, is_owner: bool) -> bool {
         match is_owner {
-            true => self.pass.is_some() || !self.condemned.is_empty(),
+            true => self.pass.is_some() || !self.condemned.is_empty() || !self.suspects.is_empty(),
             false => self.pass.is_some() && !self.withdrawn.users.is_empty(),
         }
     }
@@ -72,6 +72,7 @@ impl Keeper {
     /// Forgets an IKE SA whose record was removed.
     pub(crate) fn forget_ike_sa(&mut self, spi: IkeSpi) {
         self.sweep.condemned.remove(&spi);
+        self.sweep.suspects.remove(&spi);
     }
 }
 
@@ -144,7 +145,7 @@ impl Member {
     }
 
     /// Looks at an IKE SA that this owner has just recorded. A rekey, or a login that was under way during a change,
-    /// can give a withdrawn user an SA at a place that the sweep has passed.
+    /// can give a withdrawn peer an SA at a place that the sweep has passed.
     pub(crate) fn check_login(&mut self, spi: IkeSpi) {
         let state = self.replica.state();
         let Some(record) = state.ike_sa(spi) else { return };
@@ -153,6 +154,10 @@ impl Member {
             && takes_passwords(connections.find(|it| it.name == *record.connection))
         {
             self.settings.sweep.condemned.insert(spi);
+        } else if self.settings.used > 0
+            && self.ike.review(holdfast_ike::IkeSpi(spi.0), false) != Verdict::Stays
+        {
+            self.settings.sweep.suspects.insert(spi);
         }
     }
 
@@ -171,14 +176,26 @@ impl Member {
         if is_owner && !(self.ike_is_complete() && self.may_begin_exchange(now)) {
             return;
         }
+        // A new owner that is still parsing the latest revision would end the SAs which that revision admitted.
+        let is_behind = self.settings.used < self.replica.state().settings().generation();
+        if is_owner && is_behind && self.settings.unusable.is_none() {
+            return;
+        }
         let mut budget = Budget::new();
         while is_owner
             && !budget.is_spent()
             && let Some(spi) = self.settings.sweep.condemned.pop_first()
         {
             budget.spend(limits::CLOSING_STEPS);
-            // An SA that is busy or gone by itself needs no end from here.
-            drop(self.ike.delete_ike(now, holdfast_ike::IkeSpi(spi.0)));
+            self.ike.enforce(now, holdfast_ike::IkeSpi(spi.0), Verdict::Ends);
+        }
+        while is_owner
+            && !budget.is_spent()
+            && let Some(IkeSpi(spi)) = self.settings.sweep.suspects.pop_first()
+        {
+            budget.spend(limits::CLOSING_STEPS);
+            let spi = holdfast_ike::IkeSpi(spi);
+            self.ike.enforce(now, spi, self.ike.review(spi, false));
         }
         self.continue_pass(now, is_owner, budget);
     }
@@ -194,28 +211,30 @@ impl Member {
                 return;
             }
             pass.behind = Some(spi);
-            let (ike, connection) =
-                (holdfast_ike::IkeSpi(spi.0), index.find(connections, &record.connection));
-            match forbidden(state, (spi, record), connection, withdrawn, &mut budget) {
-                Forbidden::User if !is_owner => drop(condemned.insert(spi)),
-                _ if !is_owner => {}
-                Forbidden::User => {
-                    budget.spend(limits::CLOSING_STEPS);
-                    drop(self.ike.delete_ike(now, ike));
+            let ike = holdfast_ike::IkeSpi(spi.0);
+            // A standby has no SAs to judge, so it only finds withdrawn users.
+            let judge = |has_new_selectors| match is_owner {
+                true => self.ike.review(ike, has_new_selectors),
+                false => Verdict::Stays,
+            };
+            let found = verdict(
+                state,
+                (spi, record),
+                (connections, index),
+                (withdrawn, &mut budget),
+                judge,
+            );
+            match &found {
+                Verdict::Stays => continue,
+                Verdict::Loses(children) => {
+                    budget.spend(limits::CLOSING_STEPS.saturating_mul(children.len()));
                 }
-                Forbidden::Connection => {
-                    budget.spend(limits::CLOSING_STEPS.saturating_add(index.rename_steps));
-                    // The SA may survive under a renamed connection.
-                    if !self.ike.has_connection(ike) {
-                        drop(self.ike.delete_ike(now, ike));
-                    }
-                }
-                Forbidden::Children(children) => {
-                    for child in children {
-                        budget.spend(limits::CLOSING_STEPS);
-                        drop(self.ike.delete_child(now, child));
-                    }
-                }
+                Verdict::Moves(_) | Verdict::Ends => budget.spend(limits::CLOSING_STEPS),
+            }
+            if is_owner {
+                self.ike.enforce(now, ike, found);
+            } else {
+                condemned.insert(spi);
             }
         }
         if std::mem::take(&mut pass.is_outdated) {

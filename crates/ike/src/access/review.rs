@@ -1,0 +1,225 @@
+//! The review of established SAs after a configuration change or a takeover, and its enforcement.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use holdfast_eap::{PasswordHash, UserNames};
+use holdfast_ipsec::{AddressRange, Selectors, Spi};
+use holdfast_packet::Nanos;
+
+use super::evidence::{Authenticated, Evidence, Login};
+use super::rules::{Choice, ConnectionIndex, Rules, admits};
+use crate::config::Connection;
+use crate::rekey_child::within;
+use crate::sa::{Child, IkeSa, Phase, Task};
+use crate::state::{self, Record};
+use crate::{Ike, IkeSpi, RecordFormat};
+
+/// The effect of a configuration on one IKE SA.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The SA stays as it is.
+    Stays,
+    /// The SA continues under this connection, which allows all that the peer has.
+    Moves(String),
+    /// These Child SAs end, because they are outside the connection's selectors.
+    Loses(Vec<Spi>),
+    /// The IKE SA and all its Child SAs end.
+    Ends,
+}
+
+/// A configuration that is not in force, for finding out what it would do to recorded SAs.
+#[derive(Debug)]
+pub struct AccessPolicy {
+    connections: Vec<Connection>,
+    index: ConnectionIndex,
+    users: BTreeMap<String, PasswordHash>,
+    user_names: UserNames,
+    format: RecordFormat,
+}
+
+impl AccessPolicy {
+    /// Prepares a configuration for a cluster whose members all read `format`.
+    #[must_use]
+    pub fn new(
+        connections: Vec<Connection>,
+        users: BTreeMap<String, PasswordHash>,
+        format: RecordFormat,
+    ) -> Self {
+        let (index, user_names) = (ConnectionIndex::of(&connections), UserNames::new(users.keys()));
+        Self { connections, index, users, user_names, format }
+    }
+
+    /// Returns the connections.
+    #[must_use]
+    pub fn connections(&self) -> &[Connection] {
+        &self.connections
+    }
+
+    /// Does for a record what [`Ike::review`] does for an SA. Returns `None` unless the record is of an established SA.
+    #[must_use]
+    pub fn judge(&self, spi: IkeSpi, record: &[u8], has_new_selectors: bool) -> Option<Verdict> {
+        let Self { connections, index, users, user_names, format } = self;
+        let rules = Rules { connections, index, users, user_names, format: *format };
+        match state::decode(Nanos::ZERO, spi, record) {
+            Ok(Record::Sa(sa)) => Some(rules.judge(&sa, has_new_selectors)),
+            _ => None,
+        }
+    }
+}
+
+impl Rules<'_> {
+    fn judge(&self, sa: &IkeSa, has_new_selectors: bool) -> Verdict {
+        // An SA that a rekey has replaced, or that was cut off, gives no access any more.
+        if sa.phase != Phase::Established && sa.children.is_empty() {
+            return Verdict::Stays;
+        }
+        let proof = &sa.authenticated;
+        let connection = match proof.login.as_deref() {
+            Some(login) => self.connection_by_evidence(sa, login),
+            None => self.connection_without_evidence(sa),
+        };
+        let Some(connection) = connection else { return Verdict::Ends };
+        if connection.name != proof.connection {
+            return Verdict::Moves(connection.name.clone());
+        }
+        if proof.login.is_none() && !has_new_selectors {
+            return Verdict::Stays;
+        }
+        // With its pool address the peer could otherwise ask for a new Child SA.
+        if !connection.includes_lease_of(sa) {
+            return Verdict::Ends;
+        }
+        let outside = sa.children.iter().filter(|(_, child)| !connection.allows_child(child));
+        let outside: Vec<Spi> = outside.map(|(spi, _)| *spi).collect();
+        if outside.is_empty() { Verdict::Stays } else { Verdict::Loses(outside) }
+    }
+
+    /// Returns the connection that the peer would get if it logged in with the same proof now. Its present connection
+    /// wins against equally narrow ones, and any other connection must allow all that the peer has.
+    fn connection_by_evidence<'s>(
+        &'s self,
+        sa: &'s IkeSa,
+        login: &'s Login,
+    ) -> Option<&'s Connection> {
+        let Authenticated { identity, connection, key_mark, .. } = &sa.authenticated;
+        let Login { evidence, at } = login;
+        let opens = self.opened_by(identity, evidence, key_mark.as_ref(), *at);
+        let present = self.named(connection).filter(|(_, it)| {
+            // A key counts when a peer connects, so replacing it ends no session.
+            let is_open = (*evidence == Evidence::Key && it.is_keyed()) || opens(it);
+            is_open && at.is_none_or(|at| it.is_at(at)) && admits(it, identity, Some(evidence))
+        });
+        if let (Some((_, initiated)), None) = (present, at) {
+            return Some(initiated);
+        }
+        let limit = present.map(|(breadth, _)| breadth);
+        let candidates = self.narrower_than(limit, (identity, Some(evidence)), *at);
+        let opens = |it: &Connection| Ok::<_, Infallible>(opens(it).then_some(()));
+        let suits =
+            |it: &Connection| it.can_take_over(sa) && it.pool.is_some() != sa.lease.is_empty();
+        let Ok(choice) = self.choose(candidates, opens, suits);
+        match choice {
+            Choice::Connection(narrower, ()) => Some(narrower),
+            Choice::Unsuitable => None,
+            Choice::None => present.map(|(_, it)| it),
+        }
+    }
+
+    /// Returns the connection of an SA from below cluster level 15, whose record has only the identity and the mark of a
+    /// key. Such an SA keeps its connection for as long as that admits the identity, and follows a renamed connection.
+    fn connection_without_evidence(&self, sa: &IkeSa) -> Option<&Connection> {
+        let Authenticated { identity, connection, key_mark, .. } = &sa.authenticated;
+        if let Some((_, present)) = self.named(connection) {
+            return (!self.is_current() || present.admits(identity)).then_some(present);
+        }
+        self.connections.iter().find(|it| {
+            let is_same = match key_mark {
+                Some(mark) => it.admits(identity) && it.has_marked(identity, mark),
+                None => it.remote_identity.as_ref() == Some(identity),
+            };
+            is_same && it.can_take_over(sa)
+        })
+    }
+}
+
+impl Connection {
+    /// Returns whether all that a Child SA selects, including ports and protocols, lies within this connection.
+    #[must_use]
+    pub fn covers(&self, selectors: &Selectors) -> bool {
+        within(&selectors.local, &self.local_ts) && within(&selectors.remote, &self.remote_ts)
+    }
+
+    fn allows_child(&self, child: &Child) -> bool {
+        // The selectors of transport mode name the two hosts themselves.
+        child.parameters.mode.is_transport() || self.covers(&child.parameters.selectors)
+    }
+
+    fn includes_lease_of(&self, sa: &IkeSa) -> bool {
+        let mut leased = sa.lease.iter().map(|address| AddressRange::only(*address));
+        leased.all(|address| self.remote_ts.iter().any(|it| it.addresses.covers(&address)))
+    }
+
+    fn can_take_over(&self, sa: &IkeSa) -> bool {
+        let mut children = sa.children.values();
+        self.includes_lease_of(sa) && children.all(|child| self.covers(&child.parameters.selectors))
+    }
+}
+
+impl Ike {
+    /// Judges an IKE SA by the configuration in force. Whether a local user was removed is not known here, because
+    /// `--keep-connected` is part of the replicated log.
+    ///
+    /// The selectors of an SA from below cluster level 15 are only compared if `has_new_selectors`.
+    #[must_use]
+    pub fn review(&self, spi: IkeSpi, has_new_selectors: bool) -> Verdict {
+        let sa = self.sas.get(&spi);
+        sa.map_or(Verdict::Stays, |sa| self.rules().judge(sa, has_new_selectors))
+    }
+
+    /// Carries out a verdict. Child SAs that end are removed at once, whatever the peer answers.
+    pub fn enforce(&mut self, now: Nanos, spi: IkeSpi, verdict: Verdict) {
+        if verdict == Verdict::Stays {
+            return;
+        }
+        let Some(mut sa) = self.sas.remove(&spi) else { return };
+        match verdict {
+            Verdict::Stays => {}
+            Verdict::Moves(connection) => self.move_to(&mut sa, connection),
+            Verdict::Loses(children) => {
+                children.into_iter().for_each(|child| self.withdraw_child(&mut sa, child));
+            }
+            Verdict::Ends => {
+                for child in sa.children.keys().copied().collect::<Vec<_>>() {
+                    self.remove_child(&mut sa, child);
+                }
+                self.call_off(now, spi);
+                if std::mem::replace(&mut sa.phase, Phase::Closing) != Phase::Closing {
+                    sa.tasks.insert(Task::CloseIke);
+                }
+            }
+        }
+        self.start_next(now, &mut sa);
+        self.keep(sa);
+        self.flush(now);
+    }
+
+    /// Lets a restored IKE SA follow its connection if that has been renamed since the record was written.
+    pub(crate) fn adopt(&mut self, sa: &mut IkeSa) {
+        let rules = self.rules();
+        if rules.named(sa.authenticated.connection()).is_none()
+            && let Verdict::Moves(connection) = rules.judge(sa, false)
+        {
+            self.move_to(sa, connection);
+            // Under the old name, the next successor could only find the connection by a key that may be replaced by then.
+            if sa.authenticated.login.is_some() {
+                self.step.dirty.insert(sa.local_spi);
+            }
+        }
+    }
+
+    fn move_to(&mut self, sa: &mut IkeSa, connection: String) {
+        self.unfile(sa);
+        sa.authenticated.connection = connection;
+    }
+}

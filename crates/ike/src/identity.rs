@@ -1,0 +1,275 @@
+//! IKE identities: their encoding, their notation in the configuration, and wildcards.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::str::FromStr;
+
+use holdfast_pki::DistinguishedName;
+
+use crate::codec::{Cursor, Malformed, Writer};
+
+/// A name one end authenticates under (RFC 7296 section 3.5). Two domain names or e-mail addresses that differ
+/// in case alone are equal.
+#[derive(Clone, Debug)]
+pub enum Identity {
+    /// ID_IPV4_ADDR.
+    Ipv4(Ipv4Addr),
+    /// ID_FQDN.
+    Fqdn(String),
+    /// ID_IPV6_ADDR.
+    Ipv6(Ipv6Addr),
+    /// ID_RFC822_ADDR.
+    Email(String),
+    /// ID_DER_ASN1_DN.
+    Distinguished(DistinguishedName),
+    /// ID_KEY_ID.
+    KeyId(Vec<u8>),
+    /// Any other type, compared octet by octet.
+    Other(u8, Vec<u8>),
+    /// A set of identities, as `remote_id` may name one. No peer has a pattern as its identity.
+    Pattern(Pattern),
+}
+
+impl PartialEq for Identity {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Fqdn(a), Self::Fqdn(b)) | (Self::Email(a), Self::Email(b)) => {
+                a.eq_ignore_ascii_case(b)
+            }
+            (Self::Ipv4(a), Self::Ipv4(b)) => a == b,
+            (Self::Ipv6(a), Self::Ipv6(b)) => a == b,
+            (Self::KeyId(a), Self::KeyId(b)) => a == b,
+            (Self::Distinguished(a), Self::Distinguished(b)) => a == b,
+            (Self::Other(kind, a), Self::Other(other_kind, b)) => (kind, a) == (other_kind, b),
+            (Self::Pattern(a), Self::Pattern(b)) => a == b,
+            _ => false,
+        }
+    }
+}
+
+impl Eq for Identity {}
+
+impl Hash for Identity {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        match self {
+            Self::Fqdn(name) | Self::Email(name) => name.to_ascii_lowercase().hash(state),
+            Self::Ipv4(address) => address.hash(state),
+            Self::Ipv6(address) => address.hash(state),
+            Self::Distinguished(name) => name.hash(state),
+            Self::KeyId(octets) | Self::Other(_, octets) => octets.hash(state),
+            Self::Pattern(pattern) => pattern.hash(state),
+        }
+    }
+}
+
+/// Octets of an identity we are willing to keep; a longer one cannot be configured either.
+const IDENTITY_LEN_MAX: usize = 1024;
+
+impl Identity {
+    /// Reads the body of an Identification payload.
+    pub(crate) fn parse(body: &[u8]) -> Result<Self, Malformed> {
+        let mut cursor = Cursor::new(body);
+        let kind = cursor.u8()?;
+        cursor.take(3)?;
+        let data = cursor.rest();
+        if data.len() > IDENTITY_LEN_MAX {
+            return Err(Malformed::TooMany);
+        }
+        let text = || std::str::from_utf8(data).map(str::to_owned);
+        Ok(match kind {
+            1 => Self::Ipv4(Ipv4Addr::from(
+                <[u8; 4]>::try_from(data).map_err(|_| Malformed::Length)?,
+            )),
+            2 => text().map_or_else(|_| Self::Other(kind, data.to_vec()), Self::Fqdn),
+            3 => text().map_or_else(|_| Self::Other(kind, data.to_vec()), Self::Email),
+            5 => Self::Ipv6(Ipv6Addr::from(
+                <[u8; 16]>::try_from(data).map_err(|_| Malformed::Length)?,
+            )),
+            9 => DistinguishedName::from_der(data)
+                .map_or_else(|| Self::Other(kind, data.to_vec()), Self::Distinguished),
+            11 => Self::KeyId(data.to_vec()),
+            _ => Self::Other(kind, data.to_vec()),
+        })
+    }
+
+    /// Whether this is an address that hosts of many networks have, as peers behind NATs name themselves.
+    #[must_use]
+    pub fn is_private_address(&self) -> bool {
+        match self {
+            Self::Ipv4(address) => {
+                // Private use, link-local, and what providers use for their own NATs (RFC 6598).
+                let [a, b, ..] = address.octets();
+                address.is_private() || address.is_link_local() || (a, b & 0xc0) == (100, 64)
+            }
+            Self::Ipv6(address) => address.is_unique_local() || address.is_unicast_link_local(),
+            _ => false,
+        }
+    }
+
+    /// The body of an Identification payload.
+    pub(crate) fn emit(&self) -> Vec<u8> {
+        let (address, address_v6);
+        let (kind, data): (u8, &[u8]) = match self {
+            Self::Ipv4(ip) => {
+                address = ip.octets();
+                (1, &address)
+            }
+            Self::Ipv6(ip) => {
+                address_v6 = ip.octets();
+                (5, &address_v6)
+            }
+            Self::Fqdn(name) => (2, name.as_bytes()),
+            Self::Email(name) => (3, name.as_bytes()),
+            Self::KeyId(id) => (11, id),
+            Self::Distinguished(name) => (9, name.der()),
+            Self::Other(kind, data) => (*kind, data),
+            Self::Pattern(Pattern(written)) => return written.emit(),
+        };
+        let mut writer = Writer::new();
+        writer.u8(kind).bytes(&[0; 3]).bytes(data);
+        writer.into_bytes()
+    }
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ipv4(address) => write!(f, "{address}"),
+            Self::Ipv6(address) => write!(f, "{address}"),
+            Self::Fqdn(name) | Self::Email(name) => write!(f, "{}", name.escape_debug()),
+            Self::KeyId(id) => write!(f, "keyid:{}", id.escape_ascii()),
+            Self::Distinguished(name) => write!(f, "{name}"),
+            Self::Other(kind, data) => write!(f, "id{kind}:{}", data.escape_ascii()),
+            Self::Pattern(Pattern(written)) => written.fmt(f),
+        }
+    }
+}
+
+/// Parses an IP address, an e-mail address (with `@` inside), the subject of a certificate (`O=Example, CN=alice`) or
+/// else a domain name. strongSwan's type prefixes (`fqdn:`, `email:`, `keyid:`, `@`, `@@`, `@#`, ...) override the guess.
+impl FromStr for Identity {
+    type Err = std::convert::Infallible;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if let Ok(address) = text.parse::<IpAddr>() {
+            return Ok(address.into());
+        }
+        if let Some(identity) = Self::with_prefix(text) {
+            return Ok(identity);
+        }
+        if let Ok(name) = text.parse() {
+            return Ok(Self::Distinguished(name));
+        }
+        Ok(match text.strip_prefix('@') {
+            Some(name) => Self::Fqdn(name.to_owned()),
+            None => Self::named(text),
+        })
+    }
+}
+
+impl Identity {
+    /// Parses the value of `remote_id`, which may also be a pattern. Returns `None` for a value that admits every peer.
+    #[must_use]
+    pub fn parse_remote(text: &str) -> Option<Self> {
+        // Spaces are part of a key ID. Around any other identity they were pasted by accident.
+        let text = if text.starts_with("keyid:") { text } else { text.trim() };
+        if matches!(text, "%any" | "%any4" | "%any6" | "*") {
+            return None;
+        }
+        let Ok(identity) = text.parse::<Self>();
+        let is_pattern = match &identity {
+            Self::Fqdn(name) | Self::Email(name) => {
+                name.strip_prefix('*').is_some_and(|suffix| !suffix.contains('*'))
+            }
+            Self::Distinguished(name) => name.wildcards() > 0,
+            _ => false,
+        };
+        Some(if is_pattern { Self::Pattern(Pattern(Box::new(identity))) } else { identity })
+    }
+
+    /// Returns whether `peer` is this identity, or fits this pattern.
+    #[must_use]
+    pub fn matches(&self, peer: &Self) -> bool {
+        match self {
+            Self::Pattern(pattern) => pattern.matches(peer),
+            exact => exact == peer,
+        }
+    }
+
+    /// Returns the identity of a user or host with this name, which is never read as any other type of identity.
+    pub(crate) fn named(name: &str) -> Self {
+        if name.contains('@') { Self::Email(name.to_owned()) } else { Self::Fqdn(name.to_owned()) }
+    }
+
+    fn with_prefix(text: &str) -> Option<Self> {
+        if let Some(digits) = text.strip_prefix("@#") {
+            return from_hex(digits).map(Self::KeyId);
+        }
+        if let Some(name) = text.strip_prefix("@@") {
+            return Some(Self::Email(name.to_owned()));
+        }
+        let (prefix, value) = text.split_once(':')?;
+        let encoded = value.strip_prefix('#').and_then(from_hex);
+        let bytes = encoded.clone().unwrap_or_else(|| value.as_bytes().to_vec());
+        match (prefix.to_ascii_lowercase().as_str(), encoded) {
+            ("keyid", _) => Some(Self::KeyId(bytes)),
+            ("fqdn" | "dns", _) => String::from_utf8(bytes).ok().map(Self::Fqdn),
+            ("email" | "rfc822" | "userfqdn", _) => String::from_utf8(bytes).ok().map(Self::Email),
+            ("ipv4", _) => value.parse().ok().map(Self::Ipv4),
+            ("ipv6", _) => value.parse().ok().map(Self::Ipv6),
+            ("asn1dn", Some(der)) => DistinguishedName::from_der(&der).map(Self::Distinguished),
+            ("asn1dn", None) => value.parse().ok().map(Self::Distinguished),
+            _ => None,
+        }
+    }
+}
+
+fn from_hex(digits: &str) -> Option<Vec<u8>> {
+    let values: Vec<u32> = digits.chars().map(|it| it.to_digit(16)).collect::<Option<_>>()?;
+    let bytes = values.chunks(2).map(|pair| match pair {
+        [high, low] => u8::try_from(high << 4 | low).ok(),
+        _ => None,
+    });
+    bytes.collect::<Option<Vec<u8>>>().filter(|bytes| !bytes.is_empty())
+}
+
+/// An identity with wildcards: a domain name or e-mail address that starts with `*`, or a subject in which the value of
+/// an attribute is `*`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Pattern(Box<Identity>);
+
+impl Pattern {
+    fn matches(&self, peer: &Identity) -> bool {
+        match (&*self.0, peer) {
+            (Identity::Fqdn(pattern), Identity::Fqdn(name))
+            | (Identity::Email(pattern), Identity::Email(name)) => {
+                let suffix = pattern.as_bytes().get(1..).unwrap_or_default();
+                // The wildcard stands for at least one character.
+                let start = name.len().checked_sub(suffix.len()).filter(|start| *start > 0);
+                let end = start.and_then(|start| name.as_bytes().get(start..));
+                end.is_some_and(|end| end.eq_ignore_ascii_case(suffix))
+            }
+            (Identity::Distinguished(pattern), Identity::Distinguished(name)) => {
+                name.matches(pattern)
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether some identity may fit both patterns, judging by whether one of them covers the other.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self == other || self.matches(&other.0) || other.matches(&self.0)
+    }
+
+    /// Returns a measure of how many identities fit. It is comparable between patterns that fit the same identity.
+    pub(crate) fn breadth(&self) -> usize {
+        match &*self.0 {
+            Identity::Fqdn(name) | Identity::Email(name) => {
+                IDENTITY_LEN_MAX.saturating_sub(name.len())
+            }
+            Identity::Distinguished(name) => name.wildcards(),
+            _ => 0,
+        }
+    }
+}

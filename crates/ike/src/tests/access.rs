@@ -1,0 +1,358 @@
+//! The choice of a peer's connection, and the review of established SAs.
+
+use holdfast_crypto::SecretBytes;
+use holdfast_eap::testing::Peer;
+use holdfast_eap::{Offer, PasswordHash};
+use holdfast_ipsec::TrafficSelector;
+
+use super::logins::{Directory, Scene, alice, bob, device, laptop};
+use super::{certificates, client, config, connected, the_child, the_ike_sa};
+use crate::testing::certificates::{AUTHORITY, CLIENT_RSA, OTHER_AUTHORITY, UNIX_S, trust};
+use crate::testing::{ClientConfig, Pair};
+use crate::{
+    AccessPolicy, Connection, Identity, IkeConfig, OtherKey, Reassignment, RecordFormat, Refusal,
+    RemoteAuth, Verdict, changed_by_level, hidden_connections,
+};
+
+const KINDS: [&str; 5] = ["psk", "certificate", "eap", "radius", "eap-tls"];
+
+/// Returns a connection from a description such as `eap alice`: its `auth` and perhaps its `remote_id`. The description is
+/// also its name.
+fn connection(description: &str) -> Connection {
+    let (kind, remote_id) = description.split_once(' ').unwrap_or((description, "%any"));
+    Connection {
+        name: description.to_owned(),
+        remote_identity: Identity::parse_remote(remote_id),
+        remote_auth: match kind {
+            "psk" => RemoteAuth::Psk,
+            "certificate" => RemoteAuth::Certificate(trust(AUTHORITY).unwrap()),
+            "eap" => RemoteAuth::Eap(Offer::PasswordsOrRelay),
+            "radius" => RemoteAuth::Eap(Offer::Relay),
+            _ => RemoteAuth::EapTls(trust(AUTHORITY).unwrap()),
+        },
+        ..config().connections.remove(0)
+    }
+}
+
+fn connections(descriptions: &[&str]) -> Vec<Connection> {
+    descriptions.iter().map(|it| connection(it)).collect()
+}
+
+fn gateway(descriptions: &[&str]) -> IkeConfig {
+    let users = [("alice".to_owned(), PasswordHash::of("wonderland"))].into();
+    IkeConfig { connections: connections(descriptions), users, ..config() }
+}
+
+/// Returns a client with the proof that connections of this kind ask for, and the name that it proves.
+fn peer_for(kind: &str) -> (ClientConfig, &'static str) {
+    let identity = "client@example.org".parse().unwrap();
+    match kind {
+        "psk" => (ClientConfig { identity, ..client() }, "client@example.org"),
+        "certificate" => {
+            let certified = certificates::with(CLIENT_RSA);
+            (ClientConfig { identity, trust: None, ..certified }, "client@example.org")
+        }
+        "eap" => (device(alice()), "alice"),
+        "radius" => (device(bob()), "bob"),
+        _ => (device(laptop()), "eve@example.org"),
+    }
+}
+
+fn log_in_at(format: RecordFormat, config: IkeConfig, client: ClientConfig) -> Pair {
+    let mut scene = Scene::new(config, client, Directory::ProposesMschapv2);
+    scene.pair.gateway.set_record_format(format);
+    scene.log_in(10_000);
+    scene.pair.run_ms(100);
+    scene.pair
+}
+
+fn log_in(config: IkeConfig, client: ClientConfig) -> Pair {
+    log_in_at(RecordFormat::Newest, config, client)
+}
+
+fn connection_of(pair: &Pair) -> Option<String> {
+    pair.gateway.sas().next().map(|sa| sa.connection)
+}
+
+/// Returns the verdict of `config` on the only SA, after checking that a plan, the owner and a successor agree.
+fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
+    let spi = the_ike_sa(pair);
+    let (connections, users) = (config.connections.clone(), config.users.clone());
+    let plan = AccessPolicy::new(connections.clone(), users.clone(), RecordFormat::Newest);
+    let planned = plan.judge(spi, pair.committed.ike_sas[&spi].as_bytes(), false).unwrap();
+    pair.gateway.set_record_format(RecordFormat::Newest);
+    pair.gateway.set_connections(connections);
+    pair.gateway.set_users(users);
+    assert_eq!(pair.gateway.review(spi, false), planned);
+    pair.take_over_with(config.clone());
+    let is_adopted = planned == Verdict::Moves(connection_of(pair).unwrap());
+    assert!(is_adopted || pair.gateway.review(spi, false) == planned);
+    planned
+}
+
+#[test]
+fn every_proof_gets_the_connection_of_its_kind_from_every_ordered_pair_of_kinds() {
+    for (first, second) in KINDS.iter().flat_map(|a| KINDS.map(|b| (*a, b))) {
+        for proof in KINDS {
+            let (client, name) = peer_for(proof);
+            // The second connection is the more specific one, so its place in the file must not count.
+            let named = format!("{second} {name}");
+            for order in [[first, &named], [&named, first]] {
+                let mut pair = log_in(gateway(&order), client.clone());
+                let wanted =
+                    [(second, &*named), (first, first)].into_iter().find(|it| it.0 == proof);
+                let wanted = wanted.map(|(_, name)| name.to_owned());
+                assert_eq!(connection_of(&pair), wanted, "{proof} at {order:?}");
+                if wanted.is_some() {
+                    assert_eq!(verdict(&mut pair, &gateway(&order)), Verdict::Stays);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn an_exact_identity_wins_over_patterns_and_a_longer_pattern_over_a_shorter_one() {
+    let all = [
+        "psk",
+        "psk *@other.org",
+        "psk email:*.org",
+        "psk *@Example.org",
+        "psk client@example.org",
+    ];
+    for (count, wanted) in [(2, 0), (3, 2), (4, 3), (5, 4)] {
+        let pair = log_in(gateway(&all[..count]), peer_for("psk").0);
+        assert_eq!(connection_of(&pair).unwrap(), all[wanted]);
+    }
+}
+
+#[test]
+fn a_connection_for_one_address_or_fewer_cas_wins() {
+    let mut config = gateway(&["certificate", "certificate *"]);
+    let both = trust(&[AUTHORITY, OTHER_AUTHORITY].concat()).unwrap();
+    config.connections[0].remote_auth = RemoteAuth::Certificate(both);
+    let winner = |config| connection_of(&log_in(config, peer_for("certificate").0)).unwrap();
+    assert_eq!(winner(config), "certificate *");
+    let mut config = gateway(&["certificate", "certificate *"]);
+    config.connections[1].common = Some(super::GATEWAY.into());
+    assert_eq!(winner(config), "certificate *");
+}
+
+#[test]
+fn a_peer_cannot_reach_a_broader_connection_by_its_choice_of_algorithms() {
+    for kind in KINDS {
+        let (client, name) = peer_for(kind);
+        let mut config = gateway(&[kind, &format!("{kind} {name}")]);
+        config.connections[1].ike_proposals = vec!["aes128-sha512-ecp521".parse().unwrap()];
+        let pair = log_in(config, client);
+        assert_eq!(connection_of(&pair), None, "{kind}");
+        assert_eq!(pair.gateway.counters().refused(Refusal::SuiteForbidden), 1, "{kind}");
+    }
+}
+
+#[test]
+fn user_names_match_in_their_normal_form() {
+    let client = device(Peer::new(r"OFFICE\Bob", &["builder"]));
+    let pair = log_in(gateway(&["radius", r"radius office\BOB"]), client);
+    assert_eq!(connection_of(&pair).unwrap(), r"radius office\BOB");
+    let sa = pair.gateway.sas.values().next().unwrap();
+    assert_eq!(sa.authenticated.identity.to_string(), "bob");
+    assert_eq!(sa.authenticated.account_name(), r"OFFICE\Bob");
+}
+
+#[test]
+fn a_name_that_the_radius_server_did_not_check_opens_no_named_connection() {
+    let config = gateway(&["radius eve", "radius"]);
+    let mut scene = Scene::new(config, device(laptop()), Directory::ProposesTls);
+    scene.log_in(1_000);
+    assert_eq!(connection_of(&scene.pair).unwrap(), "radius");
+}
+
+#[test]
+fn below_level_15_the_first_connection_wins_and_the_upgrade_ends_no_session() {
+    let config = gateway(&["psk", "psk client@example.org"]);
+    let mut pair = log_in_at(RecordFormat::Accounts, config.clone(), peer_for("psk").0);
+    assert_eq!(connection_of(&pair).unwrap(), "psk");
+    pair.gateway.set_record_format(RecordFormat::Newest);
+    pair.gateway.rekey_ike(pair.now, the_ike_sa(&pair)).unwrap();
+    pair.run_ms(1_000);
+    assert_eq!(verdict(&mut pair, &config), Verdict::Stays);
+}
+
+#[test]
+fn a_change_of_auth_or_remote_id_withdraws_access_and_a_new_name_does_not() {
+    for kind in KINDS {
+        let (client, name) = peer_for(kind);
+        let verdict_of = |changed: &str, new_name: &str| {
+            let mut config = gateway(&[changed]);
+            new_name.clone_into(&mut config.connections[0].name);
+            verdict(&mut log_in(gateway(&[kind]), client.clone()), &config)
+        };
+        assert_eq!(verdict_of(&format!("{kind} {name}"), kind), Verdict::Stays);
+        assert_eq!(verdict_of(&format!("{kind} somebody"), kind), Verdict::Ends);
+        assert_eq!(verdict_of(kind, "new"), Verdict::Moves("new".to_owned()));
+        // Without a `radius` connection, `auth = "eap"` takes the server's users.
+        for other in KINDS.iter().filter(|it| **it != kind && (kind, **it) != ("radius", "eap")) {
+            assert_eq!(verdict_of(other, kind), Verdict::Ends, "{kind} became {other}");
+        }
+    }
+}
+
+#[test]
+fn a_radius_server_cannot_vouch_for_a_local_user() {
+    let mut pair = log_in(gateway(&["radius"]), peer_for("radius").0);
+    let mut config = gateway(&["eap"]);
+    config.users.insert("Bob".to_owned(), PasswordHash::of("another"));
+    assert_eq!(verdict(&mut pair, &config), Verdict::Ends);
+}
+
+#[test]
+fn removing_the_ca_ends_a_session_and_a_wrong_clock_or_a_further_ca_does_not() {
+    let both = [AUTHORITY, OTHER_AUTHORITY].concat();
+    for (cas, wanted) in [(&*both, Verdict::Stays), (OTHER_AUTHORITY, Verdict::Ends)] {
+        let mut config = gateway(&["certificate"]);
+        let mut pair = log_in(config.clone(), peer_for("certificate").0);
+        pair.gateway.set_clock(pair.now, UNIX_S * 10);
+        config.connections[0].remote_auth = RemoteAuth::Certificate(trust(cas).unwrap());
+        assert_eq!(verdict(&mut pair, &config), wanted);
+    }
+}
+
+#[test]
+fn replacing_the_key_ends_no_session() {
+    let mut config = config();
+    config.connections[0].psk = b"a new key"[..].into();
+    assert_eq!(verdict(&mut connected(1), &config), Verdict::Stays);
+}
+
+#[test]
+fn a_peer_with_the_former_key_is_not_taken_for_one_with_the_present_key() {
+    let mut config = gateway(&["psk", "psk client@example.org"]);
+    let former = OtherKey { psk: super::psk(), reading: "as it was before" };
+    config.connections[0].other_keys = vec![former];
+    config.connections.iter_mut().for_each(|it| it.psk = SecretBytes::from(&b"present"[..]));
+    let mut pair = log_in(config.clone(), peer_for("psk").0);
+    assert_eq!(connection_of(&pair).unwrap(), "psk");
+    assert_eq!(verdict(&mut pair, &config), Verdict::Stays);
+}
+
+#[test]
+fn a_new_specific_connection_takes_over_a_session_only_if_it_allows_all_of_it() {
+    let mut config = gateway(&["psk", "psk client@example.org"]);
+    let pair = || log_in(gateway(&["psk"]), peer_for("psk").0);
+    assert_eq!(verdict(&mut pair(), &config), Verdict::Moves(config.connections[1].name.clone()));
+    config.connections[1].local_ts = vec![TrafficSelector::host([192, 0, 2, 1].into())];
+    assert_eq!(verdict(&mut pair(), &config), Verdict::Ends);
+}
+
+#[test]
+fn a_successor_that_never_saw_the_change_ends_a_child_sa_outside_the_selectors() {
+    let (mut pair, mut config) = (connected(2), config());
+    config.connections[0].local_ts = vec![TrafficSelector::host([192, 0, 2, 1].into())];
+    let found = verdict(&mut pair, &config);
+    assert_eq!(found, Verdict::Loses(vec![the_child(&pair)]));
+    pair.gateway.enforce(pair.now, the_ike_sa(&pair), found);
+    pair.collect();
+    assert!(pair.committed.children.is_empty());
+}
+
+#[test]
+fn a_peer_that_is_cut_off_gets_no_child_sa_from_a_rekey_under_way() {
+    let mut pair = connected(3);
+    pair.gateway.rekey_child(pair.now, the_child(&pair)).unwrap();
+    pair.gateway.enforce(pair.now, the_ike_sa(&pair), Verdict::Ends);
+    for _ in 0..100 {
+        pair.run_ms(1);
+        assert!(pair.committed.children.is_empty());
+    }
+    assert!(pair.committed.ike_sas.is_empty());
+}
+
+#[test]
+fn a_peer_that_ignores_the_delete_loses_its_child_sas_at_once_and_cannot_prolong_the_ike_sa() {
+    let mut pair = connected(4);
+    let spi = the_ike_sa(&pair);
+    pair.network.loss_percent = 100;
+    pair.gateway.enforce(pair.now, spi, Verdict::Ends);
+    pair.collect();
+    assert!(pair.committed.children.is_empty());
+    for _ in 0..config().retransmit.patience_ms() / 5_000 + 1 {
+        // This is the effect of UPDATE_SA_ADDRESSES on the outstanding Delete.
+        if let Some(mut sa) = pair.gateway.sas.remove(&spi) {
+            sa.ask_again_at(pair.now);
+            pair.gateway.put_back(sa);
+        }
+        pair.run_ms(5_000);
+    }
+    assert!(pair.committed.ike_sas.is_empty());
+}
+
+#[test]
+fn a_login_fails_if_the_password_changes_after_it_was_checked() {
+    // The third response is MSCHAPv2's Success, and the fourth is EAP-Success.
+    for response in [3, 4] {
+        for (name, is_in) in [("alice", false), ("carol", true)] {
+            let mut config = gateway(&["eap"]);
+            let mut scene = Scene::new(config.clone(), device(alice()), Directory::IsSilent);
+            scene.run_to_response(response);
+            config.users.insert(name.to_owned(), PasswordHash::of("changed"));
+            scene.pair.gateway.set_users(config.users);
+            scene.pair.run_ms(5_000);
+            assert_eq!(connection_of(&scene.pair).is_some(), is_in, "{name} after {response}");
+        }
+    }
+}
+
+#[test]
+fn identities_in_the_notation_of_strongswan_are_understood() {
+    let (name, email) = (Identity::Fqdn("a.org".into()), Identity::Email("b@a.org".into()));
+    for (text, wanted) in [
+        ("fqdn:a.org", &name),
+        ("DNS:#612e6f7267", &name),
+        (" @a.org ", &name),
+        ("email:b@a.org", &email),
+        ("@@b@a.org", &email),
+        ("@#01ab", &Identity::KeyId(vec![1, 0xab])),
+        ("keyid:#1", &Identity::KeyId(b"#1".to_vec())),
+        ("ipv4:10.0.0.7", &Identity::Ipv4([10, 0, 0, 7].into())),
+        ("asn1dn:CN=x", &"CN=x".parse().unwrap()),
+    ] {
+        assert_eq!(Identity::parse_remote(text).as_ref(), Some(wanted), "{text}");
+    }
+    for (pattern, peer, is_match) in [
+        ("*@a.org", "B@A.org", true),
+        ("*@a.org", "b@evil-a.org", false),
+        ("*@a.org", "fqdn:b@a.org", false),
+        ("*.a.org", "x.y.a.org", true),
+        ("*.a.org", "a.org", false),
+        ("O=A, CN=*", "O=A, CN=x", true),
+        ("O=A, CN=*", "O=B, CN=x", false),
+    ] {
+        let found = Identity::parse_remote(pattern).unwrap().matches(&peer.parse().unwrap());
+        assert_eq!(found, is_match, "{pattern} and {peer}");
+    }
+}
+
+#[test]
+fn a_connection_is_hidden_only_by_an_equal_one_before_it() {
+    let mut all = connections(&["radius", "eap", "radius *", "eap Al", "eap al", "psk", "psk *"]);
+    assert_eq!(hidden_connections(&all), [(2, 0), (4, 3), (6, 5)]);
+    all[2].common = Some(super::GATEWAY.into());
+    all[6].psk = b"another key"[..].into();
+    assert_eq!(hidden_connections(&all), [(4, 3)]);
+}
+
+#[test]
+fn the_connections_that_an_upgrade_changes_are_known_beforehand() {
+    let changes = |descriptions: &[&str]| {
+        let config = gateway(descriptions);
+        let changes = changed_by_level(&config.connections, &config.users).into_iter();
+        changes
+            .map(|Reassignment { connection, previous }| (connection, previous))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(changes(&["psk", "psk guest"]), [(1, 0)]);
+    assert_eq!(changes(&["radius", "eap alice"]), [(1, 0)]);
+    assert_eq!(changes(&["psk *.org", "psk"]), [(0, 1)]);
+    assert_eq!(changes(&["psk guest", "psk", "certificate guest", "eap-tls", "eap"]), []);
+}
