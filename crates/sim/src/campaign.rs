@@ -110,9 +110,7 @@ pub fn campaign(campaign: Campaign, progress: impl Fn(&Report, Duration)) -> Rep
                             break;
                         }
                         let seed = campaign.first.wrapping_add(number);
-                        let mut plan = Plan::new(seed);
-                        plan.setup.mutation = campaign.mutation;
-                        let outcome = run(&plan);
+                        let outcome = run_seed(seed, campaign.mutation);
                         if let Ok(mut report) = report.lock() {
                             report.add(seed, outcome);
                         }
@@ -130,19 +128,44 @@ pub fn campaign(campaign: Campaign, progress: impl Fn(&Report, Duration)) -> Rep
     report
 }
 
-/// Runs the seeds of a campaign in order, on this thread, and returns the first that fails, with its failure.
+/// Runs the seeds of a campaign in order, one at a time, and returns the first that fails, with its failure.
 #[must_use]
 pub fn first_catch(campaign: Campaign) -> Option<(u64, String)> {
-    (0..campaign.seeds).map(|number| campaign.first.wrapping_add(number)).find_map(|seed| {
-        let mut plan = Plan::new(seed);
-        plan.setup.mutation = campaign.mutation;
-        Some((seed, run(&plan).failures.into_iter().next()?))
+    let mut seeds = (0..campaign.seeds).map(|number| campaign.first.wrapping_add(number));
+    seeds.find_map(|seed| {
+        Some((seed, run_seed(seed, campaign.mutation).failures.into_iter().next()?))
     })
+}
+
+fn run_seed(seed: u64, mutation: Option<Mutation>) -> Outcome {
+    on_named_thread(seed, move || {
+        let mut plan = Plan::new(seed);
+        plan.setup.mutation = mutation;
+        run(&plan)
+    })
+}
+
+/// Runs `work` on a thread named after the seed. A panic message names its thread, so it names the seed even in a
+/// release build, which aborts. In other builds a panic is a failure of the seed.
+fn on_named_thread(seed: u64, work: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
+    match std::thread::Builder::new().name(format!("seed {seed}")).spawn(work) {
+        Ok(thread) => {
+            thread.join().unwrap_or_else(|_| Outcome::failed("the run panicked".to_owned()))
+        }
+        Err(error) => Outcome::failed(format!("no thread could be started: {error}")),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_panic_names_its_seed_and_counts_as_a_failure() {
+        let name = || Outcome::failed(std::thread::current().name().unwrap().to_owned());
+        assert_eq!(on_named_thread(7, name).failures, ["seed 7"]);
+        assert_eq!(on_named_thread(7, || panic!("on purpose")).failures, ["the run panicked"]);
+    }
 
     #[test]
     fn percentiles_are_of_what_was_measured() {

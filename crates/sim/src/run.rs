@@ -34,7 +34,7 @@ pub const QUIET_MS: u64 = 60;
 const BOOT_US: u64 = 5_000;
 
 /// What a run showed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// What was broken; nothing, one hopes.
     pub failures: Vec<String>,
@@ -48,6 +48,13 @@ pub struct Outcome {
     pub outages: Vec<Outage>,
     /// What the members said, and how they stood at the end; for a person to read.
     pub log: Vec<String>,
+}
+
+impl Outcome {
+    /// Returns the outcome of a run that did not come to a verdict.
+    pub(crate) fn failed(failure: String) -> Self {
+        Self { failures: vec![failure], ..Self::default() }
+    }
 }
 
 /// What ends a fault.
@@ -106,14 +113,7 @@ fn run_all(plan: &Plan, tell: bool) -> Outcome {
 fn run_faults(plan: &Plan, tell: bool) -> Outcome {
     match World::new(plan.setup.clone()) {
         Ok(world) => Run::new(plan, world).all(tell),
-        Err(error) => Outcome {
-            failures: vec![format!("the world cannot begin: {error}")],
-            trace_hash: 0,
-            steps: 0,
-            takeovers: 0,
-            outages: Vec::new(),
-            log: Vec::new(),
-        },
+        Err(error) => Outcome::failed(format!("the world cannot begin: {error}")),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The event heap, and everything that can happen.
 
 mod setup;
+mod spin;
 mod verbs;
 
 pub(super) use setup::PASSWORD;
@@ -21,10 +22,8 @@ use holdfast_ike::TakeoverPolicy;
 use holdfast_packet::{Nanos, Side, ethernet};
 use holdfast_replica::{Lane, Recovered};
 use setup::{COMMON, INSIDE, address_of, break_rules, member_config, peer_setup, targets};
+use spin::Spin;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Steps without time passing after which a world counts as spinning.
-const STEPS_AT_ONE_MOMENT_MAX: u32 = 100_000;
 
 /// What is dear to check is checked once per so many steps.
 const INSPECT_STEPS: u64 = 512;
@@ -103,7 +102,7 @@ pub struct World {
     pub(super) recorded: Vec<Vec<u8>>,
     checks: Checks,
     steps: u64,
-    steps_at_now: u32,
+    spin: Spin,
     trace: Trace,
     questions: u64,
     /// Snapshots that arrived.
@@ -149,7 +148,7 @@ impl World {
             recorded: Vec::new(),
             checks: Checks::new([COMMON, INSIDE]),
             steps: 0,
-            steps_at_now: 0,
+            spin: Spin::default(),
             trace: Trace::default(),
             inspected: BTreeMap::new(),
             questions: 0,
@@ -328,9 +327,8 @@ impl World {
     fn step_at(&mut self, at: Nanos) {
         self.steps = self.steps.saturating_add(1);
         self.trace.number(at.0);
-        self.steps_at_now = if at == self.now { self.steps_at_now.saturating_add(1) } else { 0 };
-        assert!(self.steps_at_now < STEPS_AT_ONE_MOMENT_MAX, "the world spins at {at:?}");
         self.now = at;
+        self.check_progress();
         let due = self.queue.first_key_value().is_some_and(|((when, _), _)| *when <= at);
         if due && let Some((_, event)) = self.queue.pop_first() {
             self.happen(event);
