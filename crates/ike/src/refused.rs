@@ -175,9 +175,6 @@ impl Ike {
                 let full = pool.map(|pool| format!("nothing: pool {} is full", pool.name));
                 ("an address".to_owned(), full)
             }
-            Refusal::DeviceLimit => {
-                ("one more device".to_owned(), Some(reason.acceptable().to_owned()))
-            }
             _ => return,
         };
         self.remark(Remark::Refused(RefusedPeer {

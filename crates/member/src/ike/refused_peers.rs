@@ -81,6 +81,16 @@ impl RefusedPeerReply {
     }
 }
 
+/// The reasons for which an established peer can be refused something. Any other row is from an earlier, failed login.
+const AFTER_LOGIN: [Refusal; 6] = [
+    Refusal::NoProposal,
+    Refusal::SelectorsUnacceptable,
+    Refusal::AddressTaken,
+    Refusal::AddressNotRequested,
+    Refusal::AddressOutsidePool,
+    Refusal::PoolExhausted,
+];
+
 /// Peers are told apart by address, identity and reason.
 type Key = (IpAddr, String, &'static str);
 
@@ -152,7 +162,8 @@ impl RefusedPeers {
     pub(crate) fn of_established(&self, peer: SocketAddr, identity: &str) -> Option<String> {
         let rows = self.rows.range((peer.ip(), identity.to_owned(), "")..);
         let theirs = rows.take_while(|((ip, name, _), _)| *ip == peer.ip() && name == identity);
-        let row = theirs.map(|(_, row)| row).max_by_key(|row| row.last)?;
+        let of_sa = |row: &&RefusedPeerReply| AFTER_LOGIN.iter().any(|it| it.name() == row.reason);
+        let row = theirs.map(|(_, row)| row).filter(of_sa).max_by_key(|row| row.last)?;
         Some(format!("{}: asked for {}; {}", row.reason, row.offered, row.accepted))
     }
 }
@@ -211,6 +222,15 @@ mod tests {
         assert_eq!(lines, [1, 2, 4, 8, 16]);
         let [row] = &peers.list()[..] else { panic!("one row") };
         assert_eq!((row.count, row.first, row.last), (20, Nanos::ZERO, Nanos::from_secs(19)));
+    }
+
+    #[test]
+    fn an_earlier_failed_login_is_not_shown_with_an_established_sa() {
+        let (mut peers, failed) = (RefusedPeers::default(), refused(1, Some("a")));
+        peers.add(Nanos::from_secs(2), failed.clone());
+        assert_eq!(peers.of_established(failed.peer, "a"), None);
+        peers.add(Nanos::ZERO, RefusedPeer { reason: Refusal::PoolExhausted, ..failed.clone() });
+        assert!(peers.of_established(failed.peer, "a").unwrap().starts_with("pool_exhausted"));
     }
 
     #[test]
