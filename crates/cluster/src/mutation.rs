@@ -90,12 +90,16 @@ pub enum Mutation {
     BadLinkIgnored,
     /// A member blames itself for silence although no other member is answered either.
     SilenceUnconfirmed,
+    /// A new owner does not review the SAs that it takes over.
+    TakeoverUnreviewed,
+    /// A peer whose access is withdrawn is only asked to delete its SAs.
+    WithdrawalOnlyAsks,
 }
 
 impl Mutation {
     /// All of them.
     #[cfg(any(test, feature = "testing"))]
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 43] = [
         Self::LeaseIgnored,
         Self::PromiseIgnored,
         Self::QuarantineSkipped,
@@ -137,6 +141,8 @@ impl Mutation {
         Self::StalledDiskIgnored,
         Self::BadLinkIgnored,
         Self::SilenceUnconfirmed,
+        Self::TakeoverUnreviewed,
+        Self::WithdrawalOnlyAsks,
     ];
 }
 

@@ -4,9 +4,11 @@
 //! failure lasts, and it almost never hits a moment that is one message long. A drill waits for its moment instead, and
 //! leaves the cluster's shape and timing to chance.
 
+mod access;
 mod moments;
 mod partial;
 
+pub use access::AccessChange;
 use holdfast_cluster::MemberId;
 use holdfast_ike::TakeoverPolicy;
 use holdfast_member::testing::{Peer, Random, Setup, Violation, World};
@@ -34,6 +36,8 @@ pub enum Drill {
     LastNumbers,
     /// An owner dies while its own IKE request has no answer.
     UnansweredRequest,
+    /// The operator changes who has access at about the time when the ownership moves.
+    Access(AccessChange),
 }
 
 impl Drill {
@@ -49,6 +53,7 @@ impl Drill {
             12 => Self::ForgottenVote,
             13 => Self::LastNumbers,
             14 => Self::UnansweredRequest,
+            15..=18 => Self::Access(AccessChange::draw(&mut random)),
             _ => return None,
         })
     }
@@ -68,6 +73,7 @@ impl Drill {
             Self::LastNumbers => {
                 Setup { small_numbers: true, policy: TakeoverPolicy::Strict, ..setup }
             }
+            Self::Access(_) => AccessChange::setup(setup),
             _ => setup,
         };
         let Ok(mut world) = World::new(setup) else {
@@ -83,11 +89,18 @@ impl Drill {
             Self::ForgottenVote => moments::forgotten_vote(&mut world, random),
             Self::LastNumbers => moments::last_numbers(&mut world, random),
             Self::UnansweredRequest => moments::unanswered_request(&mut world, random),
+            Self::Access(change) => {
+                change.run(&mut world, random, sync_us + 2 * delay_us + jitter_us)
+            }
         };
         let violations = world.verdict();
         let failures = violations.iter().map(Violation::to_string).chain(outcome.err());
         (failures.map(|failure| format!("{self:?}: {failure}")).collect(), Some(world))
     }
+}
+
+fn pick<T: Copy, const N: usize>(random: &mut Random, first: T, more: [T; N]) -> T {
+    more.get(random.below(N as u64 + 1) as usize).copied().unwrap_or(first)
 }
 
 /// Lets time pass until `wanted` holds; `what` names it in the error.

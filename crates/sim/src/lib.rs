@@ -26,8 +26,9 @@
 //! change meanwhile: at the end all members use the same revision, each change that was said to be done is one, what one
 //! member cannot use is refused, and the next change goes through.
 //!
-//! Three seeds in four also run a [`Drill`] on a cluster of its own. One drill in three is a lasting partial failure of a
-//! port, a replication link or a disk, with the liveness check of invariant 4.
+//! Nearly every seed also runs a [`Drill`] on a cluster of its own. For one seed in four that is a lasting partial failure
+//! of a port, a replication link or a disk, with the liveness check of invariant 4. For one in five it is a change of
+//! who has access while the ownership moves, with the check of invariant 7.
 //!
 //! # The virtual outage
 //!
@@ -75,7 +76,7 @@ mod shrink;
 
 pub use campaign::{Campaign, Report, campaign, first_catch};
 pub use configure::Change;
-pub use drill::{Drill, PartialFailure};
+pub use drill::{AccessChange, Drill, PartialFailure};
 pub use outage::Outage;
 pub use plan::{Action, Difference, Fault, Plan};
 pub use run::{LIVENESS_MS, Outcome, QUIET_MS, run, tell};

@@ -123,6 +123,10 @@ bites! {
 
     // The configuration that members share.
     a_change_that_nobody_has_read: SettingsUnread, 4 => ["cannot use"];
+
+    // Access follows replicated facts.
+    a_successor_that_does_not_review_its_sas: TakeoverUnreviewed, 12 => ["withdrawn peer"];
+    a_withdrawal_that_only_asks_the_peer: WithdrawalOnlyAsks, 7 => ["withdrawn peer"];
 }
 
 shows! {

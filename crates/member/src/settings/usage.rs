@@ -7,8 +7,8 @@ use crate::event::MemberEvent;
 use crate::ike::readable::readable;
 use crate::limits;
 use crate::member::Member;
-use holdfast_cluster::{IkeSpi, StateChange, level};
-use holdfast_ike::{Verdict, user_of};
+use holdfast_cluster::{IkeSpi, Mutation, StateChange, level, mutated};
+use holdfast_ike::{Ike, Verdict, user_of};
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
 
@@ -64,7 +64,9 @@ impl Sweep {
 impl Keeper {
     /// A new owner looks whether the one before came to its end with what was forbidden.
     pub(crate) fn look_for_forbidden(&mut self) {
-        if self.used > 0 {
+        if mutated(Mutation::TakeoverUnreviewed) {
+            self.sweep = Sweep::default();
+        } else if self.used > 0 {
             self.sweep.begin(Withdrawn::default());
         }
     }
@@ -187,7 +189,7 @@ impl Member {
             && let Some(spi) = self.settings.sweep.condemned.pop_first()
         {
             budget.spend(limits::CLOSING_STEPS);
-            self.ike.enforce(now, holdfast_ike::IkeSpi(spi.0), Verdict::Ends);
+            enforce(&mut self.ike, now, holdfast_ike::IkeSpi(spi.0), Verdict::Ends);
         }
         while is_owner
             && !budget.is_spent()
@@ -195,7 +197,8 @@ impl Member {
         {
             budget.spend(limits::CLOSING_STEPS);
             let spi = holdfast_ike::IkeSpi(spi);
-            self.ike.enforce(now, spi, self.ike.review(spi, false));
+            let found = self.ike.review(spi, false);
+            enforce(&mut self.ike, now, spi, found);
         }
         self.continue_pass(now, is_owner, budget);
     }
@@ -232,7 +235,7 @@ impl Member {
                 Verdict::Moves(_) | Verdict::Ends => budget.spend(limits::CLOSING_STEPS),
             }
             if is_owner {
-                self.ike.enforce(now, ike, found);
+                enforce(&mut self.ike, now, ike, found);
             } else {
                 condemned.insert(spi);
             }
@@ -247,5 +250,13 @@ impl Member {
             withdrawn.selectors.clear();
         }
         self.settings.sweep.pass = None;
+    }
+}
+
+/// Carries out a verdict. Every withdrawal passes through here, so that one mutation covers all of them.
+fn enforce(ike: &mut Ike, now: Nanos, spi: holdfast_ike::IkeSpi, verdict: Verdict) {
+    match verdict {
+        Verdict::Ends if mutated(Mutation::WithdrawalOnlyAsks) => drop(ike.delete_ike(now, spi)),
+        verdict => ike.enforce(now, spi, verdict),
     }
 }

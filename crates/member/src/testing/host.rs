@@ -2,6 +2,7 @@
 
 use super::versions::{v4_of, v6_of};
 use holdfast_packet::{MacAddr, arp, ethernet, frame, ipv4, ipv6, ndp, udp};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// The addresses a target knows of its world.
@@ -24,7 +25,8 @@ pub struct Target {
     gateway_mac: Option<MacAddr>,
     /// The same for IPv6.
     gateway_mac_v6: Option<MacAddr>,
-    received: u64,
+    /// Requests received, by the address of their client.
+    received: BTreeMap<Ipv4Addr, u64>,
     /// A target that is off answers nothing.
     pub on: bool,
     /// It has just started and finds out whether its address is free: until then it answers nothing, and
@@ -42,7 +44,7 @@ impl Target {
             addresses,
             gateway_mac: None,
             gateway_mac_v6: None,
-            received: 0,
+            received: BTreeMap::new(),
             on: true,
             is_probing: false,
             conflicts: 0,
@@ -71,7 +73,13 @@ impl Target {
     /// Requests received so far.
     #[must_use]
     pub fn received(&self) -> u64 {
-        self.received
+        self.received.values().sum()
+    }
+
+    /// Returns how many requests of one client were received so far.
+    #[must_use]
+    pub fn received_from(&self, client: Ipv4Addr) -> u64 {
+        self.received.get(&client).copied().unwrap_or(0)
     }
 
     /// Gives the target another MAC address, as a new NIC would.
@@ -126,7 +134,7 @@ impl Target {
             return None;
         }
         let datagram = udp::View::parse(ip.payload()).ok()?;
-        self.received = self.received.saturating_add(1);
+        *self.received.entry(ip.source()).or_default() += 1;
         let answer = frame::udp_packet(
             ip.destination(),
             datagram.destination_port(),
@@ -154,7 +162,7 @@ impl Target {
             return None;
         }
         let datagram = udp::View::parse(ip.payload()).ok()?;
-        self.received = self.received.saturating_add(1);
+        *self.received.entry(v4_of(ip.source())).or_default() += 1;
         let Some(mac) = self.gateway_mac_v6 else {
             let question = ndp::Solicitation::new(self.mac, v6_of(self.addresses.own), gateway);
             return Some(question.frame(None, self.mac).to_vec());

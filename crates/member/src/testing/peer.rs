@@ -140,6 +140,8 @@ pub struct Peer {
     silent: bool,
     /// Sends, and nothing of the cluster reaches it.
     deaf: bool,
+    /// Whether it drops the cluster's IKE requests, and nothing else.
+    ignores_requests: bool,
     /// Without an answer for so long it begins anew, handshakes too.
     patience_ms: Option<u64>,
     ipv6: bool,
@@ -254,6 +256,7 @@ impl Peer {
             ike_stirred: false,
             silent: false,
             deaf: false,
+            ignores_requests: false,
             patience_ms: None,
             ipv6: setup.ipv6,
             outside_v6: setup.outside_v6,
@@ -402,6 +405,11 @@ impl Peer {
     /// Has nothing but ARP reach it, though it sends, or again all.
     pub fn set_deaf(&mut self, deaf: bool) {
         self.deaf = deaf;
+    }
+
+    /// Makes it drop every IKE request of the cluster, so that it goes on using SAs that it is asked to delete.
+    pub fn set_ignoring_requests(&mut self, ignores: bool) {
+        self.ignores_requests = ignores;
     }
 
     /// From now on connects anew when nothing is answered for so long; `None` for as patient as most.

@@ -3,6 +3,10 @@
 //! ```text
 //!   connection.NAME   the peers' addresses, "10.77.0.0/16", and if not as before when it is begun, "10.77.0.0/16 now"
 //!   renamed.NAME      how a connection is called from now on
+//!   identity.NAME     the `remote_id` of a connection: an IPv4 address or a name
+//!   key.NAME          the pre-shared key of a connection
+//!   ca.NAME           the CAs of a connection: "other" for one that issued no peer's certificate, or "both"
+//!   reversed          the connections are in reverse order, whatever it says
 //!   target.NAME       its weight, "1"
 //!   user.NAME         its password, "as started" for the one that it had then
 //!   spread            connections are spread by identity, whatever it says
@@ -14,7 +18,8 @@ use crate::{MemberConfig, SharedConfig, Traffic};
 use holdfast_cluster::{MemberId, Setting, SettingMap};
 use holdfast_datapath::{Spread, TunnelRules};
 use holdfast_eap::PasswordHash;
-use holdfast_ike::Start;
+use holdfast_ike::testing::certificates::{self, AUTHORITY, OTHER_AUTHORITY};
+use holdfast_ike::{Identity, RemoteAuth, Start};
 use holdfast_ipsec::TrafficSelector;
 use std::net::Ipv4Addr;
 
@@ -69,6 +74,18 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
         let mut connection = connection.clone();
         let start = Start::ALL.into_iter().find(|it| it.name() == start);
         connection.start = start.unwrap_or(connection.start);
+        if let Some(id) = text("identity", &connection.name) {
+            let identity =
+                id.parse().map_or_else(|_| Identity::Fqdn(id.to_owned()), Identity::Ipv4);
+            connection.remote_identity = Some(identity);
+        }
+        if let Some(key) = text("key", &connection.name) {
+            connection.psk = key.as_bytes().into();
+        }
+        if let Some(cas) = text("ca", &connection.name) {
+            let pem = [OTHER_AUTHORITY, if cas == "both" { AUTHORITY } else { "" }].concat();
+            connection.remote_auth = RemoteAuth::Certificate(certificates::trust(&pem).ok()?);
+        }
         let name = text("renamed", &connection.name).map(str::to_owned);
         connection.name = name.unwrap_or(connection.name);
         if network != Ipv4Addr::new(10, 77, 0, 0) {
@@ -76,6 +93,10 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
         }
         Some(connection)
     });
+    let mut connections: Vec<_> = connections.collect();
+    if settings.contains_key("reversed") {
+        connections.reverse();
+    }
     let targets = config.targets().iter().filter_map(|target| {
         let weight = text("target", &target.name)?.parse().ok()?;
         Some(crate::TargetConfig { weight, ..target.clone() })
@@ -89,7 +110,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
     let spread = if settings.contains_key("spread") { Spread::Identity } else { tunnel.spread };
     Ok(SharedConfig {
         credentials: ike.credentials.clone(),
-        connections: connections.collect(),
+        connections,
         connection_digests: None,
         users: users.collect(),
         radius: Vec::new(),

@@ -1,7 +1,7 @@
 //! The liveness check of invariant 4: an owner that cannot serve gives way in time, one that is no worse off than the
 //! others stays, and `status` names the right member.
 
-use super::{connect, members};
+use super::{connect, members, pick};
 use holdfast_cluster::MemberId;
 use holdfast_member::testing::{
     Damage, Directions, DiskHealth, Impairment, Network, Random, Setup, World,
@@ -49,10 +49,6 @@ enum Trouble {
     Port(Network, Impairment),
     Link(Impairment),
     Disk(DiskHealth),
-}
-
-fn pick<T: Copy, const N: usize>(random: &mut Random, first: T, more: [T; N]) -> T {
-    more.get(random.below(N as u64 + 1) as usize).copied().unwrap_or(first)
 }
 
 impl PartialFailure {

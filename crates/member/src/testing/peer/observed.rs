@@ -5,6 +5,7 @@ use holdfast_cluster::IkeSpi;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 impl Peer {
     /// The pairs the cluster told this peer it has, by the cluster's inbound SPI, of those this
@@ -12,6 +13,18 @@ impl Peer {
     pub fn acknowledged(&self) -> impl Iterator<Item = Spi> {
         let spis = self.pairs.values().map(|pair| pair.parameters.outbound_spi);
         spis.filter(|spi| self.acknowledged.contains(spi))
+    }
+
+    /// Returns its own address.
+    #[must_use]
+    pub fn address(&self) -> Ipv4Addr {
+        self.address
+    }
+
+    /// Returns the address of the client behind it.
+    #[must_use]
+    pub fn client(&self) -> Ipv4Addr {
+        self.client
     }
 
     /// Datagrams of IKE that it has sent or received.

@@ -93,6 +93,9 @@ impl Peer {
         let datagram = Datagram { local: None, local_port, remote, payload: payload.to_vec() };
         self.ike_messages = self.ike_messages.saturating_add(1);
         let flags = datagram.payload.get(FLAGS_OFFSET).copied().unwrap_or(0);
+        if self.ignores_requests && flags & RESPONSE_FLAG == 0 {
+            return;
+        }
         self.ike().handle_datagram(now, &datagram);
         let before: BTreeSet<Spi> = self.pairs.keys().copied().collect();
         self.run_ike();

@@ -1,0 +1,369 @@
+//! The check of invariant 7: a peer whose access is withdrawn is cut off whatever it answers and whoever owns, and no
+//! other peer loses its IKE SA.
+//!
+//! ```text
+//!   the operator's change, a disturbance and a move of the peer, within a few commits of each other
+//!       --> the dead restart --> the owner is killed once more --> every other peer is still served
+//! ```
+
+use super::{members, next_owner, pick, restart, wait};
+use holdfast_cluster::IkeSpi;
+use holdfast_member::testing::{Life, Login, Peer, Random, Setup, World};
+use holdfast_member::{OperatorRequest, SettingsWish, WishedSettings};
+use holdfast_packet::Nanos;
+
+/// The login of each peer. The numbers in [`Change::effect`] are places in this list.
+const LOGINS: [Login; 5] =
+    [Login::Key, Login::Certificate, Login::Password, Login::Password, Login::Key];
+
+/// The time in which one owner must cut a peer off: a pause of the review, a commit and new tables for the workers.
+const CUT_OFF_MS: u64 = 25;
+
+/// The pause between two packets of a peer, and between two packets of a target to a withdrawn peer.
+const INTERVAL_US: u64 = 4_000;
+
+/// The time in which a disturbed cluster gets an owner again and that owner must have acted.
+const PHASE_MS: u64 = 150;
+
+/// The time after which the operator repeats a change that is not in force.
+const REPEAT_MS: u64 = 60;
+
+/// The revision that the change makes. The members' files are the first.
+const REVISION: u64 = 2;
+
+/// A change of the shared configuration, and the events around it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AccessChange {
+    change: Change,
+    disturbance: Option<Disturbance>,
+    /// Whether withdrawn peers ignore every IKE request.
+    ignores_requests: bool,
+    evasion: Option<Evasion>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Change {
+    RemoveUser { keep_connected: bool },
+    ReplacePassword { keep_connected: bool },
+    RemoveConnection(Login),
+    RestrictRemoteId(Login),
+    NarrowSelectors(Login),
+    ReplaceCa,
+    AddCa,
+    ReplaceKey,
+    Rename(Login),
+    Reorder,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Disturbance {
+    KillOwner,
+    Handover,
+    RestartAll { power_loss: bool },
+}
+
+/// An exchange with which a withdrawn peer may get a new SA behind the review.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Evasion {
+    LogInAgain,
+    RekeyIkeSa,
+    RekeyChildSa,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Change,
+    Disturb(Disturbance),
+    Evade(Evasion),
+}
+
+impl Change {
+    /// Returns the name of the setting, its new text, and the peers that lose their access.
+    fn effect(self) -> (String, Option<&'static str>, &'static [usize]) {
+        use Login::{Certificate, Key, Password};
+        let of = |kind: &str, login: Login| match login {
+            Key => format!("{kind}.peers"),
+            Certificate => format!("{kind}.certificates"),
+            Password => format!("{kind}.users"),
+        };
+        let user = || "user.user12".to_owned();
+        match self {
+            Self::RemoveUser { keep_connected: false } => (user(), None, &[2]),
+            Self::RemoveUser { keep_connected: true } => (user(), None, &[]),
+            Self::ReplacePassword { keep_connected: false } => (user(), Some("another"), &[2]),
+            Self::ReplacePassword { keep_connected: true } => (user(), Some("another"), &[]),
+            Self::RemoveConnection(Key) => (of("connection", Key), None, &[0, 4]),
+            Self::RemoveConnection(Certificate) => (of("connection", Certificate), None, &[1]),
+            Self::RemoveConnection(Password) => (of("connection", Password), None, &[2, 3]),
+            Self::RestrictRemoteId(Key) => (of("identity", Key), Some("198.51.100.14"), &[0]),
+            Self::RestrictRemoteId(Certificate) => {
+                (of("identity", Certificate), Some("other.example.org"), &[1])
+            }
+            Self::RestrictRemoteId(Password) => (of("identity", Password), Some("user13"), &[2]),
+            Self::NarrowSelectors(Key) => (of("connection", Key), Some("10.77.0.14/32"), &[0]),
+            Self::NarrowSelectors(Certificate) => {
+                (of("connection", Certificate), Some("10.78.1.0/24"), &[1])
+            }
+            Self::NarrowSelectors(Password) => {
+                (of("connection", Password), Some("10.79.0.13/32"), &[2])
+            }
+            Self::ReplaceCa => (of("ca", Certificate), Some("other"), &[1]),
+            Self::AddCa => (of("ca", Certificate), Some("both"), &[]),
+            Self::ReplaceKey => (of("key", Key), Some("another key"), &[]),
+            Self::Rename(login) => (of("renamed", login), Some("another name"), &[]),
+            Self::Reorder => ("reversed".to_owned(), Some("yes"), &[]),
+        }
+    }
+
+    fn request(self) -> OperatorRequest {
+        let (name, text, _) = self.effect();
+        OperatorRequest::ChangeSettings(Box::new(SettingsWish {
+            change: WishedSettings::Some(vec![(name, text.map(|text| text.as_bytes().into()))]),
+            note: format!("{self:?}"),
+            confirm_within_s: 0,
+            spares_users: matches!(
+                self,
+                Self::RemoveUser { keep_connected: true }
+                    | Self::ReplacePassword { keep_connected: true }
+            ),
+            is_plan: false,
+        }))
+    }
+}
+
+impl AccessChange {
+    pub(super) fn draw(random: &mut Random) -> Self {
+        use {Change as C, Disturbance as D, Evasion as E};
+        let login = pick(random, Login::Key, [Login::Certificate, Login::Password]);
+        let keep_connected = random.chance(300);
+        let user =
+            pick(random, C::RemoveUser { keep_connected }, [C::ReplacePassword { keep_connected }]);
+        let change = match random.below(12) {
+            0..=2 => user,
+            3..=4 => C::RemoveConnection(login),
+            5..=6 => C::RestrictRemoteId(login),
+            7 => C::NarrowSelectors(login),
+            8 => C::ReplaceCa,
+            9 => C::Rename(login),
+            _ => pick(random, C::ReplaceKey, [C::AddCa, C::Reorder]),
+        };
+        let restart_all = D::RestartAll { power_loss: random.chance(500) };
+        let disturbance = pick(random, D::KillOwner, [D::Handover, D::Handover, restart_all]);
+        let evasion = pick(random, E::LogInAgain, [E::RekeyIkeSa, E::RekeyChildSa]);
+        Self {
+            change,
+            disturbance: random.chance(900).then_some(disturbance),
+            ignores_requests: random.chance(700),
+            evasion: random.chance(400).then_some(evasion),
+        }
+    }
+
+    pub(super) fn setup(setup: Setup) -> Setup {
+        let (peers, logins) = (LOGINS.len() as u8, LOGINS.to_vec());
+        Setup { peers, logins, shared_settings: true, ..setup }
+    }
+
+    /// Runs the drill in a cluster where a commit takes about `commit_us`.
+    pub(super) fn run(
+        self,
+        world: &mut World,
+        random: &mut Random,
+        commit_us: u64,
+    ) -> Result<(), String> {
+        connect_once(world)?;
+        let (.., withdrawn) = self.change.effect();
+        let others = || (0..LOGINS.len()).filter(|number| !withdrawn.contains(number));
+        let before: Vec<_> = others().map(|number| ike_sa_of(world, number)).collect();
+        each_peer(world, withdrawn, |peer| peer.set_ignoring_requests(self.ignores_requests));
+
+        let mut watch = Watch::new(world, withdrawn);
+        for (at, step) in self.steps(world.now(), random, commit_us) {
+            watch.run_to(world, at)?;
+            self.take(step, world, random)?;
+        }
+        self.put_in_force(world, &mut watch)?;
+        for id in members(world) {
+            if world.node(id).is_some_and(|node| node.life() == Life::Dead) {
+                restart(world, id)?;
+            }
+        }
+        watch.run_for_ms(world, PHASE_MS)?;
+        // A successor must reach the same verdicts, whenever it started.
+        Disturbance::KillOwner.strike(world)?;
+        watch.run_for_ms(world, PHASE_MS)?;
+        if !watch.is_cut_off {
+            return Err(format!("no member owned for {CUT_OFF_MS} ms after the change"));
+        }
+
+        let now = world.now();
+        for (number, before) in others().zip(before) {
+            let is_served = |world: &World| {
+                world.peers().get(number).is_some_and(|it| it.was_answered_since(now))
+            };
+            let served = wait(world, &format!("answer to peer {number}"), is_served);
+            if before.is_none() || ike_sa_of(world, number) != before {
+                return Err(format!("peer {number} has lost its IKE SA, but not its access"));
+            }
+            served?;
+        }
+        watch.look(world)?;
+        watch.expect_no_child_sa(world)
+    }
+
+    /// Returns the steps in the order of their times. A change takes two commits, and its enforcement a third.
+    fn steps(self, now: Nanos, random: &mut Random, commit_us: u64) -> Vec<(Nanos, Step)> {
+        // Some disturbances come so early that the change meets a cluster in an election or a new owner.
+        let lead_us = if random.chance(200) { 60_000 } else { commit_us };
+        let around =
+            self.disturbance.map(Step::Disturb).into_iter().chain(self.evasion.map(Step::Evade));
+        let mut steps: Vec<_> =
+            around.map(|step| (now.plus_us(random.below(lead_us + 4 * commit_us)), step)).collect();
+        steps.push((now.plus_us(lead_us), Step::Change));
+        steps.sort_by_key(|(at, _)| *at);
+        steps
+    }
+
+    fn take(self, step: Step, world: &mut World, random: &mut Random) -> Result<(), String> {
+        let (now, (.., withdrawn)) = (world.now(), self.change.effect());
+        match step {
+            Step::Change => {
+                let ids = members(world);
+                if let Some(id) = ids.get(random.below(ids.len() as u64) as usize) {
+                    world.ask(*id, self.change.request());
+                }
+            }
+            Step::Disturb(disturbance) => disturbance.strike(world)?,
+            Step::Evade(Evasion::LogInAgain) => each_peer(world, withdrawn, |it| it.connect(now)),
+            Step::Evade(Evasion::RekeyIkeSa) => each_peer(world, withdrawn, |it| it.rekey_ike(now)),
+            Step::Evade(Evasion::RekeyChildSa) => each_peer(world, withdrawn, |it| it.rekey(now)),
+        }
+        Ok(())
+    }
+
+    /// Repeats the change until it is in force, as an operator does whose command failed.
+    fn put_in_force(self, world: &mut World, watch: &mut Watch) -> Result<(), String> {
+        for _ in 0..super::PATIENCE_MS / REPEAT_MS {
+            watch.run_for_ms(world, REPEAT_MS)?;
+            if enforcing_process(world).is_some() {
+                return Ok(());
+            }
+            if let Some(owner) = world.owner() {
+                world.ask(owner, self.change.request());
+            }
+        }
+        Err("the change does not come into force".to_owned())
+    }
+}
+
+impl Disturbance {
+    fn strike(self, world: &mut World) -> Result<(), String> {
+        let owner = next_owner(world, None)?;
+        match self {
+            Self::KillOwner => world.kill(owner),
+            Self::Handover => drop(world.ask(owner, OperatorRequest::Handover { to: None })),
+            Self::RestartAll { power_loss } => {
+                for id in members(world) {
+                    let restarted = world.restart(id, power_loss);
+                    restarted.map_err(|error| format!("member {id} does not start: {error}"))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The checker that watches the packets of the withdrawn peers, in both directions.
+#[derive(Debug)]
+struct Watch {
+    withdrawn: &'static [usize],
+    /// The packets that had got through at the last look.
+    passed: u64,
+    /// The process that owns with the change in force, and since when it does.
+    enforcer: Option<(u64, Nanos)>,
+    /// Whether an owner has had [`CUT_OFF_MS`]. From then on no packet may pass under any owner.
+    is_cut_off: bool,
+    next_call: Nanos,
+}
+
+impl Watch {
+    fn new(world: &World, withdrawn: &'static [usize]) -> Self {
+        Self { withdrawn, passed: 0, enforcer: None, is_cut_off: false, next_call: world.now() }
+    }
+
+    fn run_for_ms(&mut self, world: &mut World, ms: u64) -> Result<(), String> {
+        self.run_to(world, world.now().plus_ms(ms))
+    }
+
+    fn run_to(&mut self, world: &mut World, end: Nanos) -> Result<(), String> {
+        while world.now() < end {
+            if self.next_call <= world.now() {
+                self.next_call = world.now().plus_us(INTERVAL_US);
+                let clients: Vec<_> = self.peers(world).map(Peer::client).collect();
+                clients.into_iter().for_each(|client| world.target_calls(0, client));
+            }
+            world.run_for_us(end.since(world.now()).div_ceil(1_000).min(1_000));
+            self.look(world)?;
+        }
+        Ok(())
+    }
+
+    fn peers<'a>(&self, world: &'a World) -> impl Iterator<Item = &'a Peer> + use<'a> {
+        self.withdrawn.iter().filter_map(|number| world.peers().get(*number))
+    }
+
+    /// Checks the records, because a Child SA that was taken over may carry nothing until it is rekeyed.
+    fn expect_no_child_sa(&self, world: &World) -> Result<(), String> {
+        let owner = world.owner().and_then(|id| world.node(id)).ok_or("nobody owns")?;
+        let mut remotes = owner.member().state().children().map(|child| child.parameters.remote);
+        let kept = remotes.find(|remote| self.peers(world).any(|peer| *remote == peer.address()));
+        kept.map_or(Ok(()), |at| Err(format!("the withdrawn peer at {at} still has a Child SA")))
+    }
+
+    fn look(&mut self, world: &World) -> Result<(), String> {
+        let now = world.now();
+        let inbound = |peer: &Peer| -> u64 {
+            world.targets().iter().map(|target| target.received_from(peer.client())).sum()
+        };
+        let passed = self.peers(world).map(|peer| inbound(peer) + peer.calls()).sum();
+        if std::mem::replace(&mut self.passed, passed) != passed && self.is_cut_off {
+            return Err(format!("a packet of a withdrawn peer got through at {now:?}"));
+        }
+        self.enforcer = enforcing_process(world).map(|process| {
+            self.enforcer.filter(|(known, _)| *known == process).unwrap_or((process, now))
+        });
+        self.is_cut_off |=
+            self.enforcer.is_some_and(|(_, since)| now.ms_since(since) >= CUT_OFF_MS);
+        Ok(())
+    }
+}
+
+/// Returns the process that owns, if the change is in force in its log.
+fn enforcing_process(world: &World) -> Option<u64> {
+    let member = world.node(world.owner()?)?.member();
+    (member.state().settings().generation() >= REVISION).then(|| member.process())
+}
+
+/// Connects peers that do not reconnect by themselves, which would hide the loss of an SA.
+fn connect_once(world: &mut World) -> Result<(), String> {
+    wait(world, "shared configuration", |world| world.revision().is_some())?;
+    let now = world.now();
+    world.peers_mut().iter_mut().for_each(|peer| peer.connect(now));
+    wait(world, "tunnel", |world| world.peers().iter().all(Peer::is_connected))?;
+    let now = world.now();
+    world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, Some(INTERVAL_US)));
+    wait(world, "traffic", |world| world.peers().iter().all(|peer| peer.was_answered_since(now)))?;
+    // The standbys become ready for a handover.
+    world.run_for_ms(60);
+    Ok(())
+}
+
+/// Returns the IKE SA under which the owner has a peer's Child SAs.
+fn ike_sa_of(world: &World, number: usize) -> Option<IkeSpi> {
+    let state = world.node(world.owner()?)?.member().state();
+    world.peers().get(number)?.acknowledged().find_map(|spi| Some(state.child(spi)?.ike))
+}
+
+fn each_peer(world: &mut World, numbers: &[usize], mut act: impl FnMut(&mut Peer)) {
+    let peers = world.peers_mut().iter_mut().enumerate();
+    peers.filter(|(number, _)| numbers.contains(number)).for_each(|(_, peer)| act(peer));
+}
