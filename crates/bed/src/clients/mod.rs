@@ -12,12 +12,13 @@
 //!
 //! A row is a client, one way to prove who it is and one place. It passes when the client connects, is answered, both
 //! sides renew IKE SA and Child SA, a download survives the kill of the owner, and it is answered by the successor,
-//! all within one IKE SA and its renewals.
+//! all within one IKE SA and its renewals. The cluster has an `eap`, an `eap-tls` and a `radius` connection side by side.
 
 mod certificates;
 pub(crate) mod companions;
 mod host;
 pub mod profiles;
+mod radius;
 mod settings;
 mod software;
 
@@ -25,6 +26,7 @@ use crate::bed::{Bed, BedOptions};
 use crate::error::BedError;
 use crate::guest::Place;
 use crate::member::{Cluster, ClusterOptions, Profile as Timing, Programs};
+use crate::process::Process;
 use crate::topology::{COMMON, Size};
 use crate::wait::let_pass;
 use certificates::Certificates;
@@ -168,6 +170,7 @@ struct Lab {
     hosts: Vec<Option<Host>>,
     options: Options,
     cluster: Cluster,
+    _radius: Process,
     certificates: Certificates,
     bed: Bed,
 }
@@ -182,10 +185,12 @@ impl Lab {
         settings::serve(&bed)?;
         let places: Vec<Place> = PLACES.into_iter().chain(OWN_PLACES).map(|(_, it)| it).collect();
         let certificates = Certificates::make(bed.folder("certificates"), &places)?;
+        let radius = radius::start(&bed)?;
+        let connections = settings::of_members(&certificates, PLACES[0].1.outer_address());
         let cluster = ClusterOptions {
             programs: options.programs.clone(),
             profile: Timing::Relaxed,
-            connection_settings: settings::of_members(&certificates, PLACES[0].1.outer_address()),
+            connection_settings: connections + &settings::other_logins(),
         };
         let mut cluster = Cluster::prepare(&bed, cluster)?;
         cluster.change_settings(|text| settings::for_clients(text, &[settings::SERVICE]))?;
@@ -197,7 +202,7 @@ impl Lab {
         };
         let hosts = PLACES.into_iter().enumerate().map(boot).collect::<Result<_, _>>()?;
         cluster.wait_for_owner(PATIENCE)?;
-        Ok(Self { hosts, options: options.clone(), cluster, certificates, bed })
+        Ok(Self { hosts, options: options.clone(), cluster, _radius: radius, certificates, bed })
     }
 
     /// Tries one row; what does not work is the inner error.

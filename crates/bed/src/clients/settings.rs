@@ -2,6 +2,7 @@
 
 use super::certificates::{Certificates, OFFICE, PERSON, called};
 use super::profiles::{Gateway, Inner, Profile, Way};
+use super::radius;
 use crate::bed::Bed;
 use crate::error::BedError;
 use crate::guest::Place;
@@ -22,6 +23,7 @@ pub(super) const DIALLED_INNER: Ipv4Addr = Ipv4Addr::new(10, 77, 81, 1);
 pub(super) const DIALLED: &str = "dialled";
 const DIALLED_KEY: &str = "for an office that is dialled, of no value";
 const LEASES: &str = "10.77.200.0/24";
+const OTHER_LEASES: &str = "10.77.201.0/24";
 pub(super) const OFFICE_KEY: &str = "for offices of the test bed, of no value";
 const PERSON_KEY: &str = "for people of the test bed, of no value";
 pub(super) const USER: &str = "ann";
@@ -118,6 +120,36 @@ password = \"{PASSWORD}\"
         let _ = write!(text, "\n[[connection]]\nname = \"{name}\"\n{auth}\n{inner}\n{PROPOSALS}");
     }
     text
+}
+
+/// Returns an `eap-tls` and a `radius` connection, to follow [`of_members`]. Their pool has no DNS server, so a row
+/// fails if its client is given one of these connections.
+pub(super) fn other_logins() -> String {
+    format!(
+        "
+[[radius]]
+name = \"directory\"
+address = \"{address}\"
+secret = \"{secret}\"
+
+[[pool]]
+name = \"others\"
+addresses = [\"{OTHER_LEASES}\"]
+
+[[connection]]
+name = \"people-by-eap-tls\"
+auth = \"eap-tls\"
+authorities = [\"company\"]
+pool = \"others\"
+{PROPOSALS}
+[[connection]]
+name = \"people-by-radius\"
+auth = \"radius\"
+pool = \"others\"
+{PROPOSALS}",
+        address = radius::ADDRESS,
+        secret = radius::SECRET,
+    )
 }
 
 /// A client's swanctl.conf, for one of its ways to prove who it is and one place.

@@ -1,0 +1,42 @@
+//! The RADIUS server of the gateway's `radius` connection: FreeRADIUS on the management network.
+
+use crate::bed::Bed;
+use crate::error::BedError;
+use crate::process::Process;
+use crate::topology::{management_address, target_management_address};
+use crate::wait::wait_until;
+use std::ffi::OsStr;
+use std::fs;
+use std::net::Ipv4Addr;
+
+/// The target on whose host the server runs. Unlike the members, targets are never killed.
+const HOST: u8 = 1;
+pub(super) const ADDRESS: Ipv4Addr = target_management_address(HOST);
+pub(super) const SECRET: &str = "of-the-test";
+/// A configuration for loopback. Its only password is not that of the gateway's local user, so a row fails if that
+/// user's login is relayed.
+const TEMPLATE: &str = include_str!("../../../eap/tests/radiusd.conf");
+
+/// Starts the server and waits until it takes requests.
+pub(super) fn start(bed: &Bed) -> Result<Process, BedError> {
+    let folder = bed.folder("radius");
+    let [config, log] = ["radiusd.conf", "log"].map(|name| folder.join(name));
+    let text = TEMPLATE
+        .replace("127.0.0.0/8", &format!("{}/24", management_address(0)))
+        .replace("127.0.0.1", &ADDRESS.to_string())
+        .replace("ACCESS", "1812")
+        .replace("ACCOUNTING", "1813");
+    fs::create_dir_all(&folder)
+        .and_then(|()| fs::write(&config, text))
+        .map_err(|e| BedError::file("write", &config, e))?;
+    let mut command =
+        ["/usr/sbin/freeradius", "-X", "-n", "radiusd", "-d"].map(OsStr::new).to_vec();
+    command.push(folder.as_os_str());
+    let mut server = Process::start(bed.topology.target(HOST)?, "freeradius", &log, &[], &command)?;
+    wait_until("the RADIUS server", super::PATIENCE, || {
+        server.expect_running()?;
+        let text = fs::read_to_string(&log).unwrap_or_default();
+        Ok(text.contains("Ready to process requests").then_some(()))
+    })?;
+    Ok(server)
+}
