@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 #[must_use]
 pub fn normal_name(name: &str) -> String {
     // In a certificate subject such as `CN=Doe\, John`, the backslash is an escape and does not end a domain.
+    // A server may read `eve@x\admin` as eve in the realm `x\admin`, so that name must not become admin.
     let user = match name.rsplit_once('\\') {
-        Some((domain, user)) if !domain.contains('=') => user,
+        Some((domain, user)) if !domain.contains(['=', '@']) => user,
         _ => name,
     };
     user.trim().to_lowercase()
@@ -47,6 +48,7 @@ mod tests {
             assert_eq!(normal_name(name), "ärne");
         }
         assert_ne!(normal_name(r"CN=Doe\, John"), normal_name(r"CN=Roe\, John"));
+        assert_ne!(normal_name(r"eve@x\admin"), "admin");
         assert_ne!(normal_name("bob@office"), normal_name("bob"));
     }
 

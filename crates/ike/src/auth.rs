@@ -303,7 +303,8 @@ impl Ike {
             let is_elsewhere = other.path.remote.ip() != sa.path.remote.ip()
                 || has_devices && other.path.remote != sa.path.remote;
             let is_silent = since.is_some_and(|since| other.is_silent(now, since));
-            let proves = !has_devices && self.proves(connection) && !identity.is_private_address();
+            let is_shared = identity.is_private_address() || sa.authenticated.is_name_unproven();
+            let proves = !has_devices && self.proves(connection) && !is_shared;
             let replaces =
                 connection.unique == Unique::Replace && (!is_elsewhere || is_silent || proves);
             if is_elsewhere && other.phase == Phase::Established {

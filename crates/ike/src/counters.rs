@@ -54,6 +54,7 @@ holdfast_packet::counted! {
         LoginAbandoned, "login_abandoned", "The client ended its login before the gateway had accepted or refused it.";
         AddressContested, "address_contested", "The login ended while it waited for an inner address that another IKE SA holds.";
         ServerAnswerInvalid, "server_answer_invalid", "The RADIUS server's answers did not verify: the shared secret differs, or they lack a Message-Authenticator.";
+        NameUnproven, "name_unproven", "A RADIUS server accepted the peer without confirming its name, and a connection's remote_id relies on that name.";
         AddressOutsidePool, "address_outside_pool", "The RADIUS server assigned an address that is not in the pool of the connection.";
     }
 }

@@ -177,6 +177,11 @@ fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
             "a valid login",
             "a user for whom a connection has a fitting auth and remote_id",
         ),
+        (Ending::Refused(reason @ Refusal::NameUnproven, _), _) => (
+            reason,
+            "a name that the RADIUS server did not confirm",
+            "a confirmed name, or trust_user_name = true in [[radius]]",
+        ),
         (Ending::Refused(reason, _), _) => (reason, "", reason.acceptable()),
         (Ending::Eap(failure), _) => cause_of_failure(failure),
         (Ending::Evicted, _) => (Refusal::HalfOpenEvicted, "", "fewer unfinished logins at a time"),

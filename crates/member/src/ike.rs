@@ -188,6 +188,8 @@ impl Member {
             self.exchanges.level = self.level();
             self.ike.set_connections(readable(self.config.connections(), self.exchanges.level));
             self.ike.set_record_format(record_format(self.exchanges.level));
+            // The rules of a higher level may end SAs, and that must not wait for the next takeover.
+            self.settings.look_for_forbidden();
         }
         if !self.is_owner() {
             return;

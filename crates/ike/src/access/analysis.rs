@@ -90,7 +90,7 @@ impl<'a> Audience<'a> {
         };
         shares_identity
             && self.connection.common.is_none_or(|common| other.connection.is_at(common))
-            && !self.anchors.is_disjoint(&other.anchors)
+            && (self.kind != other.kind || !self.anchors.is_disjoint(&other.anchors))
     }
 
     const fn is_pattern(&self) -> bool {
@@ -120,7 +120,7 @@ pub fn changed_by_level(
     let all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
     let changes = all.iter().enumerate().filter_map(|(connection, new)| {
         let loses = |old: &Audience<'_>| match (old.kind, new.kind) {
-            (Kind::Password, Kind::Radius) => true,
+            (Kind::Password, Kind::Radius) | (Kind::Radius, Kind::Tls) => true,
             (Kind::Radius, Kind::Password) => !users.is_empty(),
             _ => old.kind == new.kind && new.breadth < old.breadth,
         };

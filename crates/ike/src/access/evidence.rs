@@ -52,6 +52,18 @@ pub(crate) enum Evidence {
     Tls(Option<CertificatePath>),
 }
 
+impl Evidence {
+    /// Returns whether `connection` relies on a name that is only the peer's claim. Such a peer is refused: a broader
+    /// connection in its place would lift the restrictions that the operator meant for this name.
+    pub(super) const fn lacks_name_for(&self, connection: &Connection) -> bool {
+        connection.remote_identity.is_some() && self.is_name_unproven()
+    }
+
+    const fn is_name_unproven(&self) -> bool {
+        matches!(self, Self::Server { is_name_proven: false, .. })
+    }
+}
+
 impl Authenticated {
     pub(super) fn new(
         identity: Identity,
@@ -99,6 +111,11 @@ impl Authenticated {
     /// Returns the name of the peer's connection.
     pub(crate) fn connection(&self) -> &str {
         &self.connection
+    }
+
+    /// Returns whether the identity is only what the peer told a RADIUS server, so that other peers can claim it too.
+    pub(crate) fn is_name_unproven(&self) -> bool {
+        self.login.as_ref().is_some_and(|login| login.evidence.is_name_unproven())
     }
 
     /// Returns the name under which a RADIUS server knows the user.

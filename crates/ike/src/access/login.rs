@@ -77,7 +77,8 @@ impl Ike {
         self.admit(now, spi, (datagram, header, &request), (proof, connection, 0))
     }
 
-    /// Ends the unfinished logins whose password was accepted before it was changed.
+    /// Ends the unfinished logins of users whose password has changed. Even with the new password such a login would be
+    /// cut off, because its record has the revision under which it began.
     pub(crate) fn end_logins_with_old_passwords(
         &mut self,
         previous: &BTreeMap<String, PasswordHash>,
@@ -87,7 +88,7 @@ impl Ike {
         let changed: BTreeSet<String> = changed.map(|(name, _)| normal_name(name)).collect();
         let outdated = self.half_open.iter().filter_map(|half_open| {
             let user = match &half_open.rounds.as_ref()?.stage {
-                Stage::Talking(talk) if talk.is_proven() => talk.claimed(),
+                Stage::Talking(talk) => talk.claimed(),
                 Stage::Proven(success) if success.proof == Proof::Password => &success.identity,
                 _ => return None,
             };
@@ -134,6 +135,11 @@ fn by_auth_payload<'a>(
         }
     };
     match rules.choose(candidates, opens, |it| it.allows_suite_of(half_open))? {
+        Choice::Connection(connection, (proof, _))
+            if rules.belongs_to_narrower(&proof, connection, half_open.own) =>
+        {
+            Err((FAILED, refusal).into())
+        }
         Choice::Connection(connection, (proof, key)) => Ok((proof, connection, key)),
         Choice::Unsuitable => Err(SUITE_FORBIDDEN.into()),
         Choice::None => Err((FAILED, refusal).into()),
@@ -185,6 +191,11 @@ fn by_eap<'a>(
     let opens = |connection: &Connection| Ok::<_, Infallible>(opens(connection).then_some(()));
     let Ok(choice) = rules.choose(candidates, opens, |it| it.allows_suite_of(half_open));
     match choice {
+        Choice::Connection(connection, ())
+            if rules.is_current() && evidence.lacks_name_for(connection) =>
+        {
+            Err((FAILED, Refusal::NameUnproven))
+        }
         Choice::Connection(connection, ()) => {
             let is_certificate = success.proof == Proof::Certificate;
             let key_mark = is_certificate.then(|| connection.key_mark(&identity));

@@ -108,7 +108,8 @@ impl Rules<'_> {
         let present = self.named(connection).filter(|(_, it)| {
             // A key counts when a peer connects, so replacing it ends no session.
             let is_open = (*evidence == Evidence::Key && it.is_keyed()) || opens(it);
-            is_open && at.is_none_or(|at| it.is_at(at)) && admits(it, identity, Some(evidence))
+            let is_admitted = admits(it, identity, Some(evidence)) && !evidence.lacks_name_for(it);
+            is_open && is_admitted && at.is_none_or(|at| it.is_at(at))
         });
         if let (Some((_, initiated)), None) = (present, at) {
             return Some(initiated);
@@ -116,8 +117,10 @@ impl Rules<'_> {
         let limit = present.map(|(breadth, _)| breadth);
         let candidates = self.narrower_than(limit, (identity, Some(evidence)), *at);
         let opens = |it: &Connection| Ok::<_, Infallible>(opens(it).then_some(()));
-        let suits =
-            |it: &Connection| it.can_take_over(sa) && it.pool.is_some() != sa.lease.is_empty();
+        let suits = |it: &Connection| {
+            let has_same_kind_of_address = it.pool.is_some() != sa.lease.is_empty();
+            has_same_kind_of_address && it.can_take_over(sa) && !evidence.lacks_name_for(it)
+        };
         let Ok(choice) = self.choose(candidates, opens, suits);
         match choice {
             Choice::Connection(narrower, ()) => Some(narrower),

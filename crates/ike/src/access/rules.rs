@@ -201,6 +201,26 @@ impl<'a> Rules<'a> {
         narrow.filter(|(_, it)| is_reached(it) && admits(it, identity, evidence)).collect()
     }
 
+    /// Returns whether a review would assign a certificate to a narrower connection than `chosen`. That happens if the
+    /// narrower connection trusts a CA on the verified path but refused the login, for example because the peer left out
+    /// an intermediate certificate.
+    pub(super) fn belongs_to_narrower(
+        &self,
+        proof: &'a Authenticated,
+        chosen: &Connection,
+        at: IpAddr,
+    ) -> bool {
+        let evidence = proof.login.as_deref().map(|login| &login.evidence);
+        let Some(evidence @ Evidence::Certificate(_)) = evidence.filter(|_| self.is_current())
+        else {
+            return false;
+        };
+        let limit = self.named(&chosen.name).map(|(breadth, _)| breadth);
+        let opens = self.opened_by(&proof.identity, evidence, None, Some(at));
+        let narrower = self.narrower_than(limit, (&proof.identity, None), Some(at));
+        narrower.into_iter().any(|(_, connection)| opens(connection))
+    }
+
     /// Returns the connection with this name.
     pub(super) fn named(&self, name: &str) -> Option<Candidate<'a>> {
         self.candidate(*self.index.by_name.get(name)?)
@@ -260,7 +280,6 @@ pub(super) fn admits(
 ) -> bool {
     let Some(wanted) = &connection.remote_identity else { return true };
     match (evidence, wanted, identity) {
-        (Some(Evidence::Server { is_name_proven: false, .. }), ..) => false,
         (
             Some(Evidence::Password | Evidence::Server { .. }),
             Identity::Fqdn(wanted) | Identity::Email(wanted),

@@ -68,7 +68,8 @@ impl Ike {
                 Presence::Present => Choice::AssignedTaken(address),
             };
         }
-        candidates.retain(|address| address.is_ipv6() == is_v6 && !sa.has_unproven_name());
+        candidates
+            .retain(|address| address.is_ipv6() == is_v6 && !sa.authenticated.is_name_unproven());
         let ranges = pool.unreserved(is_v6).starting_at(usual_hash(identity));
         let dynamic = Dynamic { ranges, fixed };
         candidates.extend(self.preferred(login, &dynamic, wish));

@@ -23,11 +23,6 @@ impl IkeSa {
         self.authenticated.identity() == other.authenticated.identity()
             && self.authenticated.connection() == other.authenticated.connection()
     }
-
-    /// Returns whether the name is only the claim of a user whom a RADIUS server accepted.
-    pub(super) fn has_unproven_name(&self) -> bool {
-        self.account.as_ref().is_some_and(|account| account.wishes.is_name_unproven)
-    }
 }
 
 impl Ike {
@@ -75,7 +70,9 @@ impl Ike {
         for sa in self.sas_of_user(login) {
             if sa.is_same_device(login.sa) && (sa.lease.is_empty() || sa.lease == own_lease) {
                 own.push((sa.heard_at, sa.local_spi));
-            } else if !sa.has_unproven_name() || login.sa.has_unproven_name() {
+            } else if !sa.authenticated.is_name_unproven()
+                || login.sa.authenticated.is_name_unproven()
+            {
                 // Devices are told apart by their leases, because MOBIKE can move many IKE SAs to one port.
                 let device = (sa.lease.clone(), sa.lease.is_empty().then_some(sa.path.remote));
                 others.entry(device).or_default().push(sa.local_spi);

@@ -161,11 +161,15 @@ fn user_names_match_in_their_normal_form() {
 }
 
 #[test]
-fn a_name_that_the_radius_server_did_not_check_opens_no_named_connection() {
-    let config = gateway(&["radius eve", "radius"]);
-    let mut scene = Scene::new(config, device(laptop()), Directory::ProposesTls);
-    scene.log_in(1_000);
-    assert_eq!(connection_of(&scene.pair).unwrap(), "radius");
+fn an_unconfirmed_name_gets_neither_its_named_connection_nor_a_broader_one() {
+    for (named, wanted) in [("radius eve", None), ("radius bob", Some("radius"))] {
+        let config = gateway(&["radius", named]);
+        let mut scene = Scene::new(config, device(laptop()), Directory::ProposesTls);
+        scene.log_in(1_000);
+        assert_eq!(connection_of(&scene.pair).as_deref(), wanted);
+        let refused = scene.pair.gateway.counters().refused(Refusal::NameUnproven);
+        assert_eq!(refused, u64::from(wanted.is_none()));
+    }
 }
 
 #[test]
@@ -353,6 +357,7 @@ fn the_connections_that_an_upgrade_changes_are_known_beforehand() {
     };
     assert_eq!(changes(&["psk", "psk guest"]), [(1, 0)]);
     assert_eq!(changes(&["radius", "eap alice"]), [(1, 0)]);
+    assert_eq!(changes(&["radius", "eap-tls"]), [(1, 0)]);
     assert_eq!(changes(&["psk *.org", "psk"]), [(0, 1)]);
     assert_eq!(changes(&["psk guest", "psk", "certificate guest", "eap-tls", "eap"]), []);
 }
