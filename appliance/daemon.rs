@@ -209,8 +209,11 @@ fn assemble(
     let heard = heard.map(|address| format!("listening on {address}"));
     let radius = foundation.radius(&config).map_err(io("RADIUS"))?;
     let of_traffic = config.traffic.as_ref();
-    let tls = of_traffic.map(|it| TlsServer::new(&it.connections, &it.credentials));
-    let tls = tls.unwrap_or_else(|| TlsServer::new(&[], &[]));
+    let tls = of_traffic.map(|it| {
+        let identities = std::iter::once(&it.ike.local_id).chain(&it.ike.other_local_ids);
+        TlsServer::new(&it.connections, &it.credentials, identities.cloned().collect())
+    });
+    let tls = tls.unwrap_or_else(|| TlsServer::new(&[], &[], Vec::new()));
     let public_key =
         PublicKeyThreads::start(tls, foundation.wake()).map_err(io("public-key threads"))?;
     let notices =

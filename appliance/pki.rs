@@ -14,11 +14,15 @@
 //! or from a former one there, which proves nothing to anybody.
 
 mod credentials;
+mod files;
 mod renewal;
 
 pub use credentials::{Credentials, days_left};
+pub(crate) use files::conversion_remedy;
 pub use renewal::ProofFiles;
 
+use files::read;
+use holdfast_pki::Wanted;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
@@ -108,14 +112,7 @@ fn found(
 /// # Errors
 /// When the authority's files are not there, or the target's are already.
 pub fn issue_target(folder: &Path, cluster: &str, name: &str) -> Result<Vec<PathBuf>, PkiError> {
-    let read = |name: &str| {
-        let path = folder.join(name);
-        fs::read_to_string(&path)
-            .map(zeroize::Zeroizing::new)
-            .map_err(|source| PkiError::File { path, source })
-    };
-    let key = KeyPair::from_pem(&read("ca.key")?)?;
-    let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, key)?;
+    let issuer = issuer_in(folder)?;
     let stem = format!("target-{name}");
     admit_target(cluster, &issuer, name)?.save(folder, &stem)
 }
@@ -139,14 +136,13 @@ fn admit_target(cluster: &str, issuer: &Issuer<'_, KeyPair>, name: &str) -> Resu
 /// # Errors
 /// When the authority is not there, or the member has a certificate already.
 pub fn issue(folder: &Path, member: u64) -> Result<Vec<PathBuf>, PkiError> {
-    let read = |name: &str| -> Result<zeroize::Zeroizing<String>, PkiError> {
-        let path = folder.join(name);
-        let text = fs::read_to_string(&path).map_err(|source| PkiError::File { path, source })?;
-        Ok(zeroize::Zeroizing::new(text))
-    };
-    let (certificate, key) = (read("ca.pem")?, read("ca.key")?);
-    let issuer = Issuer::from_ca_cert_pem(&certificate, KeyPair::from_pem(&key)?)?;
-    admit(&issuer, None, member)?.save(folder, &format!("member-{member}"))
+    admit(&issuer_in(folder)?, None, member)?.save(folder, &format!("member-{member}"))
+}
+
+/// Loads the CA that [`init`] left in `folder`.
+fn issuer_in(folder: &Path) -> Result<Issuer<'static, KeyPair>, PkiError> {
+    let key = KeyPair::from_pem(&read(&folder.join("ca.key"), Wanted::Keys)?)?;
+    Ok(Issuer::from_ca_cert_pem(&read(&folder.join("ca.pem"), Wanted::Certificates)?, key)?)
 }
 
 struct Authority {
@@ -377,5 +373,25 @@ mod tests {
         assert_eq!(one.cluster_seed("flow"), two.cluster_seed("flow"));
         assert_ne!(one.cluster_seed("flow"), one.cluster_seed("maglev"));
         assert_ne!(one.cluster_seed("flow"), other.cluster_seed("flow"));
+    }
+
+    #[test]
+    fn cluster_files_are_read_with_a_byte_order_mark_indented_or_as_der() {
+        let folder = tempfile::tempdir().unwrap();
+        init(folder.path(), "test", &[1]).unwrap();
+        let paths = ["ca.pem", "member-1.pem", "member-1.key"].map(|name| folder.path().join(name));
+        let load = || Credentials::load(&paths[0], &paths[1], &paths[2]).unwrap();
+        let expected = load();
+        for path in &paths {
+            let pem = fs::read_to_string(path).unwrap();
+            let base64: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+            let der = openssl::base64::decode_block(&base64).unwrap();
+            for form in
+                [format!("\u{feff}{pem}").into_bytes(), pem.replace('\n', "\n  ").into_bytes(), der]
+            {
+                fs::write(path, form).unwrap();
+                assert!(load().is_same(&expected), "{path:?}");
+            }
+        }
     }
 }

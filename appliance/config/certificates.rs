@@ -4,17 +4,20 @@
 //! Files are read here and become part of the configuration that all members share, as keys do: whoever takes over has
 //! the same.
 
-use super::key::as_saved_elsewhere;
-use super::read::{At, Problems, Section, list, text, word};
-use super::sections::{Home, is_open, path_in};
+pub(super) mod acceptance;
+mod files;
+
+pub(super) use files::take_files_in;
+
+use super::read::{At, Problems, Section, flag, list, text, word};
+use super::sections::{Home, is_open};
 use super::{AUTHORITIES_MAX, CREDENTIALS_MAX};
+use files::Content;
 use holdfast_eap::Offer;
 use holdfast_ike::{LocalAuth, RemoteAuth};
-use holdfast_pki::{Credential, PkiError, Trust};
+use holdfast_pki::{CaEntry, CaStore, Credential, CrlProblem, PkiError, Trust};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
-use zeroize::Zeroizing;
 
 /// Days before its end from which on a certificate is worth a word.
 const ENDING_DAYS: u64 = 30;
@@ -22,9 +25,6 @@ const DAY_S: u64 = 24 * 3_600;
 
 /// What stands for a private key that the cluster has, in what `holdfast config show` writes.
 pub(crate) const KEY_DIGEST: &str = "key_digest";
-/// The files that an entry may name, and what their contents are called where they are part of it.
-pub(super) const FILES: [(&str, &str); 3] =
-    [("certificate_file", "certificate"), ("key_file", "key"), ("crl_file", "crl")];
 
 /// What peers and we prove ourselves with.
 #[derive(Debug, Default)]
@@ -34,7 +34,10 @@ pub(super) struct Certificates {
     has_credential: bool,
     /// Whether one of all these has a problem, which is told already.
     is_faulty: bool,
-    authorities: BTreeMap<String, Authority>,
+    /// The index of each `[[authority]]` in `store`, by name.
+    authorities: BTreeMap<String, usize>,
+    /// All CAs and CRLs, parsed once for all connections.
+    store: Arc<CaStore>,
     /// Connections with the same authorities have one and the same, so that a peer is checked once.
     trusts: BTreeMap<Vec<String>, Arc<Trust>>,
     /// The authorities of those who log in with a certificate.
@@ -50,10 +53,12 @@ enum Way {
     EapTls,
 }
 
+/// The name of an `[[authority]]`, and the places of its certificates and its CRLs.
 #[derive(Debug)]
 struct Authority {
-    certificate: Vec<u8>,
-    crl: Option<Vec<u8>>,
+    name: String,
+    certificate: usize,
+    crl: usize,
 }
 
 impl Certificates {
@@ -68,11 +73,20 @@ impl Certificates {
             }
         }
         names.clear();
+        let mut read = BTreeMap::new();
         for section in file.tables("authority", AUTHORITIES_MAX) {
-            match authority(section, home, now_unix_s, &mut names) {
-                Some((name, authority)) => drop(all.authorities.insert(name, authority)),
+            match authority(section, home, &mut names) {
+                Some((authority, entry)) => {
+                    drop(read.insert(authority.name.clone(), (authority, entry)))
+                }
                 None => all.is_faulty = true,
             }
+        }
+        let (authorities, entries): (Vec<_>, Vec<_>) = read.into_values().unzip();
+        all.store = Arc::new(CaStore::new(entries));
+        for (index, authority) in authorities.into_iter().enumerate() {
+            authority.check((&all.store, index), now_unix_s, file.problems());
+            all.authorities.insert(authority.name, index);
         }
         all
     }
@@ -160,17 +174,8 @@ impl Certificates {
         if let Some(known) = self.trusts.get(&names) {
             return Some((local, proven(Arc::clone(known))));
         }
-        let chosen: Vec<&Authority> =
-            names.iter().filter_map(|name| self.authorities.get(name)).collect();
-        let certificates: Vec<&[u8]> = chosen.iter().map(|it| it.certificate.as_slice()).collect();
-        let crls: Vec<&[u8]> = chosen.iter().filter_map(|it| it.crl.as_deref()).collect();
-        let trust = match Trust::new(&certificates, &crls) {
-            Ok(trust) => Arc::new(trust),
-            Err(fault) => {
-                problem(offset, fault.to_string(), "name fewer authorities");
-                return None;
-            }
-        };
+        let chosen = names.iter().filter_map(|name| self.authorities.get(name).copied());
+        let trust = Arc::new(Trust::of(&self.store, &chosen.collect::<Vec<_>>()));
         self.trusts.insert(names, Arc::clone(&trust));
         Some((local, proven(trust)))
     }
@@ -197,12 +202,14 @@ fn credential(
     names: &mut BTreeSet<String>,
 ) -> Option<Option<Arc<Credential>>> {
     let name = s.required("name", text);
-    let certificate = content(&s, home, "certificate", "certificate_file", true);
+    let passphrase = files::passphrase(&s, home);
+    let passphrase = passphrase.as_deref().map(String::as_str);
+    let certificate = files::CERTIFICATE.read(&s, home, passphrase, true);
     let is_elsewhere = home.is_wish && s.has(KEY_DIGEST);
     if is_elsewhere {
         let _digest = s.optional(KEY_DIGEST, text);
     }
-    let key = content(&s, home, "key", "key_file", !is_elsewhere);
+    let key = files::KEY.read(&s, home, passphrase, !is_elsewhere);
     let problems = s.problems();
     s.finish();
     let (name, certificate) = (new_name(name, names, problems)?, certificate?);
@@ -211,7 +218,7 @@ fn credential(
     }
     let key = key?;
     warn_of_readers(&key, home, problems);
-    let credential = match Credential::from_pem(&certificate.octets, &key.octets) {
+    let credential = match Credential::from_pem(certificate.pem.as_bytes(), key.pem.as_bytes()) {
         Ok(credential) => credential,
         Err(fault) => {
             let of_key = matches!(fault, PkiError::NoKey | PkiError::Passphrase);
@@ -220,7 +227,7 @@ fn credential(
                 PkiError::OtherKey => "give the key that the certificate was made for",
                 PkiError::Usage => "it must allow signatures, and must not be an authority's",
                 PkiError::WeakKey => "make an RSA key of 2048 bits or more, or one for ECDSA",
-                _ => "both are PEM; the key is PKCS#8, SEC 1 or PKCS#1",
+                _ => "give an X.509 certificate and its private key as PEM, DER or PKCS#12",
             };
             problems.add(offset, format!("credential {name:?}: {fault}"), remedy);
             return None;
@@ -239,81 +246,63 @@ fn credential(
 fn authority(
     s: Section<'_, '_>,
     home: Home<'_>,
-    now_unix_s: u64,
     names: &mut BTreeSet<String>,
-) -> Option<(String, Authority)> {
+) -> Option<(Authority, CaEntry)> {
     let name = s.required("name", text);
-    let certificate = content(&s, home, "certificate", "certificate_file", true);
-    let crl = content(&s, home, "crl", "crl_file", false);
+    let certificate = files::CERTIFICATE.read(&s, home, None, true);
+    let crl = files::CRL.read(&s, home, None, false);
+    let allow_missing_crl = s.or("allow_missing_crl", false, flag).value;
     let problems = s.problems();
     s.finish();
     let (name, certificate) = (new_name(name, names, problems)?, certificate?);
-    let lists: Vec<&[u8]> = crl.iter().map(|crl| crl.octets.as_slice()).collect();
-    match Trust::new(&[&certificate.octets], &lists) {
-        Ok(trust) => {
-            let (end, next_crl) = trust.ends();
-            let whose = format!("authority {name:?}");
-            warn_of_end(problems, certificate.offset, &whose, (end, now_unix_s));
-            if let (Some(crl), Some(next)) = (&crl, next_crl)
-                && next < now_unix_s
-            {
-                let what = format!("{whose}: its revocation list is out of date");
-                problems.fault(crl.offset, what, "its peers are refused until there is a new one");
-            }
-        }
-        Err(fault) => {
-            let offset = match (&crl, fault) {
-                (Some(crl), PkiError::Crl) => crl.offset,
-                _ => certificate.offset,
-            };
-            let remedy = "give authorities' certificates, and whole revocation lists, PEM or DER";
-            problems.add(offset, format!("authority {name:?}: {fault}"), remedy);
-            return None;
-        }
+    if crl.is_none() && certificate.pem.contains("\n-----BEGIN X509 CRL") {
+        let what = format!(
+            "authority {name:?}: the revocation list (CRL) among its certificates is not used"
+        );
+        problems.fault(certificate.offset, what, "name the same file as crl_file too");
     }
-    let crl = crl.map(|crl| crl.octets.to_vec());
-    Some((name, Authority { certificate: certificate.octets.to_vec(), crl }))
+    let crl_offset = crl.as_ref().map_or(certificate.offset, |crl| crl.offset);
+    let crls: Vec<&[u8]> = crl.iter().map(|crl| crl.pem.as_bytes()).collect();
+    let error = match CaEntry::new(&[certificate.pem.as_bytes()], &crls, allow_missing_crl) {
+        Ok(entry) => {
+            return Some((
+                Authority { name, certificate: certificate.offset, crl: crl_offset },
+                entry,
+            ));
+        }
+        Err(error) => error,
+    };
+    let (offset, remedy) = match error {
+        PkiError::Crl => (crl_offset, "give the CA's CRL as PEM or DER"),
+        PkiError::TooManyCrls => (crl_offset, "keep only the newest CRL of each CA"),
+        PkiError::DeltaCrl
+        | PkiError::IndirectCrl
+        | PkiError::PartialCrl
+        | PkiError::CrlExtension => {
+            (crl_offset, "give only complete (base) CRLs that the CA has signed itself")
+        }
+        _ => (certificate.offset, "give the certificates of CAs as PEM, DER or PKCS#7"),
+    };
+    problems.add(offset, format!("authority {name:?}: {error}"), remedy);
+    None
 }
 
-/// What a file holds, or the text in place of it.
-struct Content {
-    octets: Zeroizing<Vec<u8>>,
-    offset: usize,
-    file: Option<PathBuf>,
-}
-
-/// The content that is given as a text or in a file.
-fn content(
-    s: &Section<'_, '_>,
-    home: Home<'_>,
-    as_text: &'static str,
-    in_file: &'static str,
-    is_needed: bool,
-) -> Option<Content> {
-    let direct = s.optional(as_text, |value| {
-        text(value).map(|text| (Zeroizing::new(text.into_bytes()), None))
-    });
-    let from_file = s.optional(in_file, |value| {
-        let path = path_in(home.folder)(value)?;
-        let octets =
-            std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        Ok((as_saved_elsewhere(Zeroizing::new(octets)), Some(path)))
-    });
-    match (s.has(as_text), s.has(in_file)) {
-        (true, true) => {
-            let what = format!("both {as_text} and {in_file} are given");
-            s.problems().add(s.offset(), what, "give one of them");
-            return None;
+impl Authority {
+    /// Reports what has expired, and what is wrong with its CRLs now that all CAs are known.
+    fn check(&self, (store, index): (&CaStore, usize), now_unix_s: u64, problems: &Problems<'_>) {
+        let whose = format!("authority {:?}", self.name);
+        let (end, next_crl) = store.ends(index);
+        warn_of_end(problems, self.certificate, &whose, (end, now_unix_s));
+        if next_crl.is_some_and(|next| next < now_unix_s) {
+            let what = format!("{whose}: its revocation list is out of date");
+            problems.fault(self.crl, what, "its peers are refused until there is a new one");
         }
-        (false, false) if is_needed => {
-            let what = format!("no {as_text} is given");
-            s.problems().add(s.offset(), what, format!("give {in_file}"));
-            return None;
+        for problem in store.problems(index) {
+            let offset =
+                if matches!(problem, CrlProblem::Revoked(_)) { self.certificate } else { self.crl };
+            problems.fault(offset, format!("{whose}: {problem}"), problem.remedy());
         }
-        _ => {}
     }
-    let At { value: (octets, file), offset } = direct.or(from_file)?;
-    Some(Content { octets, offset, file })
 }
 
 /// Whoever reads the key is this cluster to its peers.

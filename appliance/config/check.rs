@@ -23,6 +23,7 @@ pub(super) fn across_sections(config: &Config, places: &Places, problems: &Probl
     super::ports::check(traffic, places, problems);
     super::ports::check_addresses(traffic, places, problems);
     connections(traffic, places, problems);
+    super::certificates::acceptance::check(traffic, places, problems);
     targets(traffic, places, problems);
     notices(config, traffic, places, problems);
     member_targets(config, traffic, places, problems);

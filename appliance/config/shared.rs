@@ -16,8 +16,7 @@
 
 mod own;
 
-use super::certificates::FILES;
-use super::files::{CERTIFICATE_BYTES_MAX, CRL_BYTES_MAX, SECRET_BYTES_MAX, read_bounded};
+use super::files::{SECRET_BYTES_MAX, read_bounded};
 use super::problem::ConfigError;
 use super::sections::{self, Home};
 use super::{Config, Problem, psk, text, users};
@@ -268,27 +267,14 @@ fn take_files_in(entry: &mut Table, folder: &Path) -> Result<(), String> {
     }
     let mut take = |in_file: &str, as_text: &str, written: fn(&[u8]) -> String| {
         let Some(Value::String(file)) = entry.remove(in_file) else { return Ok::<_, String>(()) };
-        let octets = read_bounded(&folder.join(file), size_limit(in_file))?;
+        let octets = read_bounded(&folder.join(file), SECRET_BYTES_MAX)?;
         entry.insert(as_text.to_owned(), Value::String(written(&octets)));
         Ok(())
     };
     for [_, in_file, as_octets] in [psk::PRESENT, psk::FORMER] {
         take(in_file, as_octets, to_hex)?;
     }
-    FILES.into_iter().try_for_each(|(in_file, as_text)| take(in_file, as_text, to_pem))
-}
-
-/// Returns the size limit of the file that `option` names.
-fn size_limit(option: &str) -> u64 {
-    match option {
-        _ if option.contains("psk") => SECRET_BYTES_MAX,
-        _ if option.contains("revo") || option.contains("crl") => CRL_BYTES_MAX,
-        _ => CERTIFICATE_BYTES_MAX,
-    }
-}
-
-fn to_pem(octets: &[u8]) -> String {
-    holdfast_pki::to_pem(&super::key::as_saved_elsewhere(Zeroizing::new(octets.to_vec())))
+    super::certificates::take_files_in(entry, folder)
 }
 
 /// Two digits for each octet.

@@ -16,7 +16,7 @@ mod tests;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::radius::{Answer, Conversation, Question, Terms};
 use holdfast_eap::{CertificateFault, Heard, Pieces};
-use holdfast_ike::{Connection, FairQueue, FairTable, IkeSpi, RemoteAuth, Source};
+use holdfast_ike::{Connection, FairQueue, FairTable, Identity, IkeSpi, RemoteAuth, Source};
 use holdfast_packet::Nanos;
 use holdfast_pki::{Credential, Trust};
 use rustls::{
@@ -43,6 +43,8 @@ const COMMITMENT: &[u8] = &[0];
 #[derive(Debug)]
 pub struct TlsServer {
     terms: Option<(Arc<Trust>, Arc<ServerConfig>)>,
+    /// The values of `local_id`, by which our certificate is chosen.
+    identities: Vec<Identity>,
     handshakes: BTreeMap<IkeSpi, Handshake>,
     /// The sources of the handshakes, including handshakes whose first request is in `runnable`.
     sources: FairTable<IkeSpi>,
@@ -65,11 +67,16 @@ struct Asked {
 }
 
 impl TlsServer {
-    /// One that believes the authorities of these connections and shows one of these certificates.
+    /// Creates a server that trusts the CAs of these connections and shows the best of these certificates for our identities.
     #[must_use]
-    pub fn new(connections: &[Connection], credentials: &[Arc<Credential>]) -> Self {
+    pub fn new(
+        connections: &[Connection],
+        credentials: &[Arc<Credential>],
+        identities: Vec<Identity>,
+    ) -> Self {
         let mut new = Self {
             terms: None,
+            identities,
             handshakes: BTreeMap::new(),
             sources: FairTable::new(HANDSHAKES_MAX),
             waiting: FairQueue::new(WAITING_MAX),
@@ -94,7 +101,7 @@ impl TlsServer {
             RemoteAuth::EapTls(trust) => Some(Arc::clone(trust)),
             _ => None,
         });
-        self.terms = trust.and_then(|trust| match parties::terms(&trust, credentials) {
+        self.terms = trust.and_then(|trust| match parties::terms(&trust, credentials, &self.identities) {
             Ok(terms) => Some((trust, Arc::new(terms))),
             Err(error) => {
                 tracing::error!(event = "eap_tls", %error, "nobody can log in with a certificate");

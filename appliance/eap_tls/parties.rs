@@ -1,6 +1,7 @@
 //! Who both ends of the TLS of users are: our certificates and their keys, and the authorities of theirs.
 
-use holdfast_pki::{Credential, PkiError, Trust};
+use holdfast_ike::Identity;
+use holdfast_pki::{Credential, Name, PkiError, Trust};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -17,6 +18,7 @@ use std::sync::Arc;
 pub(super) fn terms(
     trust: &Arc<Trust>,
     credentials: &[Arc<Credential>],
+    identities: &[Identity],
 ) -> Result<ServerConfig, Error> {
     let provider = Arc::new(ring::default_provider());
     let subjects = trust.subjects().map(|subject| DistinguishedName::from(subject.to_vec()));
@@ -27,7 +29,7 @@ pub(super) fn terms(
     });
     let versions = &[&rustls::version::TLS13, &rustls::version::TLS12];
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
-    let own = Own(credentials.iter().map(certified).collect());
+    let own = Own::new(credentials, identities);
     let mut terms = builder.with_client_cert_verifier(peers).with_cert_resolver(Arc::new(own));
     // Who comes again shows its certificate again: it may have been revoked.
     terms.session_storage = Arc::new(NoServerSessionStorage {});
@@ -35,14 +37,35 @@ pub(super) fn terms(
     Ok(terms)
 }
 
-/// Our certificates, in the order of the configuration.
+/// Our certificates: first those for the earliest of our identities, and otherwise in the order of the configuration.
 #[derive(Debug)]
-struct Own(Vec<Arc<CertifiedKey>>);
+struct Own(Vec<(Arc<Credential>, Arc<CertifiedKey>)>);
+
+impl Own {
+    fn new(credentials: &[Arc<Credential>], identities: &[Identity]) -> Self {
+        let mut all: Vec<_> =
+            credentials.iter().map(|it| (Arc::clone(it), certified(it))).collect();
+        all.sort_by_cached_key(|(credential, _)| {
+            let names: Vec<_> = credential.names().iter().map(Identity::from).collect();
+            identities.iter().position(|it| names.contains(it)).unwrap_or(identities.len())
+        });
+        Self(all)
+    }
+}
 
 impl ResolvesServerCert for Own {
+    /// Ranks as IKE does: the name that the client asks for comes first, then validity, then our own identities.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let serves = |it: &&Arc<CertifiedKey>| it.key.choose_scheme(hello.signature_schemes());
-        self.0.iter().find(|it| serves(it).is_some()).cloned()
+        let asked = hello.server_name().map(|name| Name::Dns(name.to_owned()));
+        let unix_s = crate::clock::unix_ms() / 1_000;
+        let schemes = hello.signature_schemes();
+        let usable = self.0.iter().filter(|(_, it)| it.key.choose_scheme(schemes).is_some());
+        let best = usable.min_by_key(|(credential, _)| {
+            let is_asked_for = asked.as_ref().is_some_and(|it| credential.names().contains(it));
+            let (since, until) = credential.validity();
+            (!is_asked_for, !(since..=until).contains(&unix_s))
+        });
+        best.map(|(_, key)| Arc::clone(key))
     }
 }
 

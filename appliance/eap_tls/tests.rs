@@ -21,7 +21,7 @@ fn peer() -> SocketAddr {
 fn server(gateway: &str, authority: &str) -> TlsServer {
     let mut connection = Connection::new("people", SecretBytes::new(Vec::new()));
     connection.remote_auth = RemoteAuth::EapTls(trust(authority).unwrap());
-    TlsServer::new(&[connection], &[credential(gateway).unwrap()])
+    TlsServer::new(&[connection], &[credential(gateway).unwrap()], Vec::new())
 }
 
 /// A user's device.
@@ -33,6 +33,15 @@ struct User {
 
 impl User {
     fn new(
+        certificate: Option<&str>,
+        believes: &str,
+        version: &'static SupportedProtocolVersion,
+    ) -> Self {
+        Self::of("gateway.example.org", certificate, believes, version)
+    }
+
+    fn of(
+        server_name: &'static str,
         certificate: Option<&str>,
         believes: &str,
         version: &'static SupportedProtocolVersion,
@@ -51,7 +60,7 @@ impl User {
             }
             None => builder.with_no_client_auth(),
         };
-        let name = "gateway.example.org".try_into().unwrap();
+        let name = server_name.try_into().unwrap();
         let tls = ClientConnection::new(Arc::new(config), name).unwrap();
         Self { name: "client@example.org", tls, pieces: Pieces::default() }
     }
@@ -135,6 +144,8 @@ fn a_user_with_a_certificate_logs_in_by_either_tls() {
             let (outcome, _) = log_in(&mut server, &mut user, 0);
             let success = outcome.unwrap();
             assert_eq!(success.identity, "client@example.org");
+            let path = holdfast_pki::CertificatePath::from_bytes(&success.terms.certificate_path);
+            assert!(trust(AUTHORITY).unwrap().vouches_for(&path.unwrap()));
             assert_eq!(success.msk.as_bytes(), user.msk(), "{version:?}");
             assert!(success.proof == Proof::Certificate && server.handshakes.is_empty());
         }
@@ -228,4 +239,56 @@ fn logins_beyond_the_share_of_a_source_wait_and_delay_no_other_source() {
     assert!(first.len() == 501 && first[..3].contains(&5_000), "{first:?}");
     first.into_iter().for_each(|ike| server.interrupt(IkeSpi(ike)));
     assert!(challenged(&mut server).into_iter().eq(500..1_000));
+}
+
+#[test]
+fn the_certificate_that_tls_shows_is_valid_and_for_our_name() {
+    let made = |name: &str, until: i32| {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut parameters = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+        parameters.not_after = rcgen::date_time_ymd(until, 1, 1);
+        credential(&(parameters.self_signed(&key).unwrap().pem() + &key.serialize_pem())).unwrap()
+    };
+    let all = [
+        made("gateway.example.org", 2021),
+        made("other.example.org", 2120),
+        credential(GATEWAY).unwrap(),
+    ];
+    let mut connection = Connection::new("people", SecretBytes::new(Vec::new()));
+    connection.remote_auth = RemoteAuth::EapTls(trust(AUTHORITY).unwrap());
+    let ours = vec![Identity::Fqdn("gateway.example.org".to_owned())];
+    // A client sends the server's name in TLS only if that is a domain name.
+    for (server_name, identities) in [("gateway.example.org", Vec::new()), ("198.51.100.100", ours)]
+    {
+        let mut server = TlsServer::new(std::slice::from_ref(&connection), &all, identities);
+        let mut user = User::of(server_name, Some(CLIENT), AUTHORITY, &rustls::version::TLS13);
+        assert_eq!(log_in(&mut server, &mut user, 0).0.err(), None, "{server_name}");
+    }
+}
+
+#[test]
+fn the_reason_for_a_refusal_comes_with_the_alert_because_clients_leave_at_once() {
+    for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
+        let mut server = server(GATEWAY, AUTHORITY);
+        let mut user = User::new(Some(STRANGER), AUTHORITY, version);
+        let (mut request, mut conversation) = (vec![1, 1, 0, 6, TLS, 0x20], None);
+        let step = |_| {
+            let (user_name, eap) = (String::new(), user.answer(&request));
+            let question =
+                Question { user_name, eap, conversation: conversation.take(), is_for_tls: true };
+            server.ask(Nanos::from_ms(1), IKE, peer(), &question);
+            match server.poll_answer().unwrap().1 {
+                Answer::Challenge { eap, conversation: next } => {
+                    (request, conversation) = (eap, Some(next));
+                    None
+                }
+                last => Some(last),
+            }
+        };
+        let last = (0..20).find_map(step);
+        assert!(
+            matches!(last, Some(Answer::Alert { fault: CertificateFault::Untrusted, .. })),
+            "{last:?}"
+        );
+    }
 }

@@ -10,6 +10,7 @@
 //! ```
 
 use super::PkiError;
+use super::files::read_all;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -24,11 +25,9 @@ use rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
     SignatureScheme,
 };
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use zeroize::Zeroizing;
 
 /// The label of a certificate in `ca.pem` that is not believed any more.
 pub(super) const FORMER: &str = "FORMER CERTIFICATE";
@@ -270,18 +269,14 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Loads the authorities' certificates and this member's certificate and key, PEM. Where there are several pairs,
+    /// Loads the authorities' certificates and this member's certificate and key. Where there are several pairs,
     /// the newest comes first.
     ///
     /// # Errors
-    /// When a file is missing, is not PEM, or certificate and key do not belong together.
+    /// When a file is missing, has no known form, or certificate and key do not belong together.
     pub fn load(ca: &Path, certificate: &Path, key: &Path) -> Result<Self, PkiError> {
-        let read = |path: &Path| {
-            let file = |source| PkiError::File { path: path.to_owned(), source };
-            fs::read(path).map(Zeroizing::new).map_err(file)
-        };
-        let files = [read(ca)?, read(certificate)?, read(key)?];
-        Self::from_pem([ca, certificate, key], files.each_ref().map(|file| file.as_slice()))
+        let files = read_all([ca, certificate, key])?;
+        Self::from_pem([ca, certificate, key], files.each_ref().map(|file| file.as_bytes()))
     }
 
     /// From the content of those three files, whose paths are for errors.

@@ -9,7 +9,9 @@
 //! ```
 
 use super::credentials::{Credentials, FORMER};
+use super::files::{read, read_all};
 use super::{PkiError, write_private};
+use holdfast_pki::Wanted;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::fs;
@@ -32,7 +34,12 @@ pub struct ProofFiles {
 
 impl ProofFiles {
     fn read(&self) -> Result<[Zeroizing<String>; 3], PkiError> {
-        Ok([read(&self.ca)?, read(&self.certificate)?, read(&self.key)?])
+        // Each file is rewritten with its own kind of item only.
+        if self.certificate == self.key || self.certificate == self.ca || self.key == self.ca {
+            let what = "renewal needs separate files for ca, certificate and key".to_owned();
+            return Err(PkiError::Content { path: self.certificate.clone(), what });
+        }
+        read_all([&self.ca, &self.certificate, &self.key].map(PathBuf::as_path))
     }
 
     /// Whether these contents can be used together.
@@ -116,7 +123,7 @@ impl ProofFiles {
 /// What an authority hands on to the one that follows it: the certificate from which common numbers are derived.
 pub(super) fn origin_of(folder: &Path) -> Result<String, PkiError> {
     let path = folder.join("ca.pem");
-    let text = read(&path)?;
+    let text = read(&path, Wanted::Certificates)?;
     let all = sections(&text);
     let former = all.iter().find(|section| label(section) == FORMER);
     let origin = former.or_else(|| all.first()).ok_or_else(|| PkiError::Content {
@@ -129,11 +136,6 @@ pub(super) fn origin_of(folder: &Path) -> Result<String, PkiError> {
         origin.replace(CERTIFICATE, FORMER)
     };
     Ok(format!("{origin}\n"))
-}
-
-fn read(path: &Path) -> Result<Zeroizing<String>, PkiError> {
-    let file = |source| PkiError::File { path: path.to_owned(), source };
-    fs::read_to_string(path).map(Zeroizing::new).map_err(file)
 }
 
 /// The sections of a PEM file, from BEGIN to END, without what stands between them.
@@ -228,7 +230,7 @@ mod tests {
             let both = load(&files);
             assert_eq!(both.cluster_seed("flow"), seed);
             assert!(both.is_of_former_authority(&last));
-            assert_eq!(sections(&read(&files.key).unwrap()).len(), 2);
+            assert_eq!(sections(&read(&files.key, Wanted::Keys).unwrap()).len(), 2);
 
             assert!(files.conclude().unwrap());
             assert!(!files.conclude().unwrap());
@@ -236,7 +238,7 @@ mod tests {
             assert_eq!(alone.cluster_seed("flow"), seed);
             assert!(!alone.is_same(&both) && !alone.is_of_former_authority(&last));
             last = CertificateDer::from_pem_file(&files.certificate).unwrap();
-            assert_eq!(sections(&read(&files.key).unwrap()).len(), 1);
+            assert_eq!(sections(&read(&files.key, Wanted::Keys).unwrap()).len(), 1);
             // A member that is admitted later derives the same from the new authority's own folder.
             issue(folder.path(), 2).unwrap();
             let file = |name: &str| folder.path().join(name);

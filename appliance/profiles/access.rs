@@ -34,6 +34,8 @@ pub(super) enum Way {
     Certificate,
     /// The user by EAP, after the gateway has shown its certificate.
     Password,
+    /// The user with a certificate in EAP-TLS, after the gateway has shown its own.
+    Tls,
     /// In any other way.
     Mixed,
 }
@@ -122,6 +124,11 @@ impl Access {
         self.networks().all(|range| range.span() == 0 && self.common.contains(&range.first()))
     }
 
+    /// Returns whether the user has a certificate.
+    pub(super) const fn is_certified(&self) -> bool {
+        matches!(self.way, Way::Certificate | Way::Tls)
+    }
+
     /// Whether the gateway shows a certificate.
     pub(super) fn is_shown(&self) -> bool {
         self.connection.local_auth == LocalAuth::Certificate
@@ -188,7 +195,7 @@ impl Access {
 
     /// Whose profile it is, for a client that can say it only as a text.
     pub(super) fn user_text(&self) -> Result<Option<&str>, Unusable> {
-        if self.user.is_none() && self.who.is_some() && self.way != Way::Certificate {
+        if self.user.is_none() && self.who.is_some() && !self.is_certified() {
             return Err(Unusable::new(
                 "this client cannot say to be the connection's remote_id",
                 "give it a domain name or an e-mail address",
@@ -217,6 +224,7 @@ const fn way_of(connection: &Connection) -> Way {
         (LocalAuth::Psk, RemoteAuth::Psk) => Way::Key,
         (LocalAuth::Certificate, RemoteAuth::Certificate(_)) => Way::Certificate,
         (LocalAuth::Certificate, RemoteAuth::Eap(_)) => Way::Password,
+        (LocalAuth::Certificate, RemoteAuth::EapTls(_)) => Way::Tls,
         _ => Way::Mixed,
     }
 }

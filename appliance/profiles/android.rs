@@ -48,7 +48,7 @@ pub(super) fn form(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     let user = access.user_text()?;
     let kind = match access.way {
         Way::Key => "IKEv2/IPSec PSK",
-        Way::Certificate => "IKEv2/IPSec RSA",
+        Way::Certificate | Way::Tls => "IKEv2/IPSec RSA",
         Way::Password | Way::Mixed => "IKEv2/IPSec MSCHAPv2",
     };
     let identifier = match (access.way, user) {
@@ -68,7 +68,7 @@ pub(super) fn form(access: &Access) -> Result<Zeroizing<String>, Unusable> {
             let key = access.typed_key()?;
             fields.push(("IPSec pre-shared key", key.unwrap_or("the key, which comes by itself")));
         }
-        Way::Certificate => fields.push(("IPSec user certificate", "the user's")),
+        Way::Certificate | Way::Tls => fields.push(("IPSec user certificate", "the user's")),
         Way::Password | Way::Mixed => {}
     }
     if access.is_shown() {

@@ -99,7 +99,7 @@ fn log_in(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
                 plist.text("AuthName", user);
             }
         }
-        Way::Certificate | Way::Mixed => {
+        Way::Certificate | Way::Tls | Way::Mixed => {
             return Err(Unusable::new(
                 "in a profile for Apple's client a certificate has its private key beside it, which is its user's alone",
                 "have the user install the certificate, and add the VPN in the device's settings: docs/clients.md",

@@ -141,6 +141,10 @@ fn check(client: Client, access: &Access) -> Result<(), Unusable> {
             "wants both sides to prove themselves with the key, or the gateway with a certificate",
             "leave local_auth out at the connection, and add a [[credential]]",
         ),
+        Way::Tls if client == Client::Android => unusable(
+            "has no EAP-TLS in its settings",
+            "use --for strongswan-app, or give its users a connection with auth = \"certificate\"",
+        ),
         _ if client.wants_address() && connection.pool.is_none() => unusable(
             "asks for an inner address, and the connection has no pool",
             "add a [[pool]], and `pool` at the connection in place of remote_ts",
@@ -157,7 +161,7 @@ fn check(client: Client, access: &Access) -> Result<(), Unusable> {
                 "add a [[credential]] with an RSA key for the same name",
             )
         }
-        Way::Certificate
+        Way::Certificate | Way::Tls
             if matches!(access.who, Some(Identity::KeyId(_) | Identity::Other(..))) =>
         {
             unusable(
@@ -175,6 +179,12 @@ fn remarks(client: Client, access: &Access) -> Vec<String> {
         remarks.push(
             "nobody here knows the authority of the gateway's certificate: if it is not a public one, add its \
              certificate to the file of the [[credential]]"
+                .to_owned(),
+        );
+    }
+    if access.way == Way::Tls && client == Client::Windows {
+        remarks.push(
+            "each user also needs a certificate for clientAuth, with its key, in their personal certificate store"
                 .to_owned(),
         );
     }

@@ -161,7 +161,7 @@ pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     };
     put(&mut remote, "cert", anchor.map(Value::from));
     put(&mut remote, "port", access.port.map(Value::from));
-    let is_certified = access.way == Way::Certificate;
+    let is_certified = access.is_certified();
     let who = match &access.who {
         // Unless it is told a name it says the whole subject.
         Some(Identity::Distinguished(_)) if is_certified => None,
@@ -171,7 +171,11 @@ pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     let mut profile = Map::new();
     put(&mut profile, "uuid", Some(json!(uuid(&["app", &access.server, name]))));
     put(&mut profile, "name", Some(json!(name)));
-    let kind = if is_certified { "ikev2-cert" } else { "ikev2-eap" };
+    let kind = match access.way {
+        Way::Certificate => "ikev2-cert",
+        Way::Tls => "ikev2-eap-tls",
+        _ => "ikev2-eap",
+    };
     put(&mut profile, "type", Some(json!(kind)));
     // It takes one proposal of each kind, and then offers no other.
     put(&mut profile, "ike-proposal", access.ike.first().map(|it| json!(it)));
@@ -216,6 +220,7 @@ pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unus
     let (method, who_key) = match access.way {
         Way::Key => ("psk", "user"),
         Way::Certificate => ("cert", "local-identity"),
+        Way::Tls => ("eap-tls", "local-identity"),
         Way::Password | Way::Mixed => ("eap", "user"),
     };
     let who = access.who.as_ref().map(swanctl::identity);
@@ -234,7 +239,7 @@ pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unus
             ("certificate", authority.as_deref()),
             ("method", Some(method)),
             (who_key, who.as_deref()),
-            ("password-flags", (access.way != Way::Certificate).then_some(secrecy)),
+            ("password-flags", (!access.is_certified()).then_some(secrecy)),
             ("virtual", Some(if connection.pool.is_some() { "yes" } else { "no" })),
             ("proposal", has_words.then_some("yes")),
             ("ike", has_words.then_some(ike.as_str())),
@@ -261,7 +266,7 @@ fn installation(access: &Access, file: &str, authority: Option<&str>) -> String 
             writeln!(text, "# The certificate that came beside this file is {authority}.");
     }
     text.push_str(match access.way {
-        Way::Certificate => {
+        Way::Certificate | Way::Tls => {
             "# Choose your own certificate and its key in the connection's settings.\n"
         }
         Way::Password if access.who.is_none() => {

@@ -303,3 +303,22 @@ fn the_same_settings_make_the_same_profile() {
         assert_eq!(text(), text());
     }
 }
+
+#[test]
+fn eap_tls_has_a_profile_for_every_client_that_can_use_one() {
+    let made = |client| written(client, "auth = \"eap-tls\"\npool = \"people\"", &Wish::default());
+    for (client, expected) in [
+        (
+            Client::Windows,
+            "-AuthenticationMethod Eap -EncryptionLevel Required -SplitTunneling `\n  -EapConfigXmlStream (New-EapConfiguration -Tls -UserCertificate",
+        ),
+        (Client::StrongswanApp, "\"ikev2-eap-tls\""),
+        (Client::Networkmanager, "\nmethod=eap-tls\n"),
+        (Client::Strongswan, "auth = eap-tls"),
+    ] {
+        let text = made(client).unwrap().text;
+        assert!(text.contains(expected) && !text.contains("password"), "{}", *text);
+    }
+    assert!(made(Client::Android).unwrap_err().remedy.contains("strongswan-app"));
+    assert!(made(Client::Apple).unwrap_err().remedy.contains("install the certificate"));
+}

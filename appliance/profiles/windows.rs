@@ -45,6 +45,9 @@ const KNOWN: Known = Known {
 /// Every address of IPv6 in the internet: Windows takes no route for all there are.
 const GLOBAL_V6: &str = "2000::/3";
 
+/// The parameter for EAP-TLS with a certificate from the user's store; without it, Windows asks for a password.
+const EAP_TLS: &str = " `\n  -EapConfigXmlStream (New-EapConfiguration -Tls -UserCertificate -VerifyServerIdentity).EapConfigXmlStream";
+
 /// What keeps Windows alone from a connection.
 fn check(access: &Access) -> Result<(), Unusable> {
     if !access.is_server_named() {
@@ -90,7 +93,11 @@ Set-VpnConnectionIPsecConfiguration -AllUserConnection -ConnectionName $name -Fo
   -CipherTransformConstants {} -AuthenticationTransformConstants {} -PfsGroup {}
 ",
         if is_split { " -SplitTunneling" } else { "" },
-        if method == "Eap" { " -RememberCredential" } else { "" },
+        match access.way {
+            Way::Password => " -RememberCredential",
+            Way::Tls => EAP_TLS,
+            _ => "",
+        },
         told.encryption,
         told.hash,
         told.group,
@@ -104,8 +111,7 @@ Set-VpnConnectionIPsecConfiguration -AllUserConnection -ConnectionName $name -Fo
 
 /// What the script does, for people without it.
 fn by_hand(access: &Access, is_split: bool) -> String {
-    let sign_in =
-        if access.way == Way::Certificate { "Certificate" } else { "User name and password" };
+    let sign_in = if access.is_certified() { "Certificate" } else { "User name and password" };
     let mut text = "\
 # Adds a VPN connection for everybody on this computer. In PowerShell, as an administrator:
 #   powershell -ExecutionPolicy Bypass -File THIS-FILE
@@ -123,6 +129,12 @@ fn by_hand(access: &Access, is_split: bool) -> String {
     if access.way == Way::Certificate {
         steps.push(
             "Import this computer's certificate, with its key, for the local machine.".to_owned(),
+        );
+    }
+    if access.way == Way::Tls {
+        steps.push(
+            "As the user: import the user's certificate, with its key, for the current user."
+                .to_owned(),
         );
     }
     // Other signs could end a line for some code page.

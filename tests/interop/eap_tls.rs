@@ -102,7 +102,9 @@ fn a_user_logs_in_with_a_certificate_that_is_not_revoked() {
     log_in_with(&mut scene, at, "client-revoked", "1.2", "pubkey");
     scene.client.initiate().expect_err("it must not connect");
     let (owner, _) = scene.owner();
-    // This client leaves at the alert of TLS, so the log alone has the reason.
+    // This client leaves at the TLS alert, without the response that EAP expects.
+    let refused = scene.cluster.ask(owner, &["refusals"]).expect("an answer").to_string();
+    assert!(refused.contains("certificate_revoked"), "{refused}");
     let log = fs::read_to_string(scene.cluster.log(owner)).expect("a log");
     assert!(log.contains("invalid peer certificate: Revoked"), "{log}");
 }

@@ -1,12 +1,18 @@
 use crate::config::shared::{Document, text_of};
 use crate::config::{Config, Problem};
-use holdfast_ike::testing::certificates::{AUTHORITY, CLIENT, GATEWAY, GATEWAY_RSA};
+use holdfast_ike::testing::certificates::{
+    AUTHORITY, CLIENT, CLIENT_RSA, GATEWAY, GATEWAY_RSA, OTHER_AUTHORITY,
+};
 use holdfast_ike::{LocalAuth, RemoteAuth};
+use openssl::pkey::PKey;
+use openssl::x509::X509;
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, date_time_ymd};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 const EXAMPLE: &str = include_str!("../example.toml");
+const OUR_NAMES: &str = "local_id = [\"198.51.100.100\", \"vpn.example.org\"]";
 
 /// The example with what it has as comments on certificates, and a connection that both sides prove with them.
 fn example() -> String {
@@ -22,6 +28,7 @@ fn example() -> String {
         .replace("local_auth = \"certificate\"", "")
         .replace("psk_file = \"road.psk\"", "")
         .replace("crl_file = \"company.crl\"", "")
+        .replace("local_id = \"198.51.100.100\"", OUR_NAMES)
 }
 
 /// A folder with the files that the example names.
@@ -185,4 +192,133 @@ fn users_with_certificates_are_those_of_the_same_authorities_everywhere() {
     let without = users.replace("[[credential]]", "[[target]]");
     let said = problems(&without, folder.path()).join("\n");
     assert!(said.contains("there is no certificate to show"), "{said}");
+}
+
+/// Returns the warnings and faults of a file that a member starts with.
+fn findings(text: &str, folder: &Path) -> String {
+    let config = Config::parse(text, folder).unwrap();
+    config.warnings.iter().map(|it| format!("{it}\n")).collect()
+}
+
+#[test]
+fn a_bundle_is_shared_as_plain_pem_and_its_passphrase_is_not() {
+    let folder = folder();
+    let expected = Config::parse(&example(), folder.path()).unwrap();
+    let mut bundle = openssl::pkcs12::Pkcs12::builder();
+    bundle.pkey(&PKey::private_key_from_pem(GATEWAY_RSA.as_bytes()).unwrap());
+    bundle.cert(&X509::from_pem(GATEWAY_RSA.as_bytes()).unwrap());
+    let bundle = bundle.build2("swordfish").unwrap().to_der().unwrap();
+    // Both files keep their restrictive modes.
+    fs::write(folder.path().join("gateway.key"), bundle).unwrap();
+    fs::write(folder.path().join("gateway.pem"), "\u{feff}swordfish\r\n").unwrap();
+    let with =
+        |option: &str| example().replace("\"gateway.pem\"", &format!("\"gateway.key\"\n{option}"));
+    for option in ["passphrase = \"swordfish\"", "passphrase_file = \"gateway.pem\""] {
+        assert_eq!(findings(&with(option), folder.path()), "");
+        let document = Document::parse(&with(option), folder.path()).unwrap();
+        let shared = text_of(&document.settings()["credential.gateway"]);
+        let options: Vec<_> = shared.lines().filter_map(|line| line.split(' ').next()).collect();
+        assert_eq!(options, ["certificate", "key", "name"]);
+        assert_eq!(shared.matches("BEGIN PRIVATE KEY").count(), 1);
+        let again = document.config(document.settings()).unwrap();
+        assert_eq!(again.carrying().credentials, expected.carrying().credentials);
+    }
+    for (option, expected) in
+        [("", "give passphrase_file"), ("passphrase = \"trout\"", "passphrase is wrong")]
+    {
+        let said = problems(&with(option), folder.path()).join("\n");
+        assert!(said.contains(expected) && !said.contains("trout"), "{said}");
+    }
+}
+
+#[test]
+fn a_crl_of_no_configured_ca_fails_the_check_but_not_the_start() {
+    let folder = folder();
+    let mut ca = CertificateParams::default();
+    ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let key = KeyPair::generate().unwrap();
+    let certificate = ca.self_signed(&key).unwrap().pem();
+    let crl = rcgen::CertificateRevocationListParams {
+        this_update: date_time_ymd(2026, 1, 1),
+        next_update: date_time_ymd(2120, 1, 1),
+        crl_number: 1_u64.into(),
+        issuing_distribution_point: None,
+        revoked_certs: Vec::new(),
+        key_identifier_method: rcgen::KeyIdMethod::Sha256,
+    };
+    let crl = crl.signed_by(&Issuer::new(ca, key)).unwrap();
+    fs::write(folder.path().join("other.crl"), crl.der()).unwrap();
+    let said = |more: &str| {
+        let lines = format!("\"company.pem\"\ncrl_file = \"other.crl\"\n{more}");
+        findings(&example().replace("\"company.pem\"", &lines), folder.path())
+    };
+    fs::write(folder.path().join("other.pem"), certificate).unwrap();
+    let other = "[[authority]]\nname = \"other\"\ncertificate_file = \"other.pem\"\n";
+    for (more, expected) in
+        [("", "not signed by any configured CA"), (other, "has no revocation list")]
+    {
+        let said = said(more);
+        assert!(said.contains(expected) && !said.contains("warning"), "{said}");
+    }
+    assert_eq!(said(&format!("allow_missing_crl = true\n{other}")), "");
+}
+
+#[test]
+fn certificates_that_clients_will_reject_are_reported() {
+    use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    let folder = folder();
+    let made = |name: &str, purposes: &[ExtendedKeyUsagePurpose]| {
+        let key = KeyPair::generate().unwrap();
+        let mut parameters = CertificateParams::new([name.to_owned()]).unwrap();
+        parameters.extended_key_usages = purposes.to_vec();
+        parameters.self_signed(&key).unwrap().pem() + &key.serialize_pem()
+    };
+    let said = |pem: &str, text: &str| {
+        for name in ["gateway.pem", "gateway.key"] {
+            fs::write(folder.path().join(name), pem).unwrap();
+        }
+        findings(text, folder.path())
+    };
+    let offices = example();
+    let users = offices.replace("auth = \"certificate\"", "auth = \"eap-tls\"");
+    let ours = made("vpn.example.org", &[ServerAuth]);
+    let for_clients = made("vpn.example.org", &[ClientAuth]);
+    assert_eq!(said(&ours, &users), "");
+    assert_eq!(said(&for_clients, &offices), "");
+    fs::write(folder.path().join("b.pem"), CLIENT_RSA).unwrap();
+    fs::set_permissions(folder.path().join("b.pem"), fs::Permissions::from_mode(0o600)).unwrap();
+    let second = format!(
+        "{users}\n[[credential]]\nname = \"b\"\ncertificate_file = \"b.pem\"\nkey_file = \"b.pem\""
+    );
+    let by_address = users.replace(OUR_NAMES, "");
+    for (pem, text, expected, is_fault) in [
+        (
+            &made("other.example.org", &[ServerAuth]),
+            &offices,
+            "identifies itself as \"other.example.org\"",
+            false,
+        ),
+        (
+            &made("198.51.100.100", &[ServerAuth]),
+            &offices,
+            "for the local_id vpn.example.org",
+            false,
+        ),
+        (&made("*.example.org", &[ServerAuth]), &offices, "is a wildcard certificate", true),
+        (&for_clients, &users, "lacks the extended key usage serverAuth", false),
+        (&made("vpn.example.org", &[]), &users, "lacks the extended key usage serverAuth", false),
+        (&GATEWAY.to_owned(), &by_address, "Ed25519", false),
+        (&ours, &second, "are shown the RSA certificate for \"client@example.org\"", false),
+        (
+            &[GATEWAY_RSA, OTHER_AUTHORITY].concat(),
+            &offices.replace("\"company.pem\"", "\"other.pem\""),
+            "has a gap",
+            false,
+        ),
+    ] {
+        fs::write(folder.path().join("other.pem"), OTHER_AUTHORITY).unwrap();
+        let said = said(pem, text);
+        assert!(said.contains(expected) && said.lines().count() == 1, "{expected}: {said}");
+        assert_eq!(!said.contains("warning"), is_fault, "{said}");
+    }
 }

@@ -26,6 +26,10 @@ pub(crate) struct Certificate {
     pub(crate) may_issue: bool,
     /// Whether it is that of an authority.
     pub(crate) is_authority: bool,
+    /// Whether its extended key usage has serverAuth; `None` if it has no such extension.
+    pub(crate) is_for_servers: Option<bool>,
+    /// Whether it says where its issuer's certificate can be fetched, as those of intermediate CAs do.
+    pub(crate) points_to_issuer: bool,
     /// SubjectPublicKeyInfo.
     pub(crate) key: Vec<u8>,
     pub(crate) key_hash: KeyHash,
@@ -58,7 +62,7 @@ impl Certificate {
         let validity = certificate.validity();
         let seconds = |at: i64| u64::try_from(at).unwrap_or(0);
         let (mut key_id, mut issuer_key_id) = (None, None);
-        let mut crl_points = Vec::new();
+        let (mut crl_points, mut is_for_servers, mut points_to_issuer) = (Vec::new(), None, false);
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::SubjectKeyIdentifier(id) => key_id = Some(id.0.to_vec()),
@@ -68,6 +72,15 @@ impl Certificate {
                 ParsedExtension::CRLDistributionPoints(points) => {
                     let names = points.iter().flat_map(|point| &point.distribution_point);
                     crl_points.extend(names.flat_map(point_names));
+                }
+                ParsedExtension::ExtendedKeyUsage(usage) => {
+                    is_for_servers = Some(usage.server_auth)
+                }
+                ParsedExtension::AuthorityInfoAccess(access) => {
+                    points_to_issuer = access
+                        .accessdescs
+                        .iter()
+                        .any(|it| it.access_method.as_bytes() == CA_ISSUERS);
                 }
                 _ => {}
             }
@@ -87,6 +100,8 @@ impl Certificate {
             key_hash: short_hash(certificate.public_key().raw),
             serial: serial_of(certificate.raw_serial()),
             crl_points,
+            is_for_servers,
+            points_to_issuer,
             subject: certificate.subject().as_raw().to_vec(),
             issuer: certificate.issuer().as_raw().to_vec(),
             key_id,
@@ -123,6 +138,9 @@ pub(crate) fn point_names(point: &DistributionPointName<'_>) -> Vec<Vec<u8>> {
         }
     }
 }
+
+/// id-ad-caIssuers, 1.3.6.1.5.5.7.48.2.
+const CA_ISSUERS: [u8; 8] = [0x2b, 6, 1, 5, 5, 7, 0x30, 2];
 
 /// szOID_NT_PRINCIPAL_NAME, 1.3.6.1.4.1.311.20.2.3.
 const PRINCIPAL: [u8; 10] = [0x2b, 6, 1, 4, 1, 0x82, 0x37, 20, 2, 3];

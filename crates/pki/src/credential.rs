@@ -1,9 +1,10 @@
 //! What we prove ourselves with.
 
 use crate::certificate::Certificate;
+use crate::distinguished::text_of;
 use crate::key::{Kind, kind_of};
 use crate::signature::{can_sign, of_tls, sign, sign_for_tls};
-use crate::{AuthData, Hashes, Name, PkiError, trust};
+use crate::{AuthData, CaStore, Hashes, Name, PkiError, trust};
 use openssl::pkey::{Id, PKey, Private};
 use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject;
@@ -13,10 +14,31 @@ use zeroize::Zeroize;
 /// Certificates of ours, the first one with its private key.
 pub struct Credential {
     own: Certificate,
-    /// As they are sent: the own one first, none that names itself as its authority.
+    /// The other certificates of its file that lead upwards from it, its issuer first.
+    issuers: Vec<Certificate>,
+    /// The remaining certificates of its file.
+    others: Vec<Certificate>,
+    /// As they are sent: the own one first, then its issuers in order, and none that names itself as its authority.
     chain: Vec<Vec<u8>>,
     key: PKey<Private>,
     kind: Kind,
+}
+
+/// A gap in the chain of a [`Credential`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChainProblem {
+    /// The chain ends below an intermediate CA.
+    Incomplete {
+        /// The name of the missing CA.
+        issuer: String,
+    },
+    /// The file has a certificate that the chain does not reach.
+    Broken {
+        /// The name of the missing CA.
+        issuer: String,
+        /// The subject of that certificate.
+        unrelated: String,
+    },
 }
 
 impl Credential {
@@ -36,9 +58,45 @@ impl Credential {
         if !own.may_sign || own.is_authority {
             return Err(PkiError::Usage);
         }
-        let others = all.iter().filter(|it| it.der != own.der && !it.is_self_issued());
-        let chain = std::iter::once(&own).chain(others).map(|it| it.der.clone()).collect();
-        Ok(Self { own, chain, key, kind })
+        // TLS clients, and some IKE clients, need each certificate to be followed by its issuer.
+        let mut others: Vec<_> = all.into_iter().filter(|it| it.der != own.der).collect();
+        let mut issuers: Vec<Certificate> = Vec::new();
+        while let Some(at) =
+            others.iter().position(|it| issuers.last().unwrap_or(&own).is_issued_by(it))
+        {
+            issuers.push(others.remove(at));
+        }
+        let sent = issuers.iter().chain(&others).filter(|it| !it.is_self_issued());
+        let chain = std::iter::once(&own).chain(sent).map(|it| it.der.clone()).collect();
+        Ok(Self { own, issuers, others, chain, key, kind })
+    }
+
+    /// Returns the sign, if there is one, that an intermediate CA is missing from the chain. A missing root is not a problem,
+    /// but only `known` CAs or the certificate itself can tell which of the two the issuer is.
+    #[must_use]
+    pub fn chain_problem(&self, known: Option<&CaStore>) -> Option<ChainProblem> {
+        let top = self.issuers.last().unwrap_or(&self.own);
+        let issuer = text_of(&top.issuer);
+        let mut known = known.into_iter().flat_map(|store| &store.cas).map(|ca| &ca.certificate);
+        if top.is_self_issued() {
+            return None;
+        }
+        if let Some(ca) = known.find(|ca| top.is_issued_by(ca)) {
+            return (!ca.is_self_issued()).then_some(ChainProblem::Incomplete { issuer });
+        }
+        let is_unrelated =
+            |it: &&Certificate| self.issuers.iter().all(|issuer| issuer.key != it.key);
+        if let Some(other) = self.others.iter().find(is_unrelated) {
+            return Some(ChainProblem::Broken { issuer, unrelated: text_of(&other.subject) });
+        }
+        (self.issuers.is_empty() && top.points_to_issuer)
+            .then_some(ChainProblem::Incomplete { issuer })
+    }
+
+    /// Returns whether the certificate's extended key usage has serverAuth, or `None` if it has no such extension.
+    #[must_use]
+    pub const fn is_for_servers(&self) -> Option<bool> {
+        self.own.is_for_servers
     }
 
     /// The certificates to send, ours first (RFC 7296 section 3.6).

@@ -2,10 +2,11 @@
 //!
 //! webpki is not used for CRLs, because it reads only version 2 with extensions and finds a CRL by the bytes of a name.
 
+use crate::PkiError;
 use crate::certificate::{Certificate, point_names};
+use crate::distinguished::text_of;
 use crate::record::{IssuerHint, serial_of};
 use crate::trust::{digest, is_der};
-use crate::{DistinguishedName, PkiError};
 use openssl::pkey::PKey;
 use openssl::x509::X509Crl;
 use rustls_pki_types::CertificateRevocationListDer;
@@ -85,7 +86,7 @@ impl Crl {
         let name = crl.issuer().as_raw();
         Ok(Self {
             digest: digest(&der),
-            issuer: DistinguishedName::from_der(name).map(|it| it.to_string()).unwrap_or_default(),
+            issuer: text_of(name),
             hint: IssuerHint::new(name, key_id),
             this_update: crl.last_update().timestamp(),
             number: crl.crl_number().cloned(),

@@ -117,6 +117,11 @@ impl Attribute {
     }
 }
 
+/// Returns an encoded name as text for a message.
+pub(crate) fn text_of(der: &[u8]) -> String {
+    DistinguishedName::from_der(der).map(|name| name.to_string()).unwrap_or_default()
+}
+
 fn attribute(oid: &[u8], value: &Any<'_>) -> Attribute {
     let is_ascii = value.data.is_ascii();
     let (is_text, octets) = match value.tag() {

@@ -55,9 +55,21 @@ pub enum PkiError {
     /// There is no private key.
     #[error("no private key")]
     NoKey,
-    /// The private key needs a passphrase, which nobody is there to type.
-    #[error("the private key has a passphrase; store it without one")]
+    /// The private key or the bundle is encrypted, and no passphrase was given.
+    #[error("the private key has a passphrase")]
     Passphrase,
+    /// The passphrase does not decrypt the private key or the bundle.
+    #[error("the passphrase is wrong, or the file is damaged")]
+    WrongPassphrase,
+    /// The bundle is encrypted with a cipher that OpenSSL 3 has only in its legacy provider.
+    #[error("the PKCS#12 bundle is encrypted with an obsolete cipher such as RC2")]
+    ObsoleteCipher,
+    /// OpenSSL's trust settings behind the certificate reject it.
+    #[error("the TRUSTED CERTIFICATE is marked as rejected")]
+    Rejected,
+    /// One file has more items than are read.
+    #[error("more than 1024 certificates, keys or CRLs in one file")]
+    TooManyItems,
     /// None of the certificates is for the private key.
     #[error("no certificate is for this private key")]
     OtherKey,

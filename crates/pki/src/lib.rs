@@ -4,6 +4,7 @@
 //! certificate points at. Nobody is trusted but the authorities it is given.
 //!
 //! ```text
+//!   DER, PKCS#7, PKCS#12 ──plain_pem──> PEM            any file that an operator is handed
 //!   PEM ──> Credential ──sign──> AuthData              ours: certificates, their private key, their names
 //!   PEM, DER ──> Trust ──verify_peer──> CertificatePath  theirs: path ─> usage ─> name ─> signature
 //!                      ──identify──> name              the same, where TLS checks the signature
@@ -24,6 +25,7 @@ mod credential;
 mod crl;
 mod distinguished;
 mod error;
+mod forms;
 mod key;
 mod name;
 mod path;
@@ -35,10 +37,11 @@ mod store;
 mod tests;
 mod trust;
 
-pub use credential::Credential;
+pub use credential::{ChainProblem, Credential};
 pub use crl::older_members_read_crls;
 pub use distinguished::DistinguishedName;
 pub use error::PkiError;
+pub use forms::{Wanted, plain_pem};
 pub use name::Name;
 pub use record::CertificatePath;
 pub use shown::Shown;

@@ -4,11 +4,12 @@
 //! checks happen once, when the store is built. A CRL that no configured CA signed is *unbound*: it may be that of an
 //! intermediate CA which only peers send, so its signature is checked once for each such CA that a verified path contains.
 
+use crate::PkiError;
 use crate::certificate::Certificate;
 use crate::crl::Crl;
+use crate::distinguished::text_of;
 use crate::record::{IssuerHint, KeyHash, LINKS_MAX, Link};
 use crate::trust::read_certificates;
-use crate::{Name, PkiError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -106,7 +107,7 @@ pub(crate) struct Ca {
 }
 
 /// All configured CAs and their CRLs.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CaStore {
     pub(crate) entries: Vec<CaEntry>,
     pub(crate) cas: Vec<Ca>,
@@ -240,10 +241,7 @@ impl CaStore {
             let has_crl = self.bound.get(&key).is_some_and(|crls| !crls.is_empty());
             // A CA above another one usually issues no certificates to peers.
             let is_parent = || self.cas.iter().flat_map(|it| &it.link).any(|it| it.issuer == key);
-            let name = || match ca.certificate.names.last() {
-                Some(Name::Subject(subject)) => subject.to_string(),
-                _ => String::new(),
-            };
+            let name = || text_of(&ca.certificate.subject);
             if ca.is_revoked {
                 problems.insert(CrlProblem::Revoked(name()));
             } else if expects_crl && !has_crl && !is_parent() {

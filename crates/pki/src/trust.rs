@@ -17,7 +17,6 @@ use webpki::{
     EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage,
     RequiredEkuNotFoundContext,
 };
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 /// Certificates that a peer may send, its own included: more than any path has.
 const CERTIFICATES_MAX: usize = 8;
@@ -67,6 +66,12 @@ impl Trust {
         let cas = store.cas.iter().filter(|ca| !ca.is_revoked && entries.contains(&ca.entry));
         let keys = cas.map(|ca| ca.certificate.key_hash).collect();
         Self { store: Arc::clone(store), entries: entries.to_vec(), keys }
+    }
+
+    /// Returns all configured CAs, including those that this connection does not trust.
+    #[must_use]
+    pub fn store(&self) -> &CaStore {
+        &self.store
     }
 
     fn cas(&self) -> impl Iterator<Item = &Ca> {
@@ -309,7 +314,12 @@ impl fmt::Debug for Trust {
         let authorities: Vec<String> = self.cas().map(|ca| digest(&ca.certificate.der)).collect();
         let crls = self.own_entries().flat_map(|entry| &entry.crls);
         let crls: Vec<&String> = crls.map(|crl| &crl.digest).collect();
-        f.debug_struct("Trust").field("authorities", &authorities).field("crls", &crls).finish()
+        let mut all = f.debug_struct("Trust");
+        all.field("authorities", &authorities).field("crls", &crls);
+        if self.own_entries().any(|entry| !entry.crls.is_empty() && !entry.requires_crl) {
+            all.field("allow_missing_crl", &true);
+        }
+        all.finish()
     }
 }
 
@@ -366,24 +376,12 @@ impl ExtendedKeyUsageValidator for ForIke {
     }
 }
 
-/// The text of a file that may be in DER: a certificate or a revocation list. Whatever is in neither form is refused by
-/// those who read it.
+/// Returns a DER certificate as PEM.
 #[must_use]
-pub fn to_pem(octets: &[u8]) -> String {
-    if !is_der(octets) {
-        return String::from_utf8_lossy(octets).into_owned();
-    }
-    let is_crl = CertificateRevocationList::from_der(octets).is_ok();
-    let label = if is_crl { "X509 CRL" } else { "CERTIFICATE" };
-    let base64 = openssl::base64::encode_block(octets);
-    let mut text = format!("-----BEGIN {label}-----\n");
-    for (place, character) in base64.chars().enumerate() {
-        if place > 0 && place % 64 == 0 {
-            text.push('\n');
-        }
-        text.push(character);
-    }
-    text + &format!("\n-----END {label}-----\n")
+pub fn to_pem(der: &[u8]) -> String {
+    let mut pem = String::new();
+    crate::forms::write_pem(&mut pem, "CERTIFICATE", "", der);
+    pem
 }
 
 /// Whether octets are a single value of DER and no text.

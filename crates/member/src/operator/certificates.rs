@@ -6,6 +6,7 @@ use crate::member::Member;
 use holdfast_ike::{Identity, RemoteAuth};
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 const DAY_S: u64 = 24 * 3_600;
 const OVER: &str = "is out of date";
@@ -25,13 +26,22 @@ impl Member {
                 );
             }
         }
-        let mut told = BTreeSet::new();
+        let (mut told, mut seen, mut crl_problems) =
+            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for connection in &ike.connections {
             let (RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust)) =
                 &connection.remote_auth
             else {
                 continue;
             };
+            // Connections with the same CAs share one value.
+            if !seen.insert(Arc::as_ptr(trust)) {
+                continue;
+            }
+            for problem in trust.problems().into_iter().filter(|it| crl_problems.insert(it.clone()))
+            {
+                add(format!("connection {}: {problem}", connection.name), problem.remedy());
+            }
             let (authority, crl) = trust.ends();
             // A new list comes shortly before the old one ends.
             let crl = crl.filter(|end| *end < now).map(|_| OVER.to_owned());

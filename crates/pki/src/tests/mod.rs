@@ -1,5 +1,6 @@
 //! Certificates of all kinds, made on the spot, and others' known answers.
 
+mod forms;
 mod hostile;
 mod names;
 mod own;

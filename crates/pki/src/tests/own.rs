@@ -114,3 +114,37 @@ fn the_hash_of_an_authority_is_that_of_its_public_key() {
     let public = rcgen::PublicKeyData::subject_public_key_info(root.issuer.key());
     assert_eq!(root.trust().key_hashes(), [openssl::sha::sha1(&public)]);
 }
+
+#[test]
+fn a_chain_is_sent_in_order_and_its_gaps_are_found() {
+    use crate::ChainProblem::{Broken, Incomplete};
+    let root = Authority::root(authority_parameters("root"));
+    let policy = root.below(authority_parameters("policy"));
+    let issuing = policy.below(authority_parameters("issuing"));
+    let key = KeyPair::generate().unwrap();
+    let having = |parameters: &CertificateParams, cas: &[&Authority]| {
+        issuing.issue(parameters, &key, &cas.iter().map(|ca| ca.pem.as_str()).collect::<String>())
+    };
+    let reversed = having(&alice(), &[&root, &policy, &issuing]);
+    assert_eq!(reversed.chain()[1..], having(&alice(), &[&issuing, &policy]).chain()[1..]);
+    assert_eq!(reversed.chain_problem(None), None);
+    assert_eq!(
+        having(&alice(), &[&issuing, &policy]).chain_problem(Some(root.trust().store())),
+        None
+    );
+    assert_eq!(having(&alice(), &[]).chain_problem(None), None, "its issuer may be a root");
+
+    let issuer = || "O=Example, CN=issuing".to_owned();
+    let unrelated = "O=Example, CN=root".to_owned();
+    assert_eq!(
+        having(&alice(), &[&root]).chain_problem(None),
+        Some(Broken { issuer: issuer(), unrelated })
+    );
+    let incomplete = Some(Incomplete { issuer: issuer() });
+    assert_eq!(having(&alice(), &[]).chain_problem(Some(issuing.trust().store())), incomplete);
+    let access = b"\x30\x0f\x30\x0d\x06\x08\x2b\x06\x01\x05\x05\x07\x30\x02\x86\x01a".to_vec();
+    let access = rcgen::CustomExtension::from_oid_content(&[1, 3, 6, 1, 5, 5, 7, 1, 1], access);
+    let public = with(alice(), |it| it.custom_extensions = vec![access]);
+    assert_eq!(having(&public, &[]).chain_problem(None), incomplete);
+    assert_eq!(having(&public, &[&issuing]).chain_problem(None), None);
+}

@@ -1,0 +1,46 @@
+//! Reads the certificate and key files of members and targets, in the same forms as those of a `[[credential]]`.
+
+use super::PkiError;
+use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
+use crate::config::key::as_saved_elsewhere;
+use holdfast_pki::{PkiError as FormError, Wanted, plain_pem};
+use std::path::Path;
+use zeroize::Zeroizing;
+
+/// Returns the certificates or the keys of a file as plain PEM.
+pub(super) fn read(path: &Path, wanted: Wanted) -> Result<Zeroizing<String>, PkiError> {
+    let max_bytes = if wanted == Wanted::Keys { SECRET_BYTES_MAX } else { CERTIFICATE_BYTES_MAX };
+    let bytes = files::read(path, max_bytes);
+    let bytes = bytes.map_err(|source| PkiError::File { path: path.to_owned(), source })?;
+    plain_pem(&as_saved_elsewhere(bytes), wanted, None).map_err(|error| PkiError::Content {
+        path: path.to_owned(),
+        what: format!("{error}; {}", conversion_remedy(error, path)),
+    })
+}
+
+/// Reads the files with the CAs' certificates, our own certificates and their keys.
+pub(super) fn read_all(
+    [ca, certificate, key]: [&Path; 3],
+) -> Result<[Zeroizing<String>; 3], PkiError> {
+    let certificates = |path| read(path, Wanted::Certificates);
+    Ok([certificates(ca)?, certificates(certificate)?, read(key, Wanted::Keys)?])
+}
+
+/// Returns the fix for a file that [`plain_pem`] cannot convert, with a command that can be pasted into a shell.
+pub(crate) fn conversion_remedy(error: FormError, path: &Path) -> String {
+    let file = format!("'{}'", path.to_string_lossy().replace('\'', "'\\''"));
+    match error {
+        FormError::Passphrase => format!(
+            "store it without one: `openssl pkey -in {file} -out plain.key`, or for a PKCS#12 bundle `openssl pkcs12 \
+             -in {file} -nodes -out plain.pem`"
+        ),
+        FormError::ObsoleteCipher => {
+            format!("convert it: `openssl pkcs12 -legacy -in {file} -nodes -out plain.pem`")
+        }
+        FormError::Rejected => {
+            format!("to use it anyway: `openssl x509 -in {file} -clrreject -out plain.pem`")
+        }
+        FormError::TooManyItems => "keep only those that are needed".to_owned(),
+        _ => "the file is truncated or damaged: copy it again".to_owned(),
+    }
+}

@@ -1,0 +1,294 @@
+//! Converts the forms in which certificates, private keys and CRLs are handed out into plain PEM.
+//!
+//! Input is DER, PEM (also indented, on one line, or without its BEGIN line), PKCS#7, PKCS#12, or OpenSSL's TRUSTED
+//! CERTIFICATE. The output is what every release reads, and it needs no passphrase.
+
+use crate::PkiError;
+use crate::trust::is_der;
+use openssl::base64::{decode_block, encode_block};
+use openssl::error::ErrorStack;
+use openssl::pkcs7::Pkcs7;
+use openssl::pkcs12::Pkcs12;
+use openssl::pkey::{PKey, Private};
+use openssl::x509::X509Ref;
+use rustls_pki_types::PrivateKeyDer;
+use rustls_pki_types::pem::{PemObject, SectionKind};
+use x509_parser::der_parser::asn1_rs::{Any, Class, Tag};
+use x509_parser::prelude::{FromDer, X509Certificate};
+use zeroize::Zeroizing;
+
+const BEGIN: &str = "-----BEGIN ";
+const DASHES: &str = "-----";
+const CERTIFICATE: &str = "CERTIFICATE";
+const CRL: &str = "X509 CRL";
+const KEY: &str = "PRIVATE KEY";
+/// A word of this length is Base64 and not prose.
+const BASE64_WORD_LEN: usize = 40;
+/// The number of items that are taken from one file: several times the bundle of all public CAs.
+const ITEMS_MAX: usize = 1_024;
+
+/// The kind of item that is taken from a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// Certificates.
+    Certificates,
+    /// Private keys.
+    Keys,
+    /// Certificate revocation lists.
+    Crls,
+}
+
+impl Wanted {
+    fn takes(self, label: &str) -> bool {
+        label.ends_with(match self {
+            Self::Certificates => CERTIFICATE,
+            Self::Keys => KEY,
+            Self::Crls => CRL,
+        })
+    }
+
+    const fn malformed(self) -> PkiError {
+        match self {
+            Self::Certificates => PkiError::Malformed,
+            Self::Keys => PkiError::NoKey,
+            Self::Crls => PkiError::Crl,
+        }
+    }
+}
+
+/// Returns the wanted items of a file as plain PEM. A file that already is plain PEM is returned unchanged, so that it
+/// still equals what earlier releases have stored, unless that would put a private key among certificates or CRLs. A file
+/// without any wanted item is returned unchanged too, and its parser reports that.
+///
+/// # Errors
+/// The file is damaged, needs another passphrase, or is encrypted with an obsolete cipher.
+pub fn plain_pem(
+    bytes: &[u8],
+    wanted: Wanted,
+    passphrase: Option<&str>,
+) -> Result<Zeroizing<String>, PkiError> {
+    // The openssl crate panics on such a passphrase.
+    if passphrase.is_some_and(|it| it.contains('\0')) {
+        return Err(PkiError::WrongPassphrase);
+    }
+    let text = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
+    let mut found = Found { wanted, passphrase, items: Vec::new(), has_rejected: false };
+    if text.contains(BEGIN) {
+        found.add_pem(&text)?;
+    } else if is_der(bytes) {
+        found.add_der(bytes)?;
+    } else if let Some(der) = decoded(&text).filter(|der| is_der(der)) {
+        found.add_der(&der)?;
+    }
+    if found.items.is_empty() && found.has_rejected {
+        return Err(PkiError::Rejected);
+    }
+    if found.items.is_empty() || found.is_plain(&text) {
+        return Ok(text);
+    }
+    // A string that grows would leave copies of a key behind.
+    let size = found.items.iter().map(|(label, der)| 2 * (label.len() + der.len()) + 64).sum();
+    let mut pem = Zeroizing::new(String::with_capacity(size));
+    found.items.iter().for_each(|(label, der)| write_pem(&mut pem, label, "", der));
+    Ok(pem)
+}
+
+/// Appends one PEM section.
+pub(crate) fn write_pem(pem: &mut String, label: &str, headers: &str, der: &[u8]) {
+    pem.extend([BEGIN, label, DASHES, "\n", headers]);
+    for line in der.chunks(48) {
+        pem.extend([Zeroizing::new(encode_block(line)).as_str(), "\n"]);
+    }
+    pem.extend(["-----END ", label, DASHES, "\n"]);
+}
+
+/// The wanted items of one file, each with its PEM label.
+struct Found<'a> {
+    wanted: Wanted,
+    passphrase: Option<&'a str>,
+    items: Vec<(String, Zeroizing<Vec<u8>>)>,
+    /// Whether a TRUSTED CERTIFICATE was left out because it is marked as rejected.
+    has_rejected: bool,
+}
+
+impl Found<'_> {
+    fn add(&mut self, label: &str, der: &[u8]) -> Result<(), PkiError> {
+        if self.wanted.takes(label) {
+            self.items.push((label.to_owned(), Zeroizing::new(der.to_vec())));
+        }
+        if self.items.len() > ITEMS_MAX { Err(PkiError::TooManyItems) } else { Ok(()) }
+    }
+
+    /// Returns whether a strict parser finds the same items in `text`, and no private key that does not belong there.
+    fn is_plain(&self, text: &str) -> bool {
+        let strict = <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes());
+        let Ok(strict) = strict.collect::<Result<Vec<_>, _>>() else { return false };
+        let kind_of = |kind| match kind {
+            SectionKind::Certificate => Some(Wanted::Certificates),
+            SectionKind::Crl => Some(Wanted::Crls),
+            SectionKind::PrivateKey | SectionKind::RsaPrivateKey | SectionKind::EcPrivateKey => {
+                Some(Wanted::Keys)
+            }
+            _ => None,
+        };
+        let strict = strict.into_iter().map(|(kind, der)| (kind_of(kind), Zeroizing::new(der)));
+        let strict: Vec<_> = strict.filter(|(kind, _)| *kind == Some(self.wanted)).collect();
+        let forbidden = if self.wanted == Wanted::Keys { "ENCRYPTED" } else { "PRIVATE KEY-----" };
+        strict.iter().map(|(_, der)| der).eq(self.items.iter().map(|(_, der)| der))
+            && !text.contains(forbidden)
+            && !is_der(text.as_bytes())
+    }
+
+    fn add_pem(&mut self, text: &str) -> Result<(), PkiError> {
+        let mut pieces = text.split(BEGIN);
+        let mut before = pieces.next().unwrap_or_default();
+        for piece in pieces {
+            let indent = before.rsplit(['\n', '\r']).next().unwrap_or_default().trim();
+            before = piece;
+            let (label, rest) = piece.split_once(DASHES).unwrap_or((piece, ""));
+            let (body, end) = rest.split_once(DASHES).unwrap_or((rest, ""));
+            let is_prose = !indent.is_empty()
+                && body.split_whitespace().all(|word| word.len() < BASE64_WORD_LEN);
+            if !is_prose && !indent.starts_with(['#', ';']) {
+                self.add_section(label, body, end.starts_with("END "))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_section(&mut self, label: &str, body: &str, is_whole: bool) -> Result<(), PkiError> {
+        let is_container = matches!(label, "PKCS7" | "CMS" | "PKCS #7 SIGNED DATA" | "PKCS12");
+        if !is_container && !self.wanted.takes(label) {
+            return Ok(());
+        }
+        // JSON and environment files write line ends like this.
+        let body = Zeroizing::new(body.replace("\\r", " "));
+        let body = Zeroizing::new(body.replace("\\n", " "));
+        // The traditional form of an encrypted key names its cipher in a header.
+        let header = body.split_once("DEK-Info:").map(|(_, rest)| rest.trim_start());
+        let header = header.and_then(|rest| rest.split_once(char::is_whitespace));
+        if self.passphrase.is_none() && (header.is_some() || label.starts_with("ENCRYPTED")) {
+            return Err(PkiError::Passphrase);
+        }
+        let der = decoded(header.map_or(body.as_str(), |(_, base64)| base64));
+        let der = der.filter(|_| is_whole).ok_or_else(|| self.wanted.malformed())?;
+        match (label, header) {
+            (_, Some((cipher, _))) => {
+                let headers = format!("Proc-Type: 4,ENCRYPTED\nDEK-Info: {cipher}\n\n");
+                let mut pem = String::new();
+                write_pem(&mut pem, label, &headers, &der);
+                self.add_encrypted(|it| PKey::private_key_from_pem_passphrase(pem.as_bytes(), it))
+            }
+            ("TRUSTED CERTIFICATE", _) => self.add_trusted(&der),
+            // Microsoft's CA labels PKCS#7 chains as certificates.
+            (CERTIFICATE | "X509 CERTIFICATE" | "ENCRYPTED PRIVATE KEY", _) => self.add_der(&der),
+            _ if is_container => self.add_der(&der),
+            _ => self.add(label, &der),
+        }
+    }
+
+    /// Adds a certificate that is followed by OpenSSL's trust settings, unless these reject it for some purpose.
+    fn add_trusted(&mut self, der: &[u8]) -> Result<(), PkiError> {
+        let (certificate, settings) = first_value(der);
+        let is_rejection =
+            |it: &Any<'_>| it.class() == Class::ContextSpecific && it.tag() == Tag(0);
+        if fields(settings).any(|field| is_rejection(&field)) {
+            self.has_rejected = true;
+            return Ok(());
+        }
+        self.add(CERTIFICATE, certificate)
+    }
+
+    /// Adds DER values that follow each other, whatever each is.
+    fn add_der(&mut self, mut der: &[u8]) -> Result<(), PkiError> {
+        for _ in 0..ITEMS_MAX {
+            let (value, rest) = first_value(der);
+            self.add_value(value)?;
+            der = rest.trim_ascii_start();
+            if der.is_empty() {
+                return Ok(());
+            }
+        }
+        Err(PkiError::TooManyItems)
+    }
+
+    fn add_value(&mut self, der: &[u8]) -> Result<(), PkiError> {
+        if X509Certificate::from_der(der).is_ok() {
+            return self.add(CERTIFICATE, der);
+        }
+        if let Ok(bundle) = Pkcs12::from_der(der) {
+            return self.add_pkcs12(&bundle);
+        }
+        if let Ok(chain) = Pkcs7::from_der(der) {
+            let all = chain.signed().and_then(|signed| signed.certificates());
+            return all.into_iter().flatten().try_for_each(|it| self.add_certificate(it));
+        }
+        let is_encrypted_key = fields(der).map(|it| it.tag()).eq([Tag::Sequence, Tag::OctetString]);
+        match (PrivateKeyDer::try_from(der), self.wanted) {
+            (_, Wanted::Keys) if is_encrypted_key => {
+                self.add_encrypted(|it| PKey::private_key_from_pkcs8_passphrase(der, it))
+            }
+            // The parser of the wanted kind reports what this is not, so nothing is dropped silently.
+            (_, Wanted::Crls) => self.add(CRL, der),
+            (Ok(PrivateKeyDer::Pkcs1(_)), _) => self.add("RSA PRIVATE KEY", der),
+            (Ok(PrivateKeyDer::Sec1(_)), _) => self.add("EC PRIVATE KEY", der),
+            (Ok(_), _) => self.add(KEY, der),
+            (Err(_), _) => self.add(CERTIFICATE, der),
+        }
+    }
+
+    fn add_pkcs12(&mut self, bundle: &Pkcs12) -> Result<(), PkiError> {
+        // Failed signature checks leave errors in this thread's queue.
+        drop(ErrorStack::get());
+        let parsed = bundle.parse2(self.passphrase.unwrap_or_default()).map_err(|stack| {
+            let is_obsolete = stack.errors().iter().any(|it| it.reason() == Some("unsupported"));
+            match self.passphrase {
+                _ if is_obsolete => PkiError::ObsoleteCipher,
+                Some(_) => PkiError::WrongPassphrase,
+                None => PkiError::Passphrase,
+            }
+        })?;
+        parsed.cert.iter().try_for_each(|it| self.add_certificate(it))?;
+        parsed.ca.iter().flatten().try_for_each(|it| self.add_certificate(it))?;
+        parsed.pkey.iter().try_for_each(|key| self.add_key(key))
+    }
+
+    fn add_encrypted(
+        &mut self,
+        decrypt: impl FnOnce(&[u8]) -> Result<PKey<Private>, ErrorStack>,
+    ) -> Result<(), PkiError> {
+        let passphrase = self.passphrase.ok_or(PkiError::Passphrase)?;
+        self.add_key(&decrypt(passphrase.as_bytes()).map_err(|_| PkiError::WrongPassphrase)?)
+    }
+
+    fn add_certificate(&mut self, certificate: &X509Ref) -> Result<(), PkiError> {
+        self.add(CERTIFICATE, &certificate.to_der().map_err(|_| PkiError::Malformed)?)
+    }
+
+    fn add_key(&mut self, key: &PKey<Private>) -> Result<(), PkiError> {
+        self.add(KEY, &Zeroizing::new(key.private_key_to_pkcs8().map_err(|_| PkiError::NoKey)?))
+    }
+}
+
+/// Decodes Base64 with any white space in it.
+fn decoded(text: &str) -> Option<Zeroizing<Vec<u8>>> {
+    let mut base64 = Zeroizing::new(String::with_capacity(text.len()));
+    base64.extend(text.split_whitespace());
+    decode_block(&base64).ok().map(Zeroizing::new)
+}
+
+/// Splits off the first DER value. Anything else, such as a PKCS#12 bundle in BER, is taken as one value.
+fn first_value(der: &[u8]) -> (&[u8], &[u8]) {
+    let rest = Any::from_der(der).map_or(0, |(rest, _)| rest.len());
+    der.split_at(der.len().saturating_sub(rest))
+}
+
+/// Returns the fields of a DER sequence.
+fn fields(der: &[u8]) -> impl Iterator<Item = Any<'_>> {
+    let mut rest = Any::from_der(der).map_or(&[][..], |(_, sequence)| sequence.data);
+    std::iter::from_fn(move || {
+        let (after, field) = Any::from_der(rest).ok()?;
+        rest = after;
+        Some(field)
+    })
+}
