@@ -8,6 +8,8 @@ mod certificates;
 mod common;
 #[path = "interop/eap_tls.rs"]
 mod eap_tls;
+#[path = "interop/import.rs"]
+mod import;
 #[path = "interop/profiles.rs"]
 mod profiles;
 #[path = "interop/users.rs"]

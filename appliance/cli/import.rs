@@ -2,15 +2,16 @@
 
 use super::answer::{Answer, Exit, Fault};
 use super::render::{self, clean};
-use crate::import::{self, Import, ImportError};
+use crate::import::{self, Choices, Dialect, Import, ImportError};
 use crate::pki::write_private;
 use clap::Args;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
 const HELP: &str = "\
-Files that it includes are read as well, and ipsec.secrets beside an ipsec.conf. Above each section stands \
-what has no counterpart here; a connection that cannot work yet is a comment, with the reason.
+Included files are read too, as are ipsec.secrets, strongswan.conf and the certificates beside the file. \
+Comments above each section say where it differs from the original. A connection that cannot work is \
+written as a comment, with the reason.
 
 Example:
   holdfast config import /etc/swanctl/swanctl.conf --output connections.toml";
@@ -26,12 +27,20 @@ pub(super) struct ImportArguments {
     /// The file is of a peer, not of the gateway that Holdfast replaces: turn the sides round.
     #[arg(long)]
     from_peer: bool,
+    /// Say which end of an ipsec.conf is the gateway where the file leaves it open: left, right, or an
+    /// address or name of the gateway. May be repeated.
+    #[arg(long, value_name = "SIDE|HOST")]
+    local: Vec<String>,
+    /// Read an ipsec.conf as this program does, instead of concluding the program from the options.
+    #[arg(long, value_name = "PROGRAM")]
+    dialect: Option<Dialect>,
 }
 
 /// Reads the file, and writes what came of it to the output or to a file.
 pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
-    let ImportArguments { file, output, from_peer } = arguments;
-    let import = import::import(file, *from_peer).map_err(|error| unread(&error))?;
+    let ImportArguments { file, output, from_peer, local, dialect } = arguments;
+    let choices = Choices { from_peer: *from_peer, dialect: *dialect, local: local.clone() };
+    let import = import::import(file, &choices).map_err(|error| unread(&error))?;
     if let Some(output) = output {
         write(output, &import.text)?;
     }
@@ -40,6 +49,7 @@ pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
         "usable": import.usable(),
         "connections": import.connections,
         "left_out": import.left_out,
+        "notes": import.notes,
     });
     let (name, result) = match output {
         Some(output) => ("output", json!(output)),
@@ -74,6 +84,10 @@ fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
         let sections = render::counted(import.wider, "section");
         notes.push(format!("{sections} would allow more than before: see the comments"));
     }
+    if import.guessed > 0 {
+        let connections = render::counted(import.guessed, "connection");
+        notes.push(format!("for {connections} the file leaves open which end is this gateway: see the comments, and --local"));
+    }
     notes.push(import.summary());
     notes
 }
@@ -90,6 +104,7 @@ fn unread(error: &ImportError) -> Fault {
         ImportError::Syntax { .. } => {
             "name a swanctl.conf or an ipsec.conf that its own program reads"
         }
+        ImportError::TooLarge { .. } => "check that this is the right file, or import it in parts",
         ImportError::Empty(_) => "name the file with the connections",
     };
     Fault::failure(error, next_action)

@@ -2,15 +2,20 @@
 //!
 //! They load whole folders: every authority there is believed, and a key belongs to the certificate that it fits.
 
-use super::files::{Files, files_in};
-use super::identity;
+use super::files::Files;
+use super::identity::Who;
 use crate::config::{AUTHORITIES_MAX, CREDENTIALS_MAX};
 use holdfast_ike::Identity;
 use holdfast_pki::{Credential, DistinguishedName, PkiError, Trust};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use zeroize::Zeroizing;
+use x509_parser::extensions::GeneralName;
+
+/// The number of times a private key is tried with a certificate, in all.
+const KEY_TRIALS_MAX: usize = 1_024;
 
 /// Where a program looks.
 pub(super) struct Folders {
@@ -27,7 +32,7 @@ impl Folders {
         let all = |names: &[&str]| names.iter().map(|name| folder.join(name)).collect();
         Self {
             hosts: all(&["x509"]),
-            keys: all(&["private", "rsa", "ecdsa", "pkcs8"]),
+            keys: all(&["private", "rsa", "ecdsa", "pkcs8", "pkcs12"]),
             authorities: all(&["x509ca"]),
             crls: all(&["x509crl"]),
         }
@@ -45,23 +50,31 @@ impl Folders {
     }
 }
 
+/// The names in a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Facts {
+    pub(super) subject: DistinguishedName,
+    pub(super) issuer: DistinguishedName,
+    /// The subject and the alternative names.
+    pub(super) names: Vec<Identity>,
+}
+
 /// A certificate of ours, with its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Own {
     pub(super) name: String,
     pub(super) certificate: PathBuf,
     pub(super) key: PathBuf,
-    /// The names it proves.
-    pub(super) names: Vec<Identity>,
+    pub(super) facts: Facts,
 }
 
-/// An authority that is believed.
+/// A trusted CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Authority {
     pub(super) name: String,
     pub(super) certificate: PathBuf,
     pub(super) crl: Option<PathBuf>,
-    subject: Option<DistinguishedName>,
+    pub(super) facts: Facts,
 }
 
 /// Everything that was found.
@@ -70,54 +83,116 @@ pub(super) struct Certificates {
     hosts: Vec<PathBuf>,
     keys: Vec<PathBuf>,
     pub(super) authorities: Vec<Authority>,
+    /// CRLs that cannot be read or belong to none of the CAs.
+    pub(super) unused_crls: Vec<PathBuf>,
     /// Certificates of ours that connections show.
     pub(super) own: Vec<Own>,
+    /// Results by certificate file, so that each file is examined once.
+    facts: BTreeMap<PathBuf, Option<Facts>>,
+    key_of: BTreeMap<PathBuf, Result<PathBuf, String>>,
+    key_trials: usize,
 }
 
 impl Certificates {
-    /// Looks through the folders at `now_unix_s`.
-    pub(super) fn find(folders: &Folders, now_unix_s: u64, files: &mut Files) -> Self {
-        let all = |folders: &[PathBuf]| folders.iter().flat_map(|it| files_in(it)).collect();
-        let crls: Vec<PathBuf> = all(&folders.crls);
-        let crls: Vec<(PathBuf, Zeroizing<Vec<u8>>)> = crls
-            .into_iter()
-            .filter_map(|path| Some((path.clone(), files.octets(&path)?)))
-            .collect();
+    /// Looks through the folders, and at the CA certificates that the configuration names.
+    pub(super) fn find(
+        folders: &Folders,
+        named: &[String],
+        now_unix_s: u64,
+        files: &mut Files,
+    ) -> Self {
+        let mut all = |folders: &[PathBuf]| -> Vec<PathBuf> {
+            folders.iter().flat_map(|it| files.files_in(it)).collect()
+        };
         let mut found =
             Self { hosts: all(&folders.hosts), keys: all(&folders.keys), ..Self::default() };
-        let certificates: Vec<PathBuf> = all(&folders.authorities);
+        let (mut certificates, crls) = (all(&folders.authorities), all(&folders.crls));
+        certificates.extend(
+            folders
+                .authorities
+                .iter()
+                .flat_map(|folder| named.iter().map(|name| folder.join(name))),
+        );
         for certificate in certificates {
-            let Some(octets) = files.octets(&certificate) else { continue };
-            let place = certificate.display().to_string();
-            match Trust::new(&[&octets], &[]) {
-                Err(error) => files.left_out.push(format!("{place}: {error}")),
-                Ok(trust) if trust.ends().0 < now_unix_s => {
-                    files.left_out.push(format!("{place}: its time is over"));
-                }
-                Ok(_) if found.authorities.len() >= AUTHORITIES_MAX => {
-                    files
-                        .left_out
-                        .push(format!("{place}: more than {AUTHORITIES_MAX} authorities"));
-                }
-                Ok(_) => {
-                    let subject = subject_of(&octets);
-                    let crl = crl_of(subject.as_ref(), &crls, now_unix_s, files);
-                    let names = found.authorities.iter().map(|it| it.name.as_str());
-                    let name = new_name(&certificate, names);
-                    found.authorities.push(Authority { name, certificate, crl, subject });
-                }
+            if found.facts.insert(certificate.clone(), None).is_some() {
+                continue;
             }
+            let Some(octets) = files.octets(&certificate) else { continue };
+            let why = match (Trust::new(&[&octets], &[]), facts_of(&octets)) {
+                (Err(error), _) => error.to_string(),
+                (_, None) => "its subject cannot be read".to_owned(),
+                (Ok(trust), _) if trust.ends().0 < now_unix_s => "it has expired".to_owned(),
+                _ if found.authorities.len() >= AUTHORITIES_MAX => {
+                    format!("there are more than {AUTHORITIES_MAX} CAs")
+                }
+                (Ok(_), Some(facts)) => {
+                    let name =
+                        new_name(&certificate, found.authorities.iter().map(|it| it.name.as_str()));
+                    found.authorities.push(Authority { name, certificate, crl: None, facts });
+                    continue;
+                }
+            };
+            files.left_out.push(format!("{}: {why}", certificate.display()));
         }
+        found.facts.clear();
+        found.assign(crls, files);
         found
     }
 
-    /// The certificate for a connection, which names files or leaves the choice to `identity`.
+    /// Gives each CA its latest CRL. One that is out of date is assigned too, since it still revokes certificates.
+    fn assign(&mut self, crls: Vec<PathBuf>, files: &mut Files) {
+        let mut crls: Vec<_> = crls
+            .into_iter()
+            .map(|path| (files.octets(&path).and_then(|it| crl_of(&it)), path))
+            .collect();
+        crls.sort();
+        for (crl, path) in crls {
+            let issuer = crl.map(|(_, issuer)| issuer);
+            let mut is_used = false;
+            for authority in &mut self.authorities {
+                if issuer == Some(authority.facts.subject.to_string().to_lowercase()) {
+                    authority.crl = Some(path.clone());
+                    is_used = true;
+                }
+            }
+            self.unused_crls.extend((!is_used).then_some(path));
+        }
+    }
+
+    /// Adds a private key that `ipsec.secrets` names by its full path.
+    pub(super) fn add_key(&mut self, path: &Path) {
+        if path.is_absolute() && path.is_file() {
+            self.keys.push(path.to_owned());
+        }
+    }
+
+    /// Returns whether the private key of a certificate is in the files.
+    pub(super) fn has_key(&mut self, name: &str, files: &mut Files) -> bool {
+        self.place_of(name).is_some_and(|path| self.key_of(&path, files).is_ok())
+    }
+
+    /// Returns the names in the certificate that a connection names.
+    pub(super) fn facts(&mut self, name: &str, files: &mut Files) -> Option<Facts> {
+        let path = self.place_of(name)?;
+        self.facts_at(&path, files).cloned()
+    }
+
+    fn facts_at(&mut self, path: &Path, files: &mut Files) -> Option<&Facts> {
+        self.facts.entry(path.to_owned()).or_insert_with(|| facts_of(&files.octets(path)?)).as_ref()
+    }
+
+    /// Returns the certificate for a connection, which names files or leaves the choice to `identity`.
     pub(super) fn choose(
         &mut self,
         named: &[String],
         identity: Option<&Identity>,
         files: &mut Files,
     ) -> Result<Own, String> {
+        let fits =
+            |facts: &Facts| !named.is_empty() || identity.is_none_or(|it| facts.names.contains(it));
+        if let Some(own) = self.own.iter().find(|own| named.is_empty() && fits(&own.facts)) {
+            return Ok(own.clone());
+        }
         let candidates: Vec<PathBuf> = match named {
             [] => self.hosts.clone(),
             named => named.iter().filter_map(|name| self.place_of(name)).collect(),
@@ -128,50 +203,64 @@ impl Certificates {
             (named, _) => format!("no certificate {}", named.join(", ")),
         };
         for certificate in candidates {
-            let known = self.own.iter().find(|own| own.certificate == certificate).cloned();
-            let is_new = known.is_none();
-            match known.map_or_else(|| self.with_key(&certificate, files), Ok) {
-                Ok(own) if proves(&own, identity) || !named.is_empty() => {
-                    if is_new && self.own.len() >= CREDENTIALS_MAX {
-                        return Err(format!("more than {CREDENTIALS_MAX} certificates of ours"));
-                    }
-                    if is_new {
-                        self.own.push(own.clone());
-                    }
+            if let Some(own) =
+                self.own.iter().find(|own| own.certificate == certificate && fits(&own.facts))
+            {
+                return Ok(own.clone());
+            }
+            let Some(facts) = self.facts_at(&certificate, files).filter(|it| fits(it)).cloned()
+            else {
+                continue;
+            };
+            match self.key_of(&certificate, files) {
+                Ok(_) if self.own.len() >= CREDENTIALS_MAX => {
+                    return Err(format!("more than {CREDENTIALS_MAX} certificates of ours"));
+                }
+                Ok(key) => {
+                    let name = new_name(&certificate, self.own.iter().map(|it| it.name.as_str()));
+                    let own = Own { name, certificate, key, facts };
+                    self.own.push(own.clone());
                     return Ok(own);
                 }
-                // Of others that lie about nothing is to be said.
+                // Certificates that the connection does not name may well be those of peers.
                 Err(fault) if !named.is_empty() => problem = fault,
-                _ => {}
+                Err(_) => {}
             }
         }
         Err(problem)
     }
 
-    fn with_key(&self, certificate: &Path, files: &mut Files) -> Result<Own, String> {
+    fn key_of(&mut self, certificate: &Path, files: &mut Files) -> Result<PathBuf, String> {
+        if let Some(known) = self.key_of.get(certificate) {
+            return known.clone();
+        }
+        let key = self.search_key(certificate, files);
+        self.key_of.insert(certificate.to_owned(), key.clone());
+        key
+    }
+
+    fn search_key(&mut self, certificate: &Path, files: &mut Files) -> Result<PathBuf, String> {
         let place = certificate.display();
         let octets = files.octets(certificate).ok_or_else(|| format!("{place} cannot be read"))?;
         let mut fault = PkiError::OtherKey;
-        for key in &self.keys {
+        let namesakes = self.keys.iter().filter(|key| key.file_stem() == certificate.file_stem());
+        for key in namesakes.chain(&self.keys) {
+            self.key_trials = self.key_trials.saturating_add(1);
+            if self.key_trials > KEY_TRIALS_MAX {
+                return Err(format!(
+                    "{place}: there are too many private keys to find the right one"
+                ));
+            }
             let Some(private) = files.octets(key) else { continue };
             match Credential::from_pem(&octets, &private) {
-                Ok(credential) => {
-                    let names = credential.names().iter().map(Identity::from).collect();
-                    let known = self.own.iter().map(|it| it.name.as_str());
-                    return Ok(Own {
-                        name: new_name(certificate, known),
-                        certificate: certificate.to_owned(),
-                        key: key.clone(),
-                        names,
-                    });
-                }
+                Ok(_) => return Ok(key.clone()),
                 // Which key is meant nobody knows before its passphrase is typed.
                 Err(PkiError::OtherKey | PkiError::NoKey) => {}
                 Err(other) => fault = other,
             }
         }
         Err(match fault {
-            PkiError::OtherKey => format!("{place}: its private key is not in these files, as PEM"),
+            PkiError::OtherKey => format!("{place}: its private key is not in these files"),
             PkiError::Passphrase => {
                 format!("{place}: a private key has a passphrase: `openssl pkey` writes it without")
             }
@@ -189,22 +278,30 @@ impl Certificates {
         self.hosts.iter().find(|known| known.file_name() == file).cloned()
     }
 
-    /// The authorities that a connection names, by file or by subject.
+    /// Returns the CAs that a connection names by file or by subject, and the intermediate CAs below them.
     pub(super) fn authorities(&self, named: &[String]) -> Result<Vec<String>, String> {
-        let find = |name: &String| {
-            let (file, subject) = (Path::new(name).file_name(), name.parse().ok());
+        let mut found: Vec<&Authority> = Vec::new();
+        for name in named {
+            let (file, subject) = (Path::new(name).file_name(), Who::of(name));
             let fits = |it: &&Authority| {
-                it.certificate.file_name() == file || (subject.is_some() && it.subject == subject)
+                it.certificate.file_name() == file
+                    || it.facts.names.iter().any(|own| subject.exactly() == Some(own))
             };
-            let found = self.authorities.iter().find(fits).map(|it| it.name.clone());
-            found.ok_or_else(|| format!("no authority {name}"))
-        };
-        named.iter().map(find).collect()
+            let mut fitting = self.authorities.iter().filter(fits).peekable();
+            fitting.peek().ok_or_else(|| format!("no authority {name}"))?;
+            found.extend(fitting.filter(|it| !found.contains(it)).collect::<Vec<_>>());
+        }
+        while let Some(below) = self.authorities.iter().find(|it| {
+            !found.contains(it)
+                && it.facts.issuer != it.facts.subject
+                && found.iter().any(|above| above.facts.subject == it.facts.issuer)
+        }) {
+            found.push(below);
+        }
+        let mut names: Vec<String> = found.iter().map(|it| it.name.clone()).collect();
+        names.sort();
+        Ok(names)
     }
-}
-
-fn proves(own: &Own, identity: Option<&Identity>) -> bool {
-    identity.is_none_or(|identity| own.names.contains(identity))
 }
 
 /// The file's name without its ending, and a number where another has that.
@@ -216,42 +313,35 @@ fn new_name<'a>(path: &Path, known: impl Iterator<Item = &'a str> + Clone) -> St
     names.find(|name| !known.clone().any(|known| known == name)).unwrap_or(stem)
 }
 
-/// The subject of the first certificate of a file.
-fn subject_of(octets: &[u8]) -> Option<DistinguishedName> {
+/// Returns the names in the first certificate of a file.
+fn facts_of(octets: &[u8]) -> Option<Facts> {
     let pem = CertificateDer::from_pem_slice(octets).ok();
     let der = pem.as_ref().map_or(octets, AsRef::as_ref);
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    DistinguishedName::from_der(certificate.subject().as_raw())
+    let subject = DistinguishedName::from_der(certificate.subject().as_raw())?;
+    let issuer = DistinguishedName::from_der(certificate.issuer().as_raw())?;
+    let extension = certificate.subject_alternative_name().ok().flatten();
+    let others =
+        extension.iter().flat_map(|it| &it.value.general_names).filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some(Identity::Fqdn((*name).to_owned())),
+            GeneralName::RFC822Name(name) => Some(Identity::Email((*name).to_owned())),
+            GeneralName::IPAddress(bytes) => {
+                let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from))
+                    .ok()
+                    .map(Identity::from)
+            }
+            _ => None,
+        });
+    let names = std::iter::once(Identity::Distinguished(subject.clone())).chain(others).collect();
+    Some(Facts { subject, issuer, names })
 }
 
-/// The revocation list of an authority that says what is revoked for the longest, if one does at all.
-fn crl_of(
-    subject: Option<&DistinguishedName>,
-    crls: &[(PathBuf, Zeroizing<Vec<u8>>)],
-    now_unix_s: u64,
-    files: &mut Files,
-) -> Option<PathBuf> {
-    let subject = subject?;
-    let mut best: Option<(i64, &PathBuf)> = None;
-    for (path, octets) in crls {
-        let pem = CertificateRevocationListDer::from_pem_slice(octets).ok();
-        let der = pem.as_ref().map_or(octets.as_slice(), AsRef::as_ref);
-        let Ok((_, crl)) = x509_parser::parse_x509_crl(der) else { continue };
-        if DistinguishedName::from_der(crl.issuer().as_raw()).as_ref() != Some(subject) {
-            continue;
-        }
-        let end = crl.next_update().map_or(i64::MAX, |at| at.timestamp());
-        if u64::try_from(end).unwrap_or(0) < now_unix_s {
-            files.left_out.push(format!("{}: it is out of date", path.display()));
-        } else if best.is_none_or(|(known, _)| known < end) {
-            best = Some((end, path));
-        }
-    }
-    best.map(|(_, path)| path.clone())
-}
-
-/// The identities under which a certificate of ours can be asked for.
-pub(super) fn asked_for(own: &Own) -> impl Iterator<Item = String> {
-    let names = own.names.iter().filter(|name| !matches!(name, Identity::Distinguished(_)));
-    names.filter_map(identity::written)
+/// Returns when a CRL was issued, and its issuer in a form that does not depend on the encoding.
+fn crl_of(octets: &[u8]) -> Option<(i64, String)> {
+    let pem = CertificateRevocationListDer::from_pem_slice(octets).ok();
+    let der = pem.as_ref().map_or(octets, AsRef::as_ref);
+    let (_, crl) = x509_parser::parse_x509_crl(der).ok()?;
+    let issuer = DistinguishedName::from_der(crl.issuer().as_raw())?;
+    Some((crl.last_update().timestamp(), issuer.to_string().to_lowercase()))
 }

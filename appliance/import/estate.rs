@@ -1,10 +1,17 @@
-//! What a configuration has beside its connections, and what of it each connection needs.
+//! The keys, users, pools, servers and certificates of a configuration, and which of them each connection needs.
 
-use super::certificates::{Authority, Certificates, Own, asked_for};
+use super::certificates::{Authority, Certificates, Own};
+use super::daemon::Daemon;
 use super::files::Files;
 use super::identity::{self, Who};
 use super::keys::Key;
+use super::plan::Section;
+use super::sides::Dialect;
 use super::source::{Obstacle, Source, Way, items};
+use crate::config::USERS_MAX;
+use holdfast_eap::normal_name;
+use holdfast_ike::Identity;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use zeroize::Zeroizing;
 
@@ -30,6 +37,7 @@ pub(super) struct Server {
     pub(super) name: String,
     pub(super) address: String,
     pub(super) secret: Zeroizing<String>,
+    pub(super) accounting: bool,
 }
 
 /// Everything beside the connections.
@@ -37,136 +45,255 @@ pub(super) struct Server {
 pub(super) struct Estate {
     pub(super) keys: Vec<Key>,
     pub(super) users: Vec<User>,
-    pub(super) pools: Vec<Pool>,
-    pub(super) servers: Vec<Server>,
+    /// The index in `users` at which each name, in its normal form, was added.
+    user_names: BTreeMap<String, usize>,
+    pub(super) pools: BTreeMap<String, Pool>,
+    pub(super) daemon: Daemon,
     pub(super) certificates: Certificates,
+    /// The options with which the other program downloaded CRLs or asked OCSP responders.
+    pub(super) revocation_sources: Vec<String>,
 }
 
-/// What the connections that come through need of it.
+/// The parts that the usable connections need.
 #[derive(Default)]
 pub(super) struct Needed<'a> {
     pub(super) own: Vec<&'a Own>,
     pub(super) authorities: Vec<&'a Authority>,
-    pub(super) pools: Vec<&'a Pool>,
+    pub(super) pools: Vec<Pool>,
     pub(super) users: &'a [User],
     pub(super) servers: &'a [Server],
 }
 
+/// Returns a user's name without a Windows domain, which Holdfast ignores.
+fn user_name(identity: &Identity) -> Option<String> {
+    identity::written(identity).and_then(|name| name.rsplit('\\').next().map(str::to_owned))
+}
+
 impl Estate {
-    /// Finds what proves both ends of a connection, and the addresses of its peers.
+    /// Adds a user for each owner of a secret, or returns why one is left out.
+    pub(super) fn add_users(&mut self, owners: &[Who], secret: &[u8]) -> Result<(), &'static str> {
+        let password = std::str::from_utf8(secret).map_err(|_| "the password is not UTF-8")?;
+        let names: Vec<String> =
+            owners.iter().filter_map(Who::exactly).filter_map(user_name).collect();
+        let mut result =
+            if names.is_empty() { Err("a password needs the name of one user") } else { Ok(()) };
+        for name in names {
+            match self.user_names.get(&normal_name(&name)).and_then(|at| self.users.get(*at)) {
+                Some(known) if known.name == name && *known.password == password => {}
+                Some(_) => {
+                    result = Err("an earlier user has the same name, apart from case and domain")
+                }
+                None if self.users.len() >= USERS_MAX => {
+                    return Err("there are too many users; use RADIUS");
+                }
+                None => {
+                    self.user_names.insert(normal_name(&name), self.users.len());
+                    self.users.push(User { name, password: Zeroizing::new(password.to_owned()) });
+                }
+            }
+        }
+        result
+    }
+
+    /// Finds the credentials of both ends of a connection, and its pool.
     pub(super) fn provide(&mut self, source: &mut Source, files: &mut Files) {
         if source.reasons.iter().any(|reason| reason.kind == Obstacle::Ikev1) {
             return;
         }
-        match source.local.way {
-            Way::Key => {}
-            Way::Certificate => {
-                let (named, who) = (source.local.certificates.clone(), source.local.who.exactly());
-                match self.certificates.choose(&named, who, files) {
-                    Ok(own) => {
-                        source.own_certificate = Some(own.name.clone());
-                        if who.is_none() {
-                            source.also_known_as = asked_for(&own).collect();
-                        }
-                    }
-                    Err(what) => source.stop(
-                        Obstacle::Certificates,
-                        format!("{what}: add a [[credential]], and uncomment the section"),
-                    ),
-                }
-            }
-            Way::Passwords | Way::Relay => {
-                source.stop(Obstacle::Eap, "the gateway would log in at its peers");
-            }
+        if (source.local.way, source.remote.way) == (Way::EapTls, Way::EapTls) {
+            source.local.way = Way::Certificate;
+        }
+        let mut own = None;
+        if source.local.way.is_eap() {
+            source.stop(Obstacle::Eap, "the gateway would log in at its peers");
+        } else if source.local.way == Way::Certificate || source.remote.way == Way::EapTls {
+            own = self.own_certificate(source, files);
         }
         match source.remote.way {
             Way::Key => {}
-            Way::Certificate => self.believe(source),
-            Way::Passwords if self.users.is_empty() => {
-                source.stop(Obstacle::NoKey, "no user with a password in these files");
-            }
-            Way::Relay if self.servers.is_empty() => {
-                let what = "no RADIUS server in strongswan.conf beside these files";
-                source.stop(Obstacle::Eap, what);
-            }
-            Way::Passwords | Way::Relay => {}
+            Way::Certificate | Way::EapTls => self.trust(source, own.as_ref(), files),
+            Way::Passwords => self.log_in(source),
+            Way::Relay => self.relay(source),
         }
-        self.lease(source);
+        let unused = source.remote.certificates.iter().chain(&source.remote.authorities);
+        if let Some(name) =
+            unused.into_iter().next().filter(|_| !source.remote.way.has_certificate())
+        {
+            source
+                .dropped
+                .push(format!("{name}: no certificate is checked with this authentication method"));
+        }
+        for name in source.pools.clone().iter().flat_map(|list| items(list)) {
+            if !self.pools.contains_key(name) {
+                source.stop(
+                    Obstacle::VirtualAddresses,
+                    format!("pools = {name}: {name} is not in these files"),
+                );
+            }
+        }
     }
 
-    /// The authorities whose certificates prove the peers.
-    fn believe(&self, source: &mut Source) {
-        if self.certificates.authorities.is_empty() {
+    fn own_certificate(&mut self, source: &mut Source, files: &mut Files) -> Option<Own> {
+        let own =
+            self.certificates.choose(&source.local.certificates, source.local.who.exactly(), files);
+        let own =
+            own.map_err(|what| format!("{what}: add a [[credential]], and uncomment the section"));
+        let own = own.map_err(|what| source.stop(Obstacle::Certificates, what)).ok()?;
+        source.own_certificate = Some(own.name.clone());
+        let is_confirmed =
+            source.local.who.exactly().is_some_and(|id| own.facts.names.contains(id));
+        // strongSwan's starter replaces an identity that the certificate does not contain.
+        let is_replaced =
+            source.local.who.exactly().is_none() || source.dialect == Some(Dialect::StrongSwan);
+        if source.local.way == Way::Certificate && !is_confirmed && is_replaced {
+            if let Some(id) = source.local.who.exactly().filter(|_| source.local.is_named) {
+                source.remark(format!(
+                    "the certificate does not contain {id}, so the gateway uses its subject"
+                ));
+            }
+            source.local.who = Who::Exactly(Identity::Distinguished(own.facts.subject.clone()));
+            source.also_known_as = own.facts.names.iter().filter_map(identity::written).collect();
+        }
+        Some(own)
+    }
+
+    fn log_in(&self, source: &mut Source) {
+        let name = source.remote.who.exactly().and_then(user_name);
+        if self.users.is_empty() {
+            source.stop(Obstacle::NoKey, "no user with a password in these files");
+        } else if let Some(name) =
+            name.filter(|name| !self.user_names.contains_key(&normal_name(name)))
+        {
             source.stop(
-                Obstacle::Certificates,
-                "no authority for its peers in these files: add an [[authority]], and uncomment the section",
+                Obstacle::NoKey,
+                format!("the connection is for the user {name}, who is not in these files"),
             );
-            return;
         }
-        match self.certificates.authorities(&source.remote.certificates) {
+    }
+
+    fn relay(&self, source: &mut Source) {
+        let Daemon { servers, unusable_servers, .. } = &self.daemon;
+        match (servers.is_empty(), unusable_servers.first()) {
+            (true, None) => {
+                source.stop(Obstacle::Eap, "no RADIUS server in strongswan.conf beside these files")
+            }
+            (true, Some(why)) => source.stop(Obstacle::Eap, why),
+            (false, Some(why)) => source.remark(format!("left out: {why}")),
+            (false, None) => {}
+        }
+    }
+
+    /// Finds the CAs that issue the peers' certificates.
+    fn trust(&mut self, source: &mut Source, own: Option<&Own>, files: &mut Files) {
+        if self.certificates.authorities.is_empty() {
+            let what = "no authority for its peers in these files: add an [[authority]], and uncomment the section";
+            return source.stop(Obstacle::Certificates, what);
+        }
+        let mut named = source.remote.authorities.clone();
+        named.extend(
+            own.filter(|_| source.remote.has_our_issuer).map(|own| own.facts.issuer.to_string()),
+        );
+        match self.certificates.authorities(&named) {
             Ok(names) => source.authorities = names,
-            Err(what) => source.stop(Obstacle::Certificates, what),
+            Err(what) => return source.stop(Obstacle::Certificates, what),
         }
+        if named.is_empty()
+            && source.dialect == Some(Dialect::Libreswan)
+            && self.certificates.authorities.len() > 1
+        {
+            source.remark("every CA in these files is trusted; set authorities if only the gateway's own CA was");
+        }
+        self.pin(source, files);
+        self.revocation(source);
     }
 
-    /// The pools that a connection names, as the one that it can have here.
-    fn lease(&mut self, source: &mut Source) {
-        let Some(list) = source.pools.clone() else { return };
-        let mut joined = Pool { name: list.clone(), addresses: Vec::new(), dns: Vec::new() };
-        for name in items(&list) {
-            let Some(pool) = self.pools.iter().find(|pool| pool.name == name) else {
-                let what = format!("pools = {list}: {name} is not in these files");
-                source.stop(Obstacle::VirtualAddresses, what);
-                return;
-            };
-            joined.addresses.extend(pool.addresses.iter().cloned());
-            joined.dns.extend(&pool.dns);
-        }
-        if !self.pools.iter().any(|pool| pool.name == joined.name) {
-            joined.dns.dedup();
-            self.pools.push(joined);
-        }
-    }
-
-    /// What of all this these connections need.
-    pub(super) fn needed_by<'a>(&'a self, sources: &[&Source]) -> Needed<'a> {
-        let any = |is: &dyn Fn(&Source) -> bool| sources.iter().any(|source| is(source));
-        let certificates = &self.certificates;
-        let believes = |authority: &&Authority| {
-            any(&|source| {
-                let all = source.authorities.is_empty();
-                source.remote.way == Way::Certificate
-                    && (all || source.authorities.contains(&authority.name))
-            })
+    /// Replaces a peer's pinned certificate with the identity in it.
+    fn pin(&mut self, source: &mut Source, files: &mut Files) {
+        let Some(name) = source.remote.certificates.first().cloned() else { return };
+        let list = source.remote.certificates.join(", ");
+        source.dropped.push(format!(
+            "pinned certificate {list}: any certificate of the CAs with that identity is accepted"
+        ));
+        let Some(facts) = self.certificates.facts(&name, files) else {
+            if !source.remote.is_named || source.remote.who.exactly().is_none() {
+                let what = format!(
+                    "the peer's certificate {name} is not in these files: set remote_id to its subject"
+                );
+                source.stop(Obstacle::Certificates, what);
+            }
+            return;
         };
+        if !self.certificates.authorities.iter().any(|ca| ca.facts.subject == facts.issuer) {
+            let what = format!(
+                "the CA of the peer's certificate {name} is not in these files: add an [[authority]]"
+            );
+            source.stop(Obstacle::Certificates, what);
+        }
+        let who = &source.remote.who;
+        let name = facts.names.iter().find(|name| *who != Who::Anybody && who.admits(name));
+        source.remote.who =
+            Who::Exactly(name.cloned().unwrap_or(Identity::Distinguished(facts.subject)));
+    }
+
+    fn revocation(&self, source: &mut Source) {
+        const FIX: &str = "keep crl_file of the [[authority]] up to date";
+        if let Some(option) = self.revocation_sources.first() {
+            source
+                .wider
+                .push(format!("{option}: no CRL is downloaded and OCSP is not used; {FIX}"));
+        }
+        if let Some(path) = self.certificates.unused_crls.first() {
+            let path = path.display();
+            source
+                .wider
+                .push(format!("{path}: this CRL belongs to no imported CA, so it revokes nothing"));
+        }
+        let is_trusted = |ca: &&Authority| {
+            source.authorities.is_empty() || source.authorities.contains(&ca.name)
+        };
+        let Some(Authority { name, .. }) =
+            self.certificates.authorities.iter().filter(is_trusted).find(|ca| ca.crl.is_none())
+        else {
+            return;
+        };
+        match &source.strict_revocation {
+            Some(option) => source.wider.push(format!("{option}: nothing is revoked until {name} has a crl_file")),
+            None => source.remark(format!(
+                "nothing is revoked until {name} has a crl_file; CRL and OCSP addresses in certificates are not used"
+            )),
+        }
+    }
+
+    /// Returns the pools that a connection names, as the one pool that it can have here.
+    fn pool(&self, list: &str) -> Pool {
+        let parts = || items(list).filter_map(|name| self.pools.get(name));
+        let mut seen = BTreeSet::new();
+        let dns = parts()
+            .flat_map(|it| &it.dns)
+            .chain(&self.daemon.dns)
+            .copied()
+            .filter(|it| seen.insert(*it));
+        Pool {
+            name: list.to_owned(),
+            addresses: parts().flat_map(|it| &it.addresses).cloned().collect(),
+            dns: dns.collect(),
+        }
+    }
+
+    /// Returns what these sections refer to.
+    pub(super) fn needed_by<'a>(&'a self, sections: &[&Section]) -> Needed<'a> {
+        let any = |is: &dyn Fn(&Section) -> bool| sections.iter().any(|section| is(section));
+        let Certificates { own, authorities, .. } = &self.certificates;
+        let pools: BTreeSet<&String> = sections.iter().filter_map(|it| it.pool.as_ref()).collect();
         Needed {
-            own: certificates
-                .own
+            own: own
                 .iter()
-                .filter(|own| any(&|source| source.own_certificate.as_ref() == Some(&own.name)))
+                .filter(|own| any(&|it| it.credential.as_ref() == Some(&own.name)))
                 .collect(),
-            authorities: certificates.authorities.iter().filter(believes).collect(),
-            pools: self
-                .pools
-                .iter()
-                .filter(|pool| any(&|source| source.pools.as_ref() == Some(&pool.name)))
-                .collect(),
-            users: if any(&|it| it.remote.way == Way::Passwords) { &self.users } else { &[] },
-            servers: if any(&|it| it.remote.way == Way::Relay) { &self.servers } else { &[] },
+            authorities: authorities.iter().filter(|ca| any(&|it| it.trusts(&ca.name))).collect(),
+            pools: pools.into_iter().map(|list| self.pool(list)).collect(),
+            users: if any(&|it| it.ways.1 == Way::Passwords) { &self.users } else { &[] },
+            servers: if any(&|it| it.ways.1 == Way::Relay) { &self.daemon.servers } else { &[] },
         }
-    }
-}
-
-impl User {
-    /// The users of a secret; `None` when it is nobody's, or no text.
-    pub(super) fn all_of(owners: &[Who], secret: &[u8]) -> Vec<Self> {
-        let Ok(password) = std::str::from_utf8(secret) else { return Vec::new() };
-        let names = owners.iter().filter_map(Who::exactly).filter_map(identity::written);
-        let user = |name: String| Self {
-            // A domain in front counts for nothing.
-            name: name.rsplit('\\').next().unwrap_or_default().to_owned(),
-            password: Zeroizing::new(password.to_owned()),
-        };
-        names.map(user).collect()
     }
 }

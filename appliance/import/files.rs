@@ -9,126 +9,200 @@ use zeroize::Zeroizing;
 
 /// Files within files, as deep as the other programs go.
 pub(super) const DEPTH_MAX: usize = 10;
-/// Files of one configuration; one for each connection is common, and a file that includes itself must end.
-const FILES_MAX: usize = 4_096;
-/// Octets of one file. The largest configurations are of some megabytes; a device has no end.
-const OCTETS_MAX: u64 = 64 << 20;
+/// The number of files that are read, and of `include` statements. One file for each connection is common.
+pub(super) const FILES_MAX: usize = 8_192;
+/// The size of one file. The largest configurations have a few megabytes.
+pub(super) const FILE_BYTES_MAX: u64 = 16 << 20;
+/// The size of all files together. A file that is included twice counts twice.
+const TOTAL_BYTES_MAX: u64 = 64 << 20;
+/// The number of options and sections in all files: 50 for each connection of the largest configuration.
+const STATEMENTS_MAX: usize = 200_000;
+/// The number of bytes in the name of an option or section.
+const NAME_BYTES_MAX: usize = 256;
+/// The number of directory entries that are looked at, in all.
+const ENTRIES_MAX: usize = 1 << 18;
 
-/// Reads files, and remembers which it could not read.
+/// A reader of files that remembers which ones it could not read.
 #[derive(Default)]
 pub(super) struct Files {
     read: usize,
+    includes: usize,
+    statements: usize,
+    entries: usize,
+    bytes: u64,
+    /// The first limit that was exceeded. Nothing is read after that.
+    exceeded: Option<ImportError>,
     /// What was left out, each with its reason.
     pub(super) left_out: Vec<String>,
 }
 
 impl Files {
-    /// The file that must be there.
+    /// Reads the file that the operator named, which may be a pipe.
     pub(super) fn first(&mut self, path: &Path) -> Result<Zeroizing<String>, ImportError> {
-        self.read(path).map_err(|source| ImportError::Unreadable { path: path.to_owned(), source })
+        let text = self.bytes(path).and_then(|bytes| decoded(&bytes));
+        self.within_limits()?;
+        text.map_err(|source| ImportError::Unreadable { path: path.to_owned(), source })
     }
 
-    /// What a certificate's or key's file holds, which may be no text.
-    pub(super) fn octets(&mut self, path: &Path) -> Option<Zeroizing<Vec<u8>>> {
-        let read = read(path).map(key::as_saved_elsewhere);
-        if let Err(error) = &read {
-            let said = format!("{}: {error}", path.display());
-            if !self.left_out.contains(&said) {
-                self.left_out.push(said);
+    /// Returns an error if a limit was exceeded, because the result would then lack an unknown part.
+    pub(super) fn within_limits(&mut self) -> Result<(), ImportError> {
+        self.exceeded.take().map_or(Ok(()), Err)
+    }
+
+    /// Counts an option, a section or a secret, and returns the limit that it exceeds.
+    pub(super) fn count_statement(&mut self, name: &str) -> Result<(), &'static str> {
+        self.statements = self.statements.saturating_add(1);
+        match () {
+            () if self.statements > STATEMENTS_MAX => {
+                Err("the files exceed the limit of 200000 options and sections")
             }
+            () if name.len() > NAME_BYTES_MAX => {
+                Err("this name is longer than the limit of 256 bytes")
+            }
+            () => Ok(()),
         }
-        read.ok()
     }
 
-    fn read(&mut self, path: &Path) -> io::Result<Zeroizing<String>> {
+    fn exceed(&mut self, path: &Path, limit: String) {
+        self.exceeded.get_or_insert_with(|| ImportError::TooLarge { path: path.to_owned(), limit });
+    }
+
+    fn bytes(&mut self, path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
+        let mut bytes = Zeroizing::new(Vec::new());
         self.read = self.read.saturating_add(1);
-        let octets = read(path)?;
-        text::decode(&octets).ok_or_else(|| {
-            io::Error::other("it is no text, or in a rare encoding: save it as UTF-8")
-        })
-    }
-
-    /// A file that may be missing.
-    pub(super) fn optional(&mut self, path: &Path) -> Option<Zeroizing<String>> {
-        match self.read(path) {
-            Ok(text) => Some(text),
-            Err(error) => {
-                self.left_out.push(format!("{}: {error}", path.display()));
-                None
-            }
+        let mut length = std::fs::metadata(path)?.len();
+        if self.exceeded.is_none() && length <= FILE_BYTES_MAX {
+            let mut file = File::open(path)?.take(FILE_BYTES_MAX.saturating_add(1));
+            length = u64::try_from(file.read_to_end(&mut bytes)?).unwrap_or(u64::MAX);
         }
+        self.bytes = self.bytes.saturating_add(length);
+        if length > FILE_BYTES_MAX {
+            self.exceed(path, format!("{} MiB in one file", FILE_BYTES_MAX >> 20));
+        } else if self.bytes > TOTAL_BYTES_MAX {
+            self.exceed(path, format!("{} MiB in all files together", TOTAL_BYTES_MAX >> 20));
+        } else if self.read > FILES_MAX {
+            self.exceed(path, format!("{FILES_MAX} files"));
+        }
+        if self.exceeded.is_some() { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
     }
 
-    /// What an include statement in the file `from` names, `depth` files deep.
+    /// Reads a file that the configuration refers to, or records why it cannot be read.
+    fn other<T>(
+        &mut self,
+        path: &Path,
+        convert: fn(Zeroizing<Vec<u8>>) -> io::Result<T>,
+    ) -> Option<T> {
+        // Opening a named pipe would wait for a writer.
+        let bytes = match std::fs::metadata(path) {
+            Ok(file) if !file.is_file() => Err(io::Error::other("it is not a regular file")),
+            _ => self.bytes(path),
+        };
+        bytes
+            .and_then(convert)
+            .map_err(|error| self.left_out.push(format!("{}: {error}", path.display())))
+            .ok()
+    }
+
+    /// Reads a certificate, CRL or key, which may be binary.
+    pub(super) fn octets(&mut self, path: &Path) -> Option<Zeroizing<Vec<u8>>> {
+        self.other(path, |bytes| Ok(key::as_saved_elsewhere(bytes)))
+    }
+
+    /// Reads a text file that may be missing.
+    pub(super) fn optional(&mut self, path: &Path) -> Option<Zeroizing<String>> {
+        self.other(path, |bytes| decoded(&bytes))
+    }
+
+    /// Reads the files that an include statement in the file `from` names, `depth` files deep.
     pub(super) fn included(
         &mut self,
         pattern: &str,
         from: &Path,
         depth: usize,
     ) -> Vec<(PathBuf, Zeroizing<String>)> {
-        let folder = from.parent().unwrap_or(Path::new("."));
-        let pattern = folder.join(pattern);
+        self.includes = self.includes.saturating_add(1);
+        if self.includes > FILES_MAX {
+            self.exceed(from, format!("{FILES_MAX} include statements"));
+        }
+        if self.exceeded.is_some() {
+            return Vec::new();
+        }
+        let is_absolute = pattern.starts_with('/');
+        let pattern = from.parent().unwrap_or(Path::new(".")).join(pattern);
         if depth >= DEPTH_MAX {
             self.left_out.push(format!("{}: files include each other", pattern.display()));
             return Vec::new();
         }
-        let mut texts = Vec::new();
-        for path in matching(&pattern) {
-            if self.read >= FILES_MAX {
-                self.left_out.push(format!("{}: more than {FILES_MAX} files", path.display()));
-                break;
-            }
-            texts.extend(self.optional(&path).map(|text| (path, text)));
+        let paths = self.matching(&pattern);
+        // The configuration may have been copied from the gateway without these files.
+        if paths.is_empty() && is_absolute {
+            self.left_out
+                .push(format!("include {}: no file on this machine matches", pattern.display()));
         }
-        texts
+        paths.into_iter().filter_map(|path| self.optional(&path).map(|text| (path, text))).collect()
     }
-}
 
-fn read(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
-    let mut octets = Zeroizing::new(Vec::new());
-    let length = File::open(path)?.take(OCTETS_MAX).read_to_end(&mut octets)?;
-    if u64::try_from(length).is_ok_and(|length| length >= OCTETS_MAX) {
-        return Err(io::Error::other("it is too long for a configuration"));
+    /// Returns the files of a directory in order, or none if there is no such directory.
+    pub(super) fn files_in(&mut self, folder: &Path) -> Vec<PathBuf> {
+        let mut files = self.entries(folder, "*");
+        files.retain(|path| path.is_file());
+        if files.len() > FILES_MAX {
+            self.exceed(folder, format!("{FILES_MAX} files"));
+            files.clear();
+        }
+        files
     }
-    Ok(octets)
-}
 
-/// The files of a folder, in order, and none if there is no such folder.
-pub(super) fn files_in(folder: &Path) -> Vec<PathBuf> {
-    let mut files = entries(folder, "*");
-    files.retain(|path| path.is_file());
-    files.truncate(FILES_MAX);
-    files
-}
+    /// Returns the files that `pattern` stands for in order, or the pattern itself if it has no wildcard.
+    fn matching(&mut self, pattern: &Path) -> Vec<PathBuf> {
+        let mut found = vec![PathBuf::new()];
+        for part in pattern.components() {
+            let wildcards = match part {
+                Component::Normal(name) => {
+                    name.to_str().filter(|name| name.contains(['*', '?', '[']))
+                }
+                _ => None,
+            };
+            match wildcards {
+                None => found.iter_mut().for_each(|path| path.push(part)),
+                Some(wildcards) => {
+                    found = found.iter().flat_map(|path| self.entries(path, wildcards)).collect()
+                }
+            }
+        }
+        found
+    }
 
-/// The files that `pattern` stands for, in order; itself if it has no wildcard.
-fn matching(pattern: &Path) -> Vec<PathBuf> {
-    let mut found = vec![PathBuf::new()];
-    for part in pattern.components() {
-        let wildcards = match part {
-            Component::Normal(name) => name.to_str().filter(|name| name.contains(['*', '?', '['])),
-            _ => None,
+    fn entries(&mut self, folder: &Path, pattern: &str) -> Vec<PathBuf> {
+        let place = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
+        let pattern: Vec<char> = pattern.chars().collect();
+        let mut names = Vec::new();
+        let entries = match std::fs::read_dir(place) {
+            Ok(entries) => entries,
+            Err(error) => {
+                let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+                self.left_out.extend(is_denied.then(|| format!("{}: {error}", place.display())));
+                return Vec::new();
+            }
         };
-        found = match wildcards {
-            None => found.into_iter().map(|path| path.join(part)).collect(),
-            Some(wildcards) => found.iter().flat_map(|path| entries(path, wildcards)).collect(),
-        };
-        found.truncate(FILES_MAX);
+        for entry in entries.flatten() {
+            self.entries = self.entries.saturating_add(1);
+            if self.entries > ENTRIES_MAX {
+                self.exceed(place, format!("{ENTRIES_MAX} directory entries"));
+                return Vec::new();
+            }
+            names.extend(entry.file_name().into_string());
+        }
+        names.retain(|name| !name.starts_with('.') || pattern.first() == Some(&'.'));
+        names.retain(|name| fits(&pattern, &name.chars().collect::<Vec<_>>()));
+        names.sort();
+        names.into_iter().map(|name| folder.join(name)).collect()
     }
-    found
 }
 
-fn entries(folder: &Path, pattern: &str) -> Vec<PathBuf> {
-    let place = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-    let Ok(entries) = std::fs::read_dir(place) else { return Vec::new() };
-    let pattern: Vec<char> = pattern.chars().collect();
-    let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let mut names: Vec<String> = names
-        .filter(|name| !name.starts_with('.') || pattern.first() == Some(&'.'))
-        .filter(|name| fits(&pattern, &name.chars().collect::<Vec<_>>()))
-        .collect();
-    names.sort();
-    names.into_iter().map(|name| folder.join(name)).collect()
+fn decoded(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
+    text::decode(bytes)
+        .ok_or_else(|| io::Error::other("it is not text, or has a rare encoding: save it as UTF-8"))
 }
 
 /// Whether a name fits a pattern of the shell's.

@@ -1,6 +1,6 @@
 //! Who a peer is, as strongSwan and libreswan write it, and as our configuration does.
 
-use super::text;
+use super::{ranges, text};
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::Identity;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -39,7 +39,9 @@ impl Who {
             }
             // The subject of a certificate, in either way to write it.
             _ if text.contains('=') => subject(text),
-            _ => untyped(text.strip_prefix('%').unwrap_or(text)),
+            // Such as `%any%`, which scripts write after a user's name and which matches nobody.
+            _ if text.starts_with('%') => Self::Unusable(WORDLESS),
+            _ => untyped(text),
         }
     }
 
@@ -53,6 +55,9 @@ impl Who {
         match self {
             Self::Anybody => true,
             Self::Exactly(one) => one == identity,
+            Self::Like(pattern) if ranges::range(pattern).is_some() => ranges::range(pattern)
+                .zip(address_of(identity))
+                .is_some_and(|(range, it)| range.contains(it)),
             Self::Like(pattern) => pattern.strip_prefix('*').is_some_and(|ending| {
                 let name = identity.to_string().to_ascii_lowercase();
                 name.ends_with(&ending.to_ascii_lowercase())
@@ -64,18 +69,31 @@ impl Who {
 
 /// The whole subject of a certificate: `C=CH, CN=moon` or `/C=CH/CN=moon`.
 fn subject(text: &str) -> Who {
-    if text.contains('*') {
+    let parts = text.strip_prefix('/').map(|text| text.split('/').collect::<Vec<_>>().join(", "));
+    let text = parts.as_deref().unwrap_or(text);
+    if text
+        .split(',')
+        .any(|part| part.split_once('=').is_some_and(|(_, value)| value.trim() == "*"))
+    {
         return Who::Like(text.to_owned());
     }
-    let parts = text.strip_prefix('/').map(|text| text.split('/').collect::<Vec<_>>().join(", "));
-    let name = parts.as_deref().unwrap_or(text).parse().map(Identity::Distinguished);
+    let name = text.parse().map(Identity::Distinguished);
     name.map_or(Who::Unusable(WORDLESS), exactly)
+}
+
+/// Returns whether `remote_id` understands a pattern: `*` before a suffix, or as a value in a subject.
+pub(super) fn is_supported(pattern: &str) -> bool {
+    pattern.strip_prefix('*').is_some_and(|suffix| !suffix.contains('*'))
+        || matches!(pattern.parse(), Ok(Identity::Distinguished(_)))
 }
 
 /// An identity whose kind stands before it; `None` if that is no kind.
 fn typed(kind: &str, name: &str) -> Option<Who> {
     let kind = match kind {
         "ipv4" | "ipv6" | "keyid" | "asn1dn" | "asn1gn" => kind,
+        "ipv4net" | "ipv6net" | "ipv4range" | "ipv6range" => {
+            return Some(Who::Like(name.to_owned()));
+        }
         "fqdn" | "dns" => "fqdn",
         "email" | "rfc822" | "userfqdn" => "email",
         _ => return None,
@@ -93,6 +111,8 @@ fn typed(kind: &str, name: &str) -> Option<Who> {
         ("fqdn", Some(text)) => exactly(Identity::Fqdn(text)),
         ("email", Some(text)) => exactly(Identity::Email(text)),
         ("keyid", _) => exactly(Identity::KeyId(octets)),
+        ("ipv4" | "ipv6", Some(text)) if text.parse::<IpAddr>().is_ok() => untyped(&text),
+        ("asn1dn", Some(text)) if text.contains('=') => subject(&text),
         ("ipv4", _) => <[u8; 4]>::try_from(octets)
             .map_or(Who::Unusable(WORDLESS), |octets| exactly(Identity::Ipv4(octets.into()))),
         ("ipv6", _) => <[u8; 16]>::try_from(octets)
@@ -118,15 +138,16 @@ fn untyped(text: &str) -> Who {
         if let Some(id) = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
             return exactly(Identity::KeyId(id.as_bytes().to_vec()));
         }
+        if name.contains('*') {
+            return Who::Like(name.trim_start_matches('@').to_owned());
+        }
         return exactly(match name.strip_prefix('@') {
             Some(address) => Identity::Email(address.to_owned()),
             None => Identity::Fqdn(name.to_owned()),
         });
     }
     // Networks are patterns as well.
-    let is_network =
-        own.split_once('/').is_some_and(|(address, _)| address.parse::<IpAddr>().is_ok());
-    if own.contains('*') || is_network {
+    if own.contains('*') || ranges::range(&own).is_some() {
         return Who::Like(own);
     }
     exactly(match own {
@@ -195,7 +216,7 @@ mod tests {
             ("@#726f6164", "keyid:road"),
             ("@[road]", "keyid:road"),
             ("dns:keyid:x", "@keyid:x"),
-            (" %moon.example.org ", "moon.example.org"),
+            (" moon.example.org ", "moon.example.org"),
             ("\u{201c}moon.example.org\u{201d}", "moon.example.org"),
             ("C=CH, O=Example, CN=moon", "C=CH, O=Example, CN=moon"),
             ("/C=CH/O=Example/CN=moon", "C=CH, O=Example, CN=moon"),

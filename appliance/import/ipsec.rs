@@ -1,38 +1,19 @@
-//! What the sections of an `ipsec.conf` mean, of strongSwan and of libreswan.
+//! The meaning of the sections of an `ipsec.conf`, for strongSwan and for libreswan.
 
-use super::estate::Pool;
+use super::estate::{Estate, Pool};
+use super::files::Files;
 use super::identity::{self, Who};
+use super::options::{self, Place, Setting};
 use super::proposals::{self, Esn, Protocol};
-use super::ranges::Selector;
-use super::sections::{Settings, turned};
+use super::ranges::{self, Selector};
+use super::sections::{Resolved, Settings};
+use super::sides::{Dialect, Gateway, LEFT, Sides};
 use super::source::{
-    LIVENESS_S_MAX, Limits, NO_NETWORK, Obstacle, Source, Way, is_name, is_off, is_on, items,
-    seconds,
+    DROP_POLICY, End, IKEV1_TOO, Limits, NO_NETWORK, Obstacle, Source, Way, is_name, is_off, is_on,
+    items,
 };
-use super::swanctl::{INTERFACES, MARKS};
 use holdfast_ike::Start;
-use std::collections::BTreeMap;
 use std::net::IpAddr;
-
-const SCRIPTS: &str = "no script is run";
-
-/// Keys of which more is to be said where they are on. All others are read below, or make no difference to a
-/// gateway that waits for peers with a key.
-const REMARKS: &[(&str, &str)] = &[
-    ("compress", "nothing is compressed"),
-    ("inactivity", "an idle Child SA stays"),
-    ("tfc", "packets are not padded"),
-    ("ikedscp", "packets of IKE are not marked"),
-    ("mark", MARKS),
-    ("mark-in", MARKS),
-    ("mark-out", MARKS),
-    ("vti-interface", INTERFACES),
-    ("ipsec-interface", INTERFACES),
-    ("forceencaps", "ESP goes in UDP only where there is a NAT"),
-    ("leftupdown", SCRIPTS),
-    ("leftfirewall", SCRIPTS),
-    ("dscp", "see [tunnel], which is for all connections"),
-];
 
 const LIMITS: Limits = Limits {
     time: &["lifetime", "keylife", "salifetime", "ipsec-lifetime"],
@@ -41,271 +22,441 @@ const LIMITS: Limits = Limits {
     window: &["replay-window"],
 };
 
-/// How libreswan's words for addresses begin that a peer has behind its NAT.
+/// The beginnings of libreswan's keywords for addresses that a peer has behind its NAT.
 const VIRTUAL: &[&str] = &["vhost:", "vnet:", "%no", "%priv", "%all", "%v4:", "%v6:"];
 
-/// Characters of a public key that tell it from others.
+/// The number of characters of a public key that a comment shows.
 const KEY_SHOWN: usize = 16;
 
-/// Values of `auto` with which the other programs have the connection at all.
+/// The values of `auto` with which a section is loaded.
 const LOADED: &[&str] = &["add", "route", "start", "up", "ondemand", "keep"];
 
-/// The connections that are loaded, and the names of those that are not; `pools` gets the addresses that they give.
-pub(super) fn read(
-    connections: Vec<(&str, Settings)>,
-    pools: &mut Vec<Pool>,
-) -> (Vec<Source>, Vec<String>) {
-    let is_loaded = |settings: &Settings| {
-        settings.get("auto").is_some_and(|auto| LOADED.contains(&auto.as_str()))
-    };
-    let (loaded, others): (Vec<_>, Vec<_>) =
-        connections.into_iter().partition(|(_, settings)| is_loaded(settings));
-    let own = own_address(&loaded);
-    let sources = loaded.into_iter().map(|(name, settings)| {
-        let settings = match is_right_local(&settings, own.as_deref()) {
-            true => settings.into_iter().map(|(key, value)| (turned(&key), value)).collect(),
-            false => settings,
-        };
-        connection(name, &settings, pools)
-    });
-    (sources.collect(), others.into_iter().map(|(name, _)| name.to_owned()).collect())
+/// Returns whether the program loads a `conn` or `ca` section.
+pub(super) fn is_loaded(settings: &Settings) -> bool {
+    settings.get("auto").is_some_and(|auto| LOADED.contains(&auto.as_str()))
 }
 
-/// The one address that every connection has at either end.
-fn own_address(connections: &[(&str, Settings)]) -> Option<String> {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for (_, settings) in connections {
-        for side in ["left", "right"] {
-            let address = settings.get(side).filter(|address| !address.starts_with('%'));
-            if let Some(address) = address {
-                let count = counts.entry(address).or_default();
-                *count = count.saturating_add(1);
+/// Reads `config setup` into `all`, which stands for every connection.
+pub(super) fn setup(settings: &Settings, dialect: Dialect, all: &mut Source, estate: &mut Estate) {
+    for (key, value) in settings {
+        let label = format!("config setup: {key}");
+        Setting { label: &label, ..Setting::new(Place::Setup, key, value) }.report(all);
+        let line = format!("{key} = {value}");
+        match key.as_str() {
+            "strictcrlpolicy" | "crl-strict" if !is_off(value) => {
+                all.strict_revocation = Some(line)
+            }
+            "ocsp-enable" | "ocsp-strict" if is_on(value) => estate.revocation_sources.push(line),
+            "crlcheckinterval" if dialect == Dialect::Libreswan && !is_off(value) => {
+                estate.revocation_sources.push(line);
+            }
+            "uniqueids" if value == "keep" => all.keep_is_replace("uniqueids"),
+            // With `no`, strongSwan still honours INITIAL_CONTACT, as Holdfast does by default.
+            "uniqueids" => {
+                all.options.is_never_unique =
+                    value == "never" || (dialect == Dialect::Libreswan && is_off(value));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Reads the `ca` sections, and returns the files of their certificates.
+pub(super) fn authorities(
+    sections: &[Resolved],
+    all: &mut Source,
+    estate: &mut Estate,
+) -> Vec<String> {
+    let loaded = || sections.iter().filter(|it| is_loaded(&it.settings));
+    for Resolved { name, settings, .. } in loaded() {
+        for (key, value) in settings {
+            let label = format!("ca {name}: {key}");
+            Setting { label: &label, ..Setting::new(Place::Ca, key, value) }.report(all);
+            if key.starts_with("crluri") || key.starts_with("ocspuri") {
+                estate.revocation_sources.push(format!("{label} = {value}"));
             }
         }
     }
-    let mut everywhere = counts.into_iter().filter(|(_, count)| *count == connections.len());
-    let only = everywhere.next().filter(|_| connections.len() > 1)?;
-    everywhere.next().is_none().then(|| only.0.to_owned())
+    loaded().filter_map(|it| it.settings.get("cacert").cloned()).collect()
 }
 
-/// Left is local, as everybody has it, unless the connection says otherwise.
-fn is_right_local(settings: &Settings, own: Option<&str>) -> bool {
-    let end = |side: &str| settings.get(side).map_or("%any", String::as_str);
-    let (left, right) = (end("left"), end("right"));
-    let is_anybody = matches!(left, "%any" | "%any4" | "%any6" | "0.0.0.0" | "::" | "%group");
-    right == "%defaultroute"
-        || (is_anybody && !right.starts_with('%') && settings.contains_key("left"))
-        || (own.is_some() && own == Some(right) && own != Some(left))
+/// The context in which the connections of one file are read.
+pub(super) struct Reader<'a> {
+    pub(super) dialect: Dialect,
+    /// The values of `--local`.
+    pub(super) local: &'a [String],
+    pub(super) listen: Option<&'a str>,
+    pub(super) estate: &'a mut Estate,
+    pub(super) files: &'a mut Files,
+    /// The stand-in for every connection.
+    pub(super) all: &'a mut Source,
 }
 
-/// Libreswan's lists of algorithms are complete, strongSwan's have defaults behind them.
-fn is_libreswan(settings: &Settings) -> bool {
-    let keys = ["ikev2", "phase2alg", "pfs", "phase2", "leftrsasigkey", "salifetime"];
-    let lists = ["ike", "esp"].iter().filter_map(|key| settings.get(*key));
-    keys.iter().any(|key| settings.contains_key(*key))
-        || lists.into_iter().any(|list| list.contains([';', '+']) || list.contains("aes_"))
-}
-
-fn connection(name: &str, settings: &Settings, pools: &mut Vec<Pool>) -> Source {
-    let mut source = Source::new(name);
-    let get = |key: &str| settings.get(key).map(String::as_str);
-    for (key, said) in REMARKS {
-        if get(key).is_some_and(|value| !is_off(value)) {
-            source.remark(format!("{key}: {said}"));
+impl Reader<'_> {
+    /// Returns the connections that the program loads.
+    pub(super) fn connections(self, sections: &[Resolved]) -> Vec<Source> {
+        let Self { dialect, local, listen, estate, files, all } = self;
+        let (loaded, others): (Vec<_>, Vec<_>) =
+            sections.iter().partition(|it| is_loaded(&it.settings));
+        for Resolved { name, settings, .. } in others {
+            let auto = settings.get("auto").map_or("ignore by default", String::as_str);
+            files.left_out.push(format!("{name}: its auto is {auto}, so it is not loaded"));
         }
-    }
-    source.options.start = match get("auto") {
-        Some("start" | "up" | "keep") => Start::Now,
-        Some("route" | "ondemand") => Start::OnTraffic,
-        _ => Start::Never,
-    };
-    kind(&mut source, settings);
-    for (side, is_local) in [("left", true), ("right", false)] {
-        end(&mut source, settings, side, is_local);
-    }
-    addresses_given(&mut source, settings, pools);
-    algorithms(&mut source, settings);
-    lifetimes(&mut source, settings);
-    // Each pair of these is a connection of its own there.
-    source.options.per_subnet_pair = get("leftsubnets").or(get("rightsubnets")).is_some();
-    source.find_peer("auto");
-    source
-}
-
-/// What stands in the way whatever the ends are.
-fn kind(source: &mut Source, settings: &Settings) {
-    let get = |key: &str| settings.get(key).map(String::as_str);
-    for (key, values) in [("keyexchange", &["ikev1"][..]), ("ikev2", &["no", "never"])] {
-        if let Some(value) = get(key).filter(|value| values.contains(value)) {
-            source.stop(Obstacle::Ikev1, format!("{key} = {value}"));
-        }
-    }
-    match get("type").unwrap_or("tunnel") {
-        "tunnel" => {}
-        "transport" => source.options.transport = true,
-        other => source.stop(Obstacle::Kind, format!("type = {other}")),
-    }
-    for (key, value) in
-        [("ah", None), ("phase2", Some("ah")), ("policy-label", None), ("sha2-truncbug", None)]
-    {
-        let found =
-            get(key).filter(|found| !is_off(found) && value.is_none_or(|value| value == *found));
-        if let Some(found) = found {
-            source.stop(Obstacle::Kind, format!("{key} = {found}"));
-        }
-    }
-    if let Some(value) = get("ppk").filter(|value| *value == "insist") {
-        source.stop(Obstacle::Kind, format!("ppk = {value}"));
-    }
-}
-
-fn end(source: &mut Source, settings: &Settings, side: &str, is_local: bool) {
-    let get = |key: &str| settings.get(&format!("{side}{key}")).map(String::as_str);
-    let way = authentication(source, settings, side);
-    let certificates = certificates(source, settings, side, is_local);
-    let address = get("").and_then(|address| source.address(side, address));
-    let is_login = matches!(way, Way::Passwords | Way::Relay);
-    let id = settings.get("eap_identity").filter(|_| is_login).map(String::as_str).or(get("id"));
-    let who = match (id, address) {
-        (Some(id), _) => Who::of(id),
-        (None, _) if way != Way::Key => Who::Anybody,
-        (None, Some(address)) => Who::Exactly(identity::of_address(address)),
-        // strongSwan's peer says the name itself, libreswan's the address behind it.
-        (None, None) => get("")
-            .filter(|name| is_name(name) && !is_libreswan(settings))
-            .map_or(Who::Anybody, Who::of),
-    };
-    let narrow = get("protoport").filter(|port| !matches!(*port, "0/0" | "%any/%any" | "%any"));
-    if let Some(port) = narrow {
-        source.wider.push(format!("{side}protoport = {port}: every protocol and port"));
-    }
-    let mut selectors = Vec::new();
-    for key in ["subnet", "subnets", "subnetwithin"] {
-        let list = get(key).unwrap_or_default();
-        for item in list.split([',', ' ', '{', '}']).filter(|item| !item.is_empty()) {
-            let is_virtual = VIRTUAL.iter().any(|word| item.starts_with(word));
-            match if is_virtual { Some(Selector::OF_END) } else { Selector::of(item) } {
-                Some(selector) => selectors.push(selector),
-                None => source.stop(Obstacle::Kind, format!("{side}{key} = {item}: {NO_NETWORK}")),
+        let gateway = Gateway::new(
+            dialect,
+            local,
+            listen,
+            &Vec::from_iter(loaded.iter().map(|it| &it.settings)),
+        );
+        let read = |Resolved { name, settings, missing }: &Resolved| {
+            let mut source = Source::new(name);
+            let (sides, guess) = match estate.daemon.is_left_always_local {
+                true => (LEFT, None),
+                false => {
+                    gateway.sides(settings, &mut |name| estate.certificates.has_key(name, files))
+                }
+            };
+            source.is_side_guessed = guess.is_some();
+            source.remarks.extend(guess);
+            for name in missing {
+                source.stop(
+                    Obstacle::Kind,
+                    format!("also = {name}: that section is missing, or nested too deeply"),
+                );
             }
-            if selectors.last().is_some_and(|selector| selector.is_narrow) {
-                source.wider.push(format!("{side}{key} = {item}: every protocol and port"));
+            let conn = Conn { settings, dialect, sides };
+            if let Some(kind @ ("drop" | "reject")) = conn.get("type") {
+                all.wider.push(format!("conn {name}: type = {kind}: {DROP_POLICY}"));
             }
-        }
-    }
-    if selectors.is_empty() {
-        selectors.push(Selector::OF_END);
-    }
-    let end = if is_local { &mut source.local } else { &mut source.remote };
-    (end.who, end.selectors) = (who, selectors);
-    (end.way, end.certificates) = (way, certificates);
-    end.addresses = address.into_iter().collect();
-}
-
-fn authentication(source: &mut Source, settings: &Settings, side: &str) -> Way {
-    let (own, second) = (format!("{side}auth"), format!("{side}auth2"));
-    let way = if let Some(method) = settings.get(&own) {
-        source.authenticate(&own, method)
-    } else {
-        let methods = settings.get("authby").map_or("pubkey", String::as_str);
-        // Either of several will do.
-        let has_key =
-            methods.split(['|', ',']).any(|method| matches!(method.trim(), "secret" | "psk"));
-        source.authenticate("authby", if has_key { "psk" } else { methods })
-    };
-    if let Some(method) = settings.get(&second) {
-        source.stop(Obstacle::Kind, format!("{second} = {method}: a second round to prove it"));
-    }
-    for key in ["xauthclient", "xauthserver"] {
-        let key = format!("{side}{key}");
-        if settings.get(&key).is_some_and(|value| is_on(value)) {
-            source.stop(Obstacle::Eap, format!("{key} = yes"));
-        }
-    }
-    way
-}
-
-/// The certificates that an end names: ours, or those of authorities.
-fn certificates(source: &mut Source, settings: &Settings, side: &str, is_own: bool) -> Vec<String> {
-    let get = |key: &str| settings.get(&format!("{side}{key}")).map(String::as_str);
-    for key in ["rsasigkey", "sigkey"] {
-        if let Some(value) = get(key).filter(|value| !value.starts_with('%')) {
-            let value: String = value.chars().take(KEY_SHOWN).collect();
-            source.stop(Obstacle::Certificates, format!("{side}{key} = {value}"));
-        }
-    }
-    if is_own {
-        return get("cert").into_iter().flat_map(items).map(str::to_owned).collect();
-    }
-    for key in ["groups", "cert", "certpolicy"] {
-        if let Some(value) = get(key) {
+            conn.read(&mut source, estate);
             source
-                .wider
-                .push(format!("{side}{key} = {value}: any certificate of that name will do"));
-        }
-    }
-    get("ca").filter(|value| !value.starts_with('%')).map(str::to_owned).into_iter().collect()
-}
-
-/// Addresses that one end gives to the other: `pools` gets ours, each under its own text as its name.
-fn addresses_given(source: &mut Source, settings: &Settings, pools: &mut Vec<Pool>) {
-    for key in ["leftsourceip", "leftaddresspool", "leftmodecfgclient", "rightmodecfgserver"] {
-        let Some(value) = settings.get(key).filter(|value| !is_off(value)) else { continue };
-        // To libreswan it is the address that the host itself speaks from.
-        let is_own = key.ends_with("sourceip") && value.parse::<IpAddr>().is_ok();
-        if !(is_own && is_libreswan(settings)) {
-            source.stop(Obstacle::VirtualAddresses, format!("{key} = {value}"));
-        }
-    }
-    let given = ["rightaddresspool", "rightsourceip"];
-    let Some((key, list)) = given.iter().find_map(|key| Some((*key, settings.get(*key)?))) else {
-        return;
-    };
-    if is_libreswan(settings) && key == "rightsourceip" {
-        return;
-    }
-    let dns = ["rightdns", "modecfgdns", "modecfgdns1"].iter().find_map(|key| settings.get(*key));
-    let dns = dns.into_iter().flat_map(|list| list.split([',', ' ']));
-    let dns: Vec<IpAddr> = dns.filter_map(|address| address.parse().ok()).collect();
-    for item in items(list) {
-        if !item.starts_with(|c: char| c.is_ascii_hexdigit() || c == ':') {
-            source.stop(Obstacle::VirtualAddresses, format!("{key} = {item}"));
-        } else if !pools.iter().any(|pool| pool.name == item) {
-            let addresses = vec![item.to_owned()];
-            pools.push(Pool { name: item.to_owned(), addresses, dns: dns.clone() });
-        }
-    }
-    source.pools = Some(items(list).collect::<Vec<_>>().join(", "));
-}
-
-fn algorithms(source: &mut Source, settings: &Settings) {
-    let adds_defaults = !is_libreswan(settings);
-    if let Some(list) = settings.get("ike") {
-        let proposals = proposals::read(list, Protocol::Ike, adds_defaults);
-        source.propose("ike", list, &proposals);
-        source.options.ike = proposals.taken;
-    }
-    for key in ["esp", "phase2alg"] {
-        if let Some(list) = settings.get(key) {
-            let proposals = proposals::read(list, Protocol::Esp, adds_defaults);
-            source.propose(key, list, &proposals);
-            (source.options.esp, source.options.esn) = (proposals.taken, proposals.esn);
-        }
-    }
-    match settings.get("esn").map(String::as_str) {
-        Some("yes") => source.options.esn = Some(Esn::Require),
-        Some("no") => source.options.esn = Some(Esn::Never),
-        _ => {}
+        };
+        loaded.into_iter().map(read).collect()
     }
 }
 
-fn lifetimes(source: &mut Source, settings: &Settings) {
-    let get = |key: &str| settings.get(key).map(String::as_str);
-    source.options.ike_lifetime_s = source.lifetime(&get, &["ikelifetime"]);
-    let mut options = std::mem::take(&mut source.options);
-    source.limit_child(&get, &LIMITS, &mut options);
-    let is_watched = get("dpdaction").is_some_and(|action| !is_off(action));
-    let delay = get("dpddelay").filter(|_| is_watched || is_libreswan(settings)).and_then(seconds);
-    options.liveness_s = delay.map(|delay| delay.min(LIVENESS_S_MAX));
-    source.options = options;
+/// One `conn` section with everything that it inherits.
+struct Conn<'a> {
+    settings: &'a Settings,
+    dialect: Dialect,
+    sides: Sides,
+}
+
+impl Conn<'_> {
+    /// Returns the value of an option that the program knows.
+    fn get(&self, key: &str) -> Option<&str> {
+        let (place, name) = options::of_conn(key);
+        self.settings.get(key).map(String::as_str).filter(|_| !self.dialect.lacks(place, name))
+    }
+
+    fn of(&self, side: &str, name: &str) -> Option<&str> {
+        self.get(&format!("{side}{name}"))
+    }
+
+    fn is_libreswan(&self) -> bool {
+        self.dialect == Dialect::Libreswan
+    }
+
+    fn read(&self, source: &mut Source, estate: &mut Estate) {
+        for (key, value) in self.settings {
+            let (place, name) = options::of_conn(key);
+            if self.dialect.lacks(place, name) {
+                let (own, other) = (self.dialect.name(), self.dialect.other().name());
+                source.remark(format!(
+                    "{key}: not imported, because it is an option of {other} and not of {own}"
+                ));
+            } else {
+                let is_local = key.starts_with(self.sides.local);
+                Setting { place, name, label: key, value, is_local }.report(source);
+            }
+        }
+        source.dialect = Some(self.dialect);
+        source.options.start = match self.get("auto") {
+            Some("start" | "up" | "keep") => Start::Now,
+            Some("route" | "ondemand") => Start::OnTraffic,
+            _ => Start::Never,
+        };
+        self.kind(source);
+        source.local = self.end(source, self.sides.local);
+        source.remote = self.end(source, self.sides.remote);
+        self.pools(source, estate);
+        self.algorithms(source);
+        self.lifetimes(source);
+        // Libreswan makes a connection of each pair.
+        source.options.per_subnet_pair =
+            self.get("leftsubnets").or(self.get("rightsubnets")).is_some();
+        source.find_peer("auto");
+    }
+
+    fn kind(&self, source: &mut Source) {
+        for (key, values) in [("keyexchange", &["ikev1"][..]), ("ikev2", &["no", "never"])] {
+            if let Some(value) = self.get(key).filter(|value| values.contains(value)) {
+                source.stop(Obstacle::Ikev1, format!("{key} = {value}"));
+            }
+        }
+        let has_both = match self.dialect {
+            Dialect::StrongSwan => matches!(self.get("keyexchange"), None | Some("ike")),
+            // Before release 3.28 the default was IKEv1.
+            Dialect::Libreswan => {
+                self.get("keyexchange").is_none_or(|it| it == "ike")
+                    && matches!(self.get("ikev2"), None | Some("permit" | "propose"))
+            }
+        };
+        if has_both {
+            source.remark(IKEV1_TOO);
+        }
+        match self.get("type").unwrap_or("tunnel") {
+            "tunnel" => {}
+            "transport" => source.options.transport = true,
+            other => source.stop(Obstacle::Kind, format!("type = {other}")),
+        }
+    }
+
+    fn end(&self, source: &mut Source, side: &str) -> End {
+        let is_local = side == self.sides.local;
+        let mut end = End::new(self.authentication(source, side));
+        let hosts = self.of(side, "").unwrap_or("%any");
+        // To strongSwan, `%` before a host means that peers may come from other addresses too.
+        let loose = hosts.strip_prefix('%').filter(|_| !self.is_libreswan());
+        let loose = loose.filter(|host| !host.starts_with("any") && *host != "defaultroute");
+        let is_open = loose.is_some() || self.of(side, "allowany").is_some_and(is_on);
+        let hosts = loose.unwrap_or(hosts);
+        end.addresses = source.addresses(side, hosts, !is_local && !is_open);
+        self.certificates(source, side, &mut end);
+
+        let named = self
+            .of(side, "id")
+            .filter(|id| *id != "%none")
+            .map(|id| self.identity(source, side, id, end.way));
+        end.is_named = named.is_some();
+        end.who = if !is_local && end.way.is_eap() {
+            let user = self
+                .get("eap-identity")
+                .map(|it| if it == "%identity" { Who::Anybody } else { Who::of(it) });
+            source.user((&format!("{side}id"), self.of(side, "id")), named, user)
+        } else {
+            named.unwrap_or_else(|| self.identity_of_host(hosts))
+        };
+        end.selectors = self.selectors(source, side);
+        end
+    }
+
+    fn identity(&self, source: &mut Source, side: &str, id: &str, way: Way) -> Who {
+        if id == "%fromcert" && way.has_certificate() {
+            return Who::Anybody;
+        }
+        if self.is_libreswan() && is_name(id) && !id.contains(['@', '=']) {
+            source.remark(format!(
+                "{side}id = {id}: imported as a name; libreswan may have used the address of that name instead"
+            ));
+        }
+        // A `%` before an identity only keeps strongSwan from sending it as IDr.
+        let is_keyword = id.starts_with("%any") || id == "%fromcert" || self.is_libreswan();
+        Who::of(id.strip_prefix('%').filter(|_| !is_keyword).unwrap_or(id))
+    }
+
+    /// Returns the identity of an end without `leftid` or `rightid`, which is the value of `left` or `right`.
+    fn identity_of_host(&self, hosts: &str) -> Who {
+        match hosts.parse::<IpAddr>() {
+            Ok(address) if !address.is_unspecified() => Who::Exactly(identity::of_address(address)),
+            // Libreswan uses the address of a name, which is not known here.
+            _ if hosts.starts_with('%') || self.is_libreswan() => Who::Anybody,
+            _ if hosts.contains(',') => {
+                Who::Unusable("an end with several addresses needs leftid or rightid")
+            }
+            _ => Who::of(hosts),
+        }
+    }
+
+    fn selectors(&self, source: &mut Source, side: &str) -> Vec<Selector> {
+        let port = self.of(side, "protoport").filter(|port| ranges::is_narrow(port));
+        match port {
+            Some(port) if port.ends_with("/1701") || port.ends_with("/l2tp") => {
+                source.stop(
+                    Obstacle::Kind,
+                    format!("{side}protoport = {port}: L2TP is not supported"),
+                );
+            }
+            Some(port) => {
+                source.wider.push(format!("{side}protoport = {port}: every protocol and port"))
+            }
+            None => {}
+        }
+        let mut selectors = Vec::new();
+        for key in ["subnet", "subnets", "subnetwithin"] {
+            let list = self.of(side, key).unwrap_or_default();
+            for item in list.split([',', ' ', '{', '}']).filter(|item| !item.is_empty()) {
+                let is_virtual = VIRTUAL.iter().any(|word| item.starts_with(word));
+                let Some(selector) =
+                    is_virtual.then_some(Selector::OF_END).or_else(|| Selector::of(item))
+                else {
+                    source.stop(Obstacle::Kind, format!("{side}{key} = {item}: {NO_NETWORK}"));
+                    continue;
+                };
+                if is_virtual {
+                    source.remark(format!(
+                        "{side}{key}: add the addresses of peers behind a NAT to remote_ts"
+                    ));
+                }
+                if selector.is_narrow {
+                    source.wider.push(format!("{side}{key} = {item}: every protocol and port"));
+                }
+                selectors.push(selector);
+            }
+        }
+        if selectors.is_empty() {
+            selectors.push(Selector::OF_END);
+        }
+        selectors
+    }
+
+    fn authentication(&self, source: &mut Source, side: &str) -> Way {
+        let is_peer = side == self.sides.remote;
+        if let Some(method) = self.of(side, "auth2") {
+            source.stop(
+                Obstacle::Kind,
+                format!("{side}auth2 = {method}: a second authentication round"),
+            );
+        }
+        if self.of(side, "autheap") == Some("tls") {
+            return Way::EapTls;
+        }
+        if let Some(method) = self.of(side, "auth") {
+            return source.authenticate(&format!("{side}auth"), method, is_peer);
+        }
+        let Some(methods) = self.get("authby") else { return Way::Certificate };
+        if !self.is_libreswan() && self.get("leftauth").or(self.get("rightauth")).is_some() {
+            source.remark(format!(
+                "authby: strongSwan ignores it beside leftauth or rightauth, so {side} uses a certificate"
+            ));
+            return Way::Certificate;
+        }
+        let mut each = methods.split(['|', ',']).map(str::trim);
+        if each.clone().count() > 1 && each.any(|method| method == "secret") {
+            source.remark(format!("authby = {methods}: only the pre-shared key is imported"));
+            return Way::Key;
+        }
+        // To strongSwan these words all mean any kind of public key.
+        let is_any =
+            !self.is_libreswan() && matches!(methods, "rsa" | "rsasig" | "ecdsa" | "ecdsasig");
+        source.authenticate("authby", if is_any { "pubkey" } else { methods }, is_peer)
+    }
+
+    fn certificates(&self, source: &mut Source, side: &str, end: &mut End) {
+        for key in ["rsasigkey", "rsasigkey2", "sigkey", "ecdsakey", "eddsakey", "pubkey", "ckaid"]
+        {
+            let is_used =
+                |value: &&str| *value != "%cert" && *value != "%none" && end.way.has_certificate();
+            if let Some(value) = self.of(side, key).filter(is_used) {
+                let value: String = value.chars().take(KEY_SHOWN).collect();
+                source.stop(Obstacle::Certificates, format!("{side}{key} = {value}"));
+            }
+        }
+        end.certificates =
+            self.of(side, "cert").into_iter().flat_map(items).map(str::to_owned).collect();
+        let ca = match self.of(side, "ca") {
+            Some("%same") => {
+                self.of(self.sides.local, "ca").filter(|ca| *ca != "%same").or_else(|| {
+                    end.has_our_issuer = self.is_libreswan();
+                    None
+                })
+            }
+            ca => ca.filter(|ca| *ca != "%any"),
+        };
+        end.authorities.extend(ca.map(str::to_owned));
+    }
+
+    /// Reads the addresses that the gateway gives to its peers. Each pool is named by its own text.
+    fn pools(&self, source: &mut Source, estate: &mut Estate) {
+        let Sides { local, remote } = self.sides;
+        // To libreswan, `sourceip` is only the address from which the host itself sends.
+        let pool = if self.is_libreswan() { "addresspool" } else { "sourceip" };
+        let list = self.of(remote, pool);
+        for (side, name) in [(local, pool), (local, "modecfgclient"), (remote, "modecfgserver")] {
+            // strongSwan does not ask for an address if it gives one.
+            if let Some(value) =
+                self.of(side, name).filter(|value| !is_off(value) && list.is_none())
+            {
+                source.stop(Obstacle::VirtualAddresses, format!("{side}{name} = {value}"));
+            }
+        }
+        let Some(list) = list else { return };
+        let lists = [
+            self.of(remote, "dns"),
+            self.get("modecfgdns"),
+            self.get("modecfgdns1"),
+            self.get("modecfgdns2"),
+        ];
+        let mut dns: Vec<IpAddr> = Vec::new();
+        for item in lists
+            .into_iter()
+            .flatten()
+            .flat_map(|list| list.split([',', ' ']))
+            .filter(|it| !it.is_empty())
+        {
+            match item.parse() {
+                Ok(address) => dns.push(address),
+                Err(_) => source
+                    .remark(format!("DNS server {item}: left out, because it is not an address")),
+            }
+        }
+        for item in items(list) {
+            let Some(addresses) = ranges::pool(item) else {
+                source.stop(Obstacle::VirtualAddresses, format!("{remote}{pool} = {item}"));
+                continue;
+            };
+            let new =
+                || Pool { name: item.to_owned(), addresses: vec![addresses], dns: dns.clone() };
+            if estate.pools.entry(item.to_owned()).or_insert_with(new).dns != dns {
+                source.remark(format!(
+                    "pool {item}: it has the DNS servers of the first connection that uses it"
+                ));
+            }
+        }
+        if items(list).all(|item| estate.pools.contains_key(item)) {
+            source.pools = Some(items(list).collect::<Vec<_>>().join(", "));
+        }
+    }
+
+    fn algorithms(&self, source: &mut Source) {
+        // Libreswan's lists are complete, while strongSwan appends its defaults.
+        let adds_defaults = !self.is_libreswan();
+        if let Some(list) = self.get("ike") {
+            let proposals = proposals::read(list, Protocol::Ike, adds_defaults);
+            source.propose("ike", list, &proposals);
+            source.options.ike = proposals.taken;
+        }
+        for key in ["esp", "phase2alg"] {
+            if let Some(list) = self.get(key) {
+                let proposals = proposals::read(list, Protocol::Esp, adds_defaults);
+                source.propose(key, list, &proposals);
+                (source.options.esp, source.options.esn) = (proposals.taken, proposals.esn);
+            }
+        }
+        match self.get("esn") {
+            Some("yes") => source.options.esn = Some(Esn::Require),
+            Some("no") => source.options.esn = Some(Esn::Never),
+            _ => {}
+        }
+        if self.is_libreswan()
+            && self.get("pfs").is_none_or(is_on)
+            && !proposals::require_pfs(&source.options.esp)
+        {
+            source.wider.push(
+                "pfs = yes: rekeys without PFS are accepted; name a group in esp_proposals"
+                    .to_owned(),
+            );
+        }
+    }
+
+    fn lifetimes(&self, source: &mut Source) {
+        let get = |key: &str| self.get(key);
+        source.options.ike_lifetime_s = source.lifetime(&get, &["ikelifetime"]);
+        let mut options = std::mem::take(&mut source.options);
+        source.limit_child(&get, &LIMITS, &mut options);
+        if self.is_libreswan() || get("dpdaction").is_some_and(|action| !is_off(action)) {
+            options.liveness_s = source.liveness(&get, "dpddelay");
+        }
+        source.options = options;
+    }
 }

@@ -5,6 +5,7 @@ use super::text;
 use crate::config::key::encoded_elsewhere;
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::Identity;
+use std::collections::HashMap;
 use std::net::IpAddr;
 use zeroize::Zeroizing;
 
@@ -17,6 +18,11 @@ pub(super) struct Key {
 /// What is said of a key that is none.
 pub(super) const BROKEN: &str =
     "its secret is missing, or not the hexadecimal (0x) or base64 (0s) that it says it is";
+
+/// The explanation for a secret that Holdfast has no use for.
+pub(super) const OTHER_KIND: &str = "this kind of secret is not imported";
+/// The number of keys whose owner is a pattern, each of which is compared with every peer.
+pub(super) const PATTERNS_MAX: usize = 256;
 
 /// The octets of a key that is no text in quotes: hexadecimal behind `0x`, base64 behind `0s`. `None` where
 /// the other programs have no key either.
@@ -45,48 +51,86 @@ fn fit(owners: &[Who], identity: Option<&Identity>) -> u8 {
     owners.iter().map(one).max().unwrap_or(1)
 }
 
-/// The key that the other programs take between `own` and a peer; `None` is somebody whose name no key has.
-fn between<'a>(
+/// The keys of a configuration, indexed by their owners.
+pub(super) struct Keys<'a> {
     keys: &'a [Key],
-    own: Option<&Identity>,
-    peer: Option<&Identity>,
-) -> Option<&'a Key> {
-    let graded = keys.iter().map(|key| ((fit(&key.owners, peer), fit(&key.owners, own)), key));
-    // The first of several that fit as well.
-    let best = graded.rev().max_by_key(|(grade, _)| *grade);
-    best.filter(|(grade, _)| *grade != (0, 0)).map(|(_, key)| key)
+    /// Whether a key with several owners must fit both ends, as in libreswan. For strongSwan one end is enough.
+    is_strict: bool,
+    /// The identities that keys name, in the order of the files.
+    named: Vec<&'a Identity>,
+    of_owner: HashMap<&'a Identity, Vec<usize>>,
+    /// For each identity, the first key that it shares with every peer.
+    shared_by: HashMap<&'a Identity, usize>,
+    /// The first key that is for every peer, and all keys with patterns.
+    general: Vec<usize>,
 }
 
-/// Every peer that can come by a connection, with its key: those that keys name, then all others.
-pub(super) fn peers<'a>(
-    keys: &'a [Key],
-    own: &Who,
-    remote: &Who,
-    addresses: &[IpAddr],
-) -> Vec<(Option<Identity>, &'a Key)> {
-    let own = own.exactly();
-    if let Some(peer) = remote.exactly() {
-        return between(keys, own, Some(peer))
-            .map(|key| (Some(peer.clone()), key))
-            .into_iter()
-            .collect();
-    }
-    let mut named: Vec<&Identity> = Vec::new();
-    for identity in keys.iter().flat_map(|key| &key.owners).filter_map(Who::exactly) {
-        if Some(identity) != own && remote.admits(identity) && !named.contains(&identity) {
-            named.push(identity);
+impl<'a> Keys<'a> {
+    /// Builds the index, or returns `None` if too many keys have patterns.
+    pub(super) fn new(keys: &'a [Key], is_strict: bool) -> Option<Self> {
+        let has_pattern = |key: &Key| key.owners.iter().any(|owner| matches!(owner, Who::Like(_)));
+        let mut general: Vec<usize> =
+            (0..).zip(keys).filter(|(_, key)| has_pattern(key)).map(|(at, _)| at).collect();
+        if general.len() > PATTERNS_MAX {
+            return None;
         }
+        general.extend(keys.iter().position(|key| fit(&key.owners, None) > 0));
+        let (mut named, mut of_owner, mut shared_by) = (Vec::new(), HashMap::new(), HashMap::new());
+        for (place, key) in keys.iter().enumerate() {
+            let is_shared = fit(&key.owners, None) > 0 || (is_strict && key.owners.len() == 1);
+            for owner in key.owners.iter().filter_map(Who::exactly) {
+                let places: &mut Vec<usize> = of_owner.entry(owner).or_default();
+                named.extend(places.is_empty().then_some(owner));
+                places.push(place);
+                if is_shared {
+                    shared_by.entry(owner).or_insert(place);
+                }
+            }
+        }
+        Some(Self { keys, is_strict, named, of_owner, shared_by, general })
     }
-    let at_address = |identity: &&Identity| {
-        identity::address_of(identity).is_some_and(|address| addresses.contains(&address))
-    };
-    // A peer at a known address mostly says that address.
-    let there: Vec<&Identity> = named.iter().copied().filter(at_address).collect();
-    let is_known = !there.is_empty();
-    let named = if is_known { there } else { named };
-    let with_key = |peer: &Identity| Some((Some(peer.clone()), between(keys, own, Some(peer))?));
-    let others = between(keys, own, None).filter(|_| !is_known).map(|key| (None, key));
-    named.into_iter().filter_map(with_key).chain(others).collect()
+
+    /// Returns the key that the other programs use between `own` and a peer. `None` is a peer that no key names.
+    fn between(&self, own: Option<&Identity>, peer: Option<&Identity>) -> Option<&'a Key> {
+        let of = |who: Option<&Identity>| {
+            who.and_then(|who| self.of_owner.get(who)).into_iter().flatten()
+        };
+        let shared = own.and_then(|own| self.shared_by.get(own));
+        let candidates = of(peer).chain(of(own).take(1)).chain(shared).chain(&self.general);
+        let graded = candidates.filter_map(|place| {
+            let key = self.keys.get(*place)?;
+            let grade = (fit(&key.owners, peer), fit(&key.owners, own));
+            let is_for_others = grade.0 == 0 || (grade.1 == 0 && own.is_some());
+            let is_refused =
+                grade == (0, 0) || (self.is_strict && key.owners.len() > 1 && is_for_others);
+            (!is_refused).then_some(((grade, std::cmp::Reverse(*place)), key))
+        });
+        graded.max_by_key(|(rank, _)| *rank).map(|(_, key)| key)
+    }
+
+    /// Returns every peer that can use a connection, with its key: those that keys name, then all others.
+    pub(super) fn peers(
+        &self,
+        own: &Who,
+        remote: &Who,
+        addresses: &[IpAddr],
+    ) -> Vec<(Option<Identity>, &'a Key)> {
+        let own = own.exactly();
+        let with_key = |peer: &Identity| Some((Some(peer.clone()), self.between(own, Some(peer))?));
+        if let Some(peer) = remote.exactly() {
+            return with_key(peer).into_iter().collect();
+        }
+        let is_peer = |identity: &Identity| Some(identity) != own && remote.admits(identity);
+        // A peer at a known address usually sends that address as its identity.
+        let there = addresses.iter().map(|address| identity::of_address(*address));
+        let there: Vec<_> =
+            there.filter(|it| is_peer(it) && self.of_owner.contains_key(it)).collect();
+        if !there.is_empty() {
+            return there.iter().filter_map(with_key).collect();
+        }
+        let named = self.named.iter().copied().filter(|it| is_peer(it)).filter_map(with_key);
+        named.chain(self.between(own, None).map(|key| (None, key))).collect()
+    }
 }
 
 #[cfg(test)]
@@ -118,7 +162,8 @@ mod tests {
     }
 
     fn found(keys: &[Key], own: &str, remote: &str, addresses: &[IpAddr]) -> Vec<String> {
-        let peers = peers(keys, &Who::of(own), &Who::of(remote), addresses);
+        let peers =
+            Keys::new(keys, false).unwrap().peers(&Who::of(own), &Who::of(remote), addresses);
         let shown = |(peer, key): &(Option<Identity>, &Key)| {
             let peer = peer.as_ref().map_or("all".to_owned(), ToString::to_string);
             format!("{peer}={}", String::from_utf8_lossy(key.psk.as_bytes()))

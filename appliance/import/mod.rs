@@ -1,24 +1,27 @@
-//! Configurations of strongSwan and libreswan as sections of ours.
+//! Translates configurations of strongSwan and libreswan into sections of a Holdfast configuration.
 //!
 //! ```text
-//!   swanctl.conf --settings--> Section --swanctl--> Source \                      / [[connection]]
-//!                                                            --plan--> Section --write-- remarks
-//!   ipsec.conf ---sections--> Settings --ipsec----> Source /                      \ what is in the way
-//!   ipsec.secrets, folders of certificates -------> Estate
+//!   swanctl.conf --settings--> swanctl --+
+//!   ipsec.conf --sections--> sides, ipsec +--> Source --plan--> Section --verify--> write
+//!   secrets, certificates, strongswan.conf --> Estate
 //! ```
 //!
-//! What it is: a reader of their formats that says what has no counterpart here. What it is not: it does not
-//! know this machine, asks nobody, and writes no file.
+//! The import does not look at this machine's addresses, uses no network and writes no file.
 //!
-//! Contract: what is no comment in the result is accepted by [`crate::config`], with the same keys; no error
-//! and no remark has anything of a secret, and a section that cannot be used is a comment with its key; text of users can neither end a comment nor steer a terminal.
+//! Contract:
+//! * every option is translated, listed as harmless in [`options`], or reported;
+//! * whatever is not a comment in the result passes the checks of [`crate::config`], with the same keys;
+//! * no error and no remark contains a secret, though a section that cannot be used is a comment with its key;
+//! * text from the files can neither end a comment nor control a terminal.
 
 mod certificates;
+mod daemon;
 mod estate;
 mod files;
 mod identity;
 mod ipsec;
 mod keys;
+mod options;
 mod plan;
 mod proposals;
 mod ranges;
@@ -26,22 +29,47 @@ mod scanner;
 mod secrets;
 mod sections;
 mod settings;
+mod sides;
 mod source;
 mod swanctl;
 mod text;
+mod verify;
 mod write;
 
+pub use sides::Dialect;
 pub use source::{Obstacle, Reason};
 
 use certificates::{Certificates, Folders};
+use daemon::Daemon;
 use estate::Estate;
 use files::Files;
+use keys::Keys;
+use proposals::unique;
 use scanner::{Scanner, is_blank};
+use sections::Kind;
 use serde::Serialize;
 use source::{Source, Way};
 use std::io;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
+
+/// The number of connections in the files, including those that are not loaded.
+const SOURCES_MAX: usize = 4 * crate::config::CONNECTIONS_MAX;
+/// The size of the sections once `also`, `%default` and references are followed, which can double it with each line.
+const EXPANDED_BYTES_MAX: usize = 32 << 20;
+/// The number of notes on global options that are repeated above every section.
+const REPEATED_MAX: usize = 8;
+
+/// The facts about a configuration that only the operator knows.
+#[derive(Debug, Clone, Default)]
+pub struct Choices {
+    /// Whether the file is a peer's, so that its sides are swapped.
+    pub from_peer: bool,
+    /// The program that read the `ipsec.conf`, if it should not be concluded from the file.
+    pub dialect: Option<Dialect>,
+    /// The gateway's end in an `ipsec.conf`: `left`, `right`, or addresses and names of the gateway.
+    pub local: Vec<String>,
+}
 
 /// What came of a configuration.
 #[derive(Debug)]
@@ -54,6 +82,10 @@ pub struct Import {
     pub wider: usize,
     /// Files, keys and connections that were left out, each with its reason.
     pub left_out: Vec<String>,
+    /// Remarks on the configuration as a whole.
+    pub notes: Vec<String>,
+    /// The number of connections for which the file leaves open which end is the gateway.
+    pub guessed: usize,
     /// Whether the sections name IPv6, which `[addresses]` must serve then.
     pub needs_ipv6: bool,
 }
@@ -65,6 +97,12 @@ pub struct Outcome {
     pub name: String,
     /// What is in its way; nothing if it comes through.
     pub reasons: Vec<Reason>,
+    /// The names of the sections that were made from it.
+    pub sections: Vec<String>,
+    /// The ways in which its sections allow more than before.
+    pub wider: Vec<String>,
+    /// All other differences.
+    pub remarks: Vec<String>,
 }
 
 impl Outcome {
@@ -95,6 +133,14 @@ pub enum ImportError {
         line: usize,
         /// What is wrong there.
         what: &'static str,
+    },
+    /// The configuration exceeds a limit.
+    #[error("{path}: the configuration exceeds the limit of {limit}")]
+    TooLarge {
+        /// The file at which the limit was reached.
+        path: PathBuf,
+        /// The limit, with its unit.
+        limit: String,
     },
     /// There is nothing in it.
     #[error("{0}: there is no connection in it")]
@@ -135,77 +181,118 @@ impl Import {
     }
 }
 
-/// Reads the configuration of a gateway, or with `from_peer` that of a peer of one, with all it includes.
+/// Reads the configuration of a gateway, or of one of its peers, with all it includes.
 ///
 /// # Errors
-/// Why it cannot be read, or that it has no connection.
-pub fn import(path: &Path, from_peer: bool) -> Result<Import, ImportError> {
+/// Returns why the file cannot be read, which limit it exceeds, or that it has no connection.
+pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
     let mut files = Files::default();
     let text = files.first(path)?;
-    let (mut sources, mut estate) = match is_ipsec(&text, path) {
-        true => ipsec_conf(&text, path, &mut files)?,
-        false => {
-            let root = settings::parse(&text, path, &mut files)?;
-            let (sources, mut estate) = swanctl::read(&root, &mut files.left_out);
-            let folder = path.parent().unwrap_or(Path::new(""));
-            estate.servers = servers(&folder.join("../strongswan.conf"), &mut files);
-            let folders = Folders::of_swanctl(folder);
-            estate.certificates = Certificates::find(&folders, now_unix_s(), &mut files);
-            (sources, estate)
-        }
+    // Certificates are named by their paths, which must not depend on the working directory.
+    let folder = std::path::absolute(path)
+        .ok()
+        .and_then(|it| it.parent().map(Path::to_owned))
+        .unwrap_or_default();
+    let mut reading =
+        Reading { path, folder, files, estate: Estate::default(), all: Source::new("") };
+    let sources = match is_ipsec(&text, path) {
+        true => reading.ipsec_conf(&text, choices),
+        false => reading.swanctl_conf(&text),
     };
+    let Reading { mut files, mut estate, all, .. } = reading;
+    files.within_limits()?;
+    let mut sources = sources?;
     if sources.is_empty() && files.left_out.is_empty() {
         return Err(ImportError::Empty(path.to_owned()));
     }
-    if from_peer {
-        sources.iter_mut().for_each(Source::turn);
-    }
     for source in &mut sources {
+        if choices.from_peer {
+            source.turn();
+        } else {
+            source.wider.extend(all.wider.iter().take(REPEATED_MAX).cloned());
+        }
+        source.options.is_never_unique |= all.options.is_never_unique;
+        source.strict_revocation =
+            source.strict_revocation.take().or_else(|| all.strict_revocation.clone());
         estate.provide(source, &mut files);
     }
-    Ok(result(sources, &estate, path, files.left_out))
+    files.within_limits()?;
+    let keys = Keys::new(&estate.keys, all.dialect == Some(Dialect::Libreswan));
+    let keys =
+        keys.ok_or_else(|| too_large(path, keys::PATTERNS_MAX, "keys with wildcard identities"))?;
+    let sections = plan::sections(&mut sources, &keys);
+    let mut sections =
+        sections.map_err(|limit| ImportError::TooLarge { path: path.to_owned(), limit })?;
+    let mut notes = all.remarks;
+    notes.extend(
+        all.wider.into_iter().skip(REPEATED_MAX).map(|it| format!("allows more than before: {it}")),
+    );
+    notes.extend(verify::verify(&mut sections, &mut estate, &mut files.left_out));
+    Ok(result(&sources, &sections, &estate, path, [notes, files.left_out]))
 }
 
-/// RADIUS servers, in a `strongswan.conf`.
-fn servers(path: &Path, files: &mut Files) -> Vec<estate::Server> {
-    let text = if path.exists() { files.optional(path) } else { None };
-    // What is wrong there is in nobody's way here.
-    let root = text.and_then(|text| settings::parse(&text, path, &mut Files::default()).ok());
-    root.map(|root| swanctl::servers(&root)).unwrap_or_default()
+fn too_large(path: &Path, limit: usize, unit: &str) -> ImportError {
+    ImportError::TooLarge { path: path.to_owned(), limit: format!("{limit} {unit}") }
 }
 
 fn now_unix_s() -> u64 {
     crate::clock::unix_ms() / 1_000
 }
 
-fn result(sources: Vec<Source>, estate: &Estate, path: &Path, left_out: Vec<String>) -> Import {
-    let (sections, connections) = plan::sections(sources.clone(), &estate.keys);
-    let usable = || sections.iter().filter(|section| section.is_usable());
-    let of_v6 = |section: &plan::Section| {
-        section.local_ts.iter().chain(&section.remote_ts).any(|prefix| prefix.contains(':'))
-    };
+fn result(
+    sources: &[Source],
+    sections: &[plan::Section],
+    estate: &Estate,
+    path: &Path,
+    [mut notes, mut left_out]: [Vec<String>; 2],
+) -> Import {
+    unique(&mut notes);
+    unique(&mut left_out);
+    let usable: Vec<&plan::Section> =
+        sections.iter().filter(|section| section.is_usable()).collect();
+    let needed = estate.needed_by(&usable);
+    let selected = usable.iter().flat_map(|it| it.local_ts.iter().chain(&it.remote_ts));
+    let mut addresses = selected.chain(needed.pools.iter().flat_map(|pool| &pool.addresses));
     let mut import = Import {
         text: Zeroizing::default(),
-        wider: usable().filter(|section| !section.wider.is_empty()).count(),
-        needs_ipv6: usable().any(of_v6),
-        connections,
+        wider: usable.iter().filter(|section| !section.wider.is_empty()).count(),
+        guessed: sources.iter().filter(|source| source.is_side_guessed).count(),
+        needs_ipv6: addresses.any(|address| address.contains(':')),
+        connections: outcomes(sources, sections),
         left_out,
+        notes,
     };
-    if usable().count() > crate::config::CONNECTIONS_MAX {
-        let most = crate::config::CONNECTIONS_MAX;
-        import
-            .left_out
-            .push(format!("nothing, but a configuration has at most {most} connections"));
-    }
-    let through =
-        sources.iter().zip(&import.connections).filter(|(_, outcome)| outcome.reasons.is_empty());
-    let through: Vec<&Source> = through.map(|(source, _)| source).collect();
-    let own = write::Surroundings::of(&through);
-    let needed = estate.needed_by(&through);
-    let leased = needed.pools.iter().flat_map(|pool| &pool.addresses);
-    import.needs_ipv6 |= leased.into_iter().any(|range| range.contains(':'));
-    import.text = write::text(&import, &path.display().to_string(), (&sections, &needed), &own);
+    import.text = write::text(&import, &path.display().to_string(), (sections, &needed));
     import
+}
+
+fn outcomes(sources: &[Source], sections: &[plan::Section]) -> Vec<Outcome> {
+    /// The number of notes of each kind that are taken from one section, which may stand for many connections.
+    const NOTES_MAX: usize = 64;
+    let mut made: Vec<Vec<&plan::Section>> = vec![Vec::new(); sources.len()];
+    for section in sections {
+        for index in &section.sources {
+            made.get_mut(*index).into_iter().for_each(|list| list.push(section));
+        }
+    }
+    let outcome = |(source, made): (&Source, Vec<&plan::Section>)| {
+        let notes = |of: fn(&plan::Section) -> &Vec<String>| {
+            let mut notes =
+                made.iter().flat_map(|it| of(it).iter().take(NOTES_MAX)).cloned().collect();
+            unique(&mut notes);
+            notes
+        };
+        // A connection has not come through if any of its peers is left out.
+        let refused = made.iter().find(|it| !it.is_usable());
+        Outcome {
+            name: source.name.clone(),
+            reasons: refused.map(|it| it.reasons.clone()).unwrap_or_default(),
+            sections: made.iter().map(|it| it.name.clone()).collect(),
+            wider: notes(|it| &it.wider),
+            remarks: notes(|it| &it.remarks),
+        }
+    };
+    sources.iter().zip(made).map(outcome).collect()
 }
 
 /// Whether it is an `ipsec.conf`: its sections have no braces. A file without any is told by its name.
@@ -227,37 +314,90 @@ fn is_ipsec(text: &str, path: &Path) -> bool {
     }
 }
 
-/// Reads an `ipsec.conf` and the secrets beside it: `ipsec.secrets`, or with the file's own name.
-fn ipsec_conf(
-    text: &str,
-    path: &Path,
-    files: &mut Files,
-) -> Result<(Vec<Source>, Estate), ImportError> {
-    let sections = sections::parse(text, path, files)?;
-    let mut estate = Estate::default();
-    let (mut sources, ignored) = ipsec::read(sections.connections(), &mut estate.pools);
-    if sections.setup("uniqueids") == Some("never") {
-        sources.iter_mut().for_each(|source| source.options.is_never_unique = true);
-    }
-    let mut places = vec![path.with_file_name("ipsec.secrets"), path.with_extension("secrets")];
-    places.dedup();
-    for place in places.iter().filter(|place| place.exists()) {
-        if let Some(text) = files.optional(place) {
-            secrets::read(&text, place, 0, files, &mut estate);
-        }
-    }
-    let folders = Folders::of_ipsec(path.parent().unwrap_or(Path::new("")));
-    estate.certificates = Certificates::find(&folders, now_unix_s(), files);
-    estate.servers = servers(&path.with_file_name("strongswan.conf"), files);
-    let needs_key = |source: &Source| [source.local.way, source.remote.way].contains(&Way::Key);
-    if estate.keys.is_empty() && sources.iter().any(needs_key) {
-        let place = path.with_file_name("ipsec.secrets");
-        files.left_out.push(format!("{}: no pre-shared key", place.display()));
-    }
-    let why = "its auto is ignore, with which it is not loaded";
-    files.left_out.extend(ignored.into_iter().map(|name| format!("{name}: {why}")));
-    Ok((sources, estate))
+/// The state of reading one configuration.
+struct Reading<'a> {
+    path: &'a Path,
+    folder: PathBuf,
+    files: Files,
+    estate: Estate,
+    /// The stand-in for every connection, at which global options are recorded.
+    all: Source,
 }
 
+impl Reading<'_> {
+    fn swanctl_conf(&mut self, text: &str) -> Result<Vec<Source>, ImportError> {
+        let Self { path, folder, files, estate, all } = self;
+        let root = settings::parse(text, path, files)?;
+        if root.section("connections").is_some_and(|it| it.sections().count() > SOURCES_MAX) {
+            return Err(too_large(path, SOURCES_MAX, "connections"));
+        }
+        let beside = folder.join("strongswan.conf");
+        let daemon = if beside.exists() { beside } else { folder.join("../strongswan.conf") };
+        estate.daemon = Daemon::read(&daemon, files, all);
+        let sources = swanctl::read(&root, estate, all, &mut files.left_out);
+        let named = swanctl::authority_files(&root, &sources);
+        estate.certificates =
+            Certificates::find(&Folders::of_swanctl(folder), &named, now_unix_s(), files);
+        Ok(sources)
+    }
+
+    /// Reads an `ipsec.conf` and the secrets beside it: `ipsec.secrets`, or a file with its own name.
+    fn ipsec_conf(&mut self, text: &str, choices: &Choices) -> Result<Vec<Source>, ImportError> {
+        let Self { path, folder, files, estate, all } = self;
+        let sections = sections::parse(text, path, files)?;
+        if sections.count(Kind::Conn) > SOURCES_MAX {
+            return Err(too_large(path, SOURCES_MAX, "connections"));
+        }
+        let dialect = choices.dialect.unwrap_or_else(|| Dialect::of(&sections));
+        all.dialect = Some(dialect);
+        if choices.dialect.is_none() {
+            let (own, other) = (dialect.name(), dialect.other().name());
+            let option = other.to_lowercase();
+            all.remark(format!(
+                "The file is read as {own} reads it; for {other}, import with --dialect {option}."
+            ));
+        }
+        let resolved = |kind| {
+            let resolved = sections.resolved(kind, dialect);
+            resolved.ok_or_else(|| {
+                too_large(path, EXPANDED_BYTES_MAX >> 20, "MiB of options, with inherited ones")
+            })
+        };
+        let setup: sections::Settings =
+            resolved(Kind::Setup)?.into_iter().flat_map(|it| it.settings).collect();
+        ipsec::setup(&setup, dialect, all, estate);
+        if dialect == Dialect::StrongSwan {
+            estate.daemon = Daemon::read(&folder.join("strongswan.conf"), files, all);
+        }
+        let named = ipsec::authorities(&resolved(Kind::Ca)?, all, estate);
+        estate.certificates =
+            Certificates::find(&Folders::of_ipsec(folder), &named, now_unix_s(), files);
+
+        let beside = path.with_file_name("ipsec.secrets");
+        let configured =
+            setup.get("secretsfile").map(PathBuf::from).or(estate.daemon.secrets_file.take());
+        let mut places = match configured.filter(|place| place.exists()) {
+            Some(place) => vec![place],
+            None => vec![beside.clone(), path.with_extension("secrets")],
+        };
+        places.dedup();
+        for place in places.iter().filter(|place| place.exists()) {
+            if let Some(text) = files.optional(place) {
+                secrets::read(&text, place, 0, files, estate)?;
+            }
+        }
+        let listen = setup.get("listen").map(String::as_str);
+        let reader = ipsec::Reader { dialect, local: &choices.local, listen, estate, files, all };
+        let sources = reader.connections(&resolved(Kind::Conn)?);
+        let needs_key = |source: &Source| [source.local.way, source.remote.way].contains(&Way::Key);
+        if estate.keys.is_empty() && sources.iter().any(needs_key) {
+            files.left_out.push(format!("{}: no pre-shared key", beside.display()));
+        }
+        Ok(sources)
+    }
+}
+
+#[cfg(test)]
+mod meaning_tests;
 #[cfg(test)]
 mod tests;

@@ -1,227 +1,425 @@
-//! From connections of other programs to sections of ours.
+//! Turns the connections of other programs into `[[connection]]` sections.
 //!
-//! There a connection is for whoever has any of the keys; here each key has a section of its own. And there
-//! several connections can be for one peer; here a peer gets the first that fits, so they become one.
+//! There, a connection serves every peer that has any of the keys; here, each key has its own section. There, one peer
+//! can use several connections; here, a peer gets exactly one. So connections that already served the same peers
+//! become one section, and all others stay separate.
 
-use super::Outcome;
 use super::identity::{self, Who};
-use super::keys::{self, Key};
+use super::keys::Keys;
 use super::proposals::unique;
 use super::ranges::{self, Addresses};
 use super::source::{End, Obstacle, Options, Reason, Source, Way};
+use crate::config::CONNECTIONS_MAX;
 use holdfast_crypto::SecretBytes;
-use holdfast_ike::Identity;
-use std::collections::BTreeSet;
+use holdfast_ike::{Identity, Start};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 
-/// A `[[connection]]` to be.
+/// The number of pairs of a connection and one of its peers, which may be far more than the connections.
+const PEERS_MAX: usize = 16 * CONNECTIONS_MAX;
+/// The size of the subnets and comments of all sections, which are repeated for each key of a connection.
+const TEXT_BYTES_MAX: usize = 16 << 20;
+/// The number of subnet pairs that are compared. With more, a join is assumed to add some.
+const PAIRS_COMPARED: usize = 4_096;
+
+pub(super) const PAIRS: &str = "the peer may use every pair of their local and remote subnets";
+pub(super) const ALGORITHMS: &str = "the algorithms of each are accepted for the subnets of all";
+
+/// The local and the remote subnets of one child or connection.
+pub(super) type Tunnel = (BTreeSet<String>, BTreeSet<String>);
+
+/// A future `[[connection]]`.
 pub(super) struct Section {
     pub(super) name: String,
-    /// Who may use it; nobody named means whoever has the key.
-    pub(super) remote: Option<Identity>,
+    /// The indexes of the connections from which it was made.
+    pub(super) sources: Vec<usize>,
+    /// The value of `remote_id`. Without it, every peer that authenticates gets in.
+    pub(super) remote: Option<String>,
     pub(super) psk: Option<SecretBytes>,
-    /// How we prove ourselves, and how peers do.
+    /// The authentication methods of the gateway and of its peers.
     pub(super) ways: (Way, Way),
-    /// Whose certificates prove peers; none means those of all authorities.
+    /// The CAs that issue the peers' certificates. An empty list means all of them.
     pub(super) authorities: Vec<String>,
-    /// Where peers get their addresses, in place of `remote_ts`.
+    pub(super) credential: Option<String>,
+    pub(super) local_ids: Vec<String>,
+    pub(super) local_addresses: Vec<IpAddr>,
+    /// The pool that takes the place of `remote_ts`.
     pub(super) pool: Option<String>,
-    /// Prefixes; none means the default.
+    /// Prefixes. An empty list means the default.
     pub(super) local_ts: Vec<String>,
     pub(super) remote_ts: Vec<String>,
     pub(super) options: Options,
     pub(super) remarks: Vec<String>,
     pub(super) wider: Vec<String>,
-    /// Why it cannot be used; then it is a comment.
+    /// The reasons for which it cannot be used and is written as a comment.
     pub(super) reasons: Vec<Reason>,
+    /// The conditions by which the other program selected its peers, and which are not checked here.
+    dropped: Vec<String>,
+    tunnels: Vec<Tunnel>,
 }
+
+/// Everything by which Holdfast selects a connection for a peer.
+type Audience = (Option<String>, Option<Vec<u8>>, Way, Vec<String>);
 
 impl Section {
     pub(super) fn is_usable(&self) -> bool {
         self.reasons.is_empty()
     }
 
-    fn is_for_same_peer(&self, other: &Self) -> bool {
-        self.is_usable()
-            && other.is_usable()
-            && (&self.remote, &self.psk, self.ways) == (&other.remote, &other.psk, other.ways)
-            && (&self.authorities, &self.pool) == (&other.authorities, &other.pool)
+    pub(super) fn stop(&mut self, kind: Obstacle, what: String) {
+        self.reasons.push(Reason { kind, what });
+    }
+
+    /// Returns whether certificates of a CA authenticate its peers.
+    pub(super) fn trusts(&self, authority: &str) -> bool {
+        let is_named = self.authorities.iter().any(|name| name == authority);
+        self.ways.1.has_certificate() && (self.authorities.is_empty() || is_named)
+    }
+
+    fn text_bytes(&self) -> usize {
+        let lists = [
+            &self.local_ts,
+            &self.remote_ts,
+            &self.remarks,
+            &self.wider,
+            &self.dropped,
+            &self.options.ike,
+            &self.options.esp,
+        ];
+        lists.into_iter().flatten().chain(&self.pool).map(String::len).sum()
+    }
+
+    fn audience(&self) -> Audience {
+        let psk = self
+            .psk
+            .as_ref()
+            .filter(|_| self.ways.1 == Way::Key)
+            .map(|psk| psk.as_bytes().to_vec());
+        (
+            self.remote.as_ref().map(|id| id.to_lowercase()),
+            psk,
+            self.ways.1,
+            self.authorities.clone(),
+        )
+    }
+
+    /// Returns whether every peer of one of two sections with the same audience could also use the other.
+    fn served_same_peers(&self, other: &Self) -> bool {
+        let is_same_gateway =
+            (&self.local_ids, &self.local_addresses) == (&other.local_ids, &other.local_addresses);
+        (&self.dropped, &self.pool, &self.psk, self.ways)
+            == (&other.dropped, &other.pool, &other.psk, other.ways)
+            && self.options.remote_addresses == other.options.remote_addresses
+            && (is_same_gateway || self.tunnels.first() == other.tunnels.first())
     }
 
     fn join(&mut self, other: Self) {
-        // The default is the service address; beside networks it has no words.
-        if self.local_ts.is_empty() != other.local_ts.is_empty() {
-            self.remarks
-                .push("local_ts: add the service address, if peers talk to it as well".to_owned());
+        let name = &other.name;
+        self.remarks.push(format!("this includes {name}, which served the same peers"));
+        if self.tunnels.first() != other.tunnels.first() {
+            if (&self.options.ike, &self.options.esp) != (&other.options.ike, &other.options.esp) {
+                self.wider.push(format!("joined with {name}: {ALGORITHMS}"));
+            }
+            self.options.per_subnet_pair |= !self.options.remote_addresses.is_empty();
         }
+        // The default of local_ts cannot be written beside subnets.
+        if self.local_ts.is_empty() != other.local_ts.is_empty() {
+            self.remarks.push(OWN_ADDRESS.to_owned());
+        }
+        self.options.join(&other.options);
+        self.sources.extend(other.sources);
+        self.tunnels.extend(other.tunnels);
+        self.local_ids.extend(
+            other
+                .local_ids
+                .into_iter()
+                .filter(|id| !self.local_ids.contains(id))
+                .collect::<Vec<_>>(),
+        );
         self.local_ts.extend(other.local_ts);
         self.remote_ts.extend(other.remote_ts);
-        self.remarks.push(format!("with {}, which is for the same peer", other.name));
         self.remarks.extend(other.remarks);
         self.wider.extend(other.wider);
-        self.options.join(&other.options);
-        for texts in [&mut self.local_ts, &mut self.remote_ts, &mut self.remarks, &mut self.wider] {
+    }
+
+    /// Records that Holdfast cannot tell the peers of `later` from those of this section.
+    fn hide(&mut self, later: &mut Self) {
+        let first = &self.name;
+        self.wider.push(format!(
+            "peers of {} get this connection when they initiate; set remote_id in both",
+            later.name
+        ));
+        let what = format!(
+            "peers that initiate get {first}, which has the same credentials; set remote_id in both"
+        );
+        if later.options.remote_addresses.is_empty() {
+            later.stop(Obstacle::Identity, what);
+        } else {
+            later.remarks.push(what);
+        }
+    }
+}
+
+const OWN_ADDRESS: &str = "local_ts: add the gateway's own address if peers still need to reach it";
+
+/// Returns whether the union of all local subnets and the union of all remote subnets form a pair that no tunnel had.
+pub(super) fn adds_pairs(tunnels: &[Tunnel]) -> bool {
+    let local: BTreeSet<&String> = tunnels.iter().flat_map(|it| &it.0).collect();
+    let remote: BTreeSet<&String> = tunnels.iter().flat_map(|it| &it.1).collect();
+    if tunnels.iter().all(|it| it.0.len() == local.len())
+        || tunnels.iter().all(|it| it.1.len() == remote.len())
+    {
+        return false;
+    }
+    let pairs = tunnels.iter().flat_map(|(local, remote)| {
+        local.iter().flat_map(move |a| remote.iter().map(move |b| (a, b)))
+    });
+    pairs.take(PAIRS_COMPARED).collect::<BTreeSet<_>>().len()
+        < local.len().saturating_mul(remote.len())
+}
+
+/// Returns the gateway's identities in the order of their first use.
+pub(super) fn local_ids(sections: &[&Section]) -> Vec<String> {
+    let mut ids = sections.iter().flat_map(|it| &it.local_ids).cloned().collect();
+    unique(&mut ids);
+    ids
+}
+
+/// Returns the sections in the order in which they have to be written, or the limit that they exceed.
+pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Section>, String> {
+    let mut sections: Vec<Section> = Vec::new();
+    let mut audiences: HashMap<Audience, Vec<usize>> = HashMap::new();
+    let mut names = BTreeSet::new();
+    let working = sources.iter().filter(|source| source.reasons.is_empty());
+    let known: HashSet<Identity> =
+        working.filter_map(|source| source.remote.who.exactly().cloned()).collect();
+    let (mut peers_left, mut bytes_left) = (PEERS_MAX, TEXT_BYTES_MAX);
+    for (index, source) in sources.iter_mut().enumerate() {
+        let peers = peers(source, keys, &known);
+        peers_left = peers_left
+            .checked_sub(peers.len())
+            .ok_or_else(|| format!("{PEERS_MAX} pairs of a connection and a key"))?;
+        if peers.len() > 1 {
+            if source.options.start != Start::Never {
+                source.remark("the peer has to initiate, because several keys fit this connection");
+            }
+            source.wait_for_peer();
+        }
+        for (remote, psk) in peers {
+            let mut section = section(source, index, remote.as_ref(), psk);
+            let left = bytes_left.checked_sub(section.text_bytes());
+            bytes_left = left
+                .ok_or_else(|| format!("{} MiB of subnets and comments", TEXT_BYTES_MAX >> 20))?;
+            if let Some(peer) = remote.filter(|_| source.remote.who.exactly().is_none()) {
+                section.name = format!("{} {peer}", source.name);
+            }
+            if section.is_usable() {
+                let same = audiences.entry(section.audience()).or_default();
+                let twin = same
+                    .iter()
+                    .find(|at| sections.get(**at).is_some_and(|it| it.served_same_peers(&section)));
+                if let Some(twin) = twin.and_then(|at| sections.get_mut(*at)) {
+                    twin.join(section);
+                    continue;
+                }
+                if let Some(first) = same.first().and_then(|at| sections.get_mut(*at)) {
+                    first.hide(&mut section);
+                }
+                same.extend(section.is_usable().then_some(sections.len()));
+            }
+            if !names.insert(section.name.clone()) {
+                section.name = format!("{} {}", section.name, sections.len());
+            }
+            sections.push(section);
+        }
+    }
+    // Before cluster level 15 a peer gets the first section that fits, so the general ones come last.
+    sections.sort_by_key(|section| section.is_usable() && section.remote.is_none());
+    finish(&mut sections);
+    Ok(sections)
+}
+
+/// Adds the notes that depend on all sections.
+fn finish(sections: &mut [Section]) {
+    let usable: Vec<&Section> = sections.iter().filter(|it| it.is_usable()).collect();
+    let first_id = local_ids(&usable).into_iter().next().unwrap_or_default();
+    let addresses: BTreeSet<IpAddr> =
+        usable.iter().flat_map(|it| &it.local_addresses).copied().collect();
+    for (place, section) in sections.iter_mut().filter(|it| it.is_usable()).enumerate() {
+        if place >= CONNECTIONS_MAX {
+            section.stop(
+                Obstacle::Check,
+                format!("a configuration has at most {CONNECTIONS_MAX} connections"),
+            );
+        }
+        if adds_pairs(&section.tunnels) {
+            section.wider.push(format!("{} connections are one: {PAIRS}", section.tunnels.len()));
+        }
+        if let Some(own) = section
+            .local_addresses
+            .first()
+            .filter(|_| section.local_addresses.len() < addresses.len())
+        {
+            section.wider.push(format!(
+                "peers are accepted at every common address, not only at {own}; see common"
+            ));
+        }
+        if section.local_ids.is_empty() && !first_id.is_empty() {
+            section.remarks.push(
+                "the gateway's identity was its address; add the common address to local_id"
+                    .to_owned(),
+            );
+        }
+        if let Some(own) = section.local_ids.first().filter(|own| **own != first_id) {
+            section.remarks.push(format!(
+                "the gateway sends the identity {own} only to a peer that asks for it"
+            ));
+        }
+    }
+    for section in sections {
+        section.wider.append(&mut section.dropped);
+        for texts in [
+            &mut section.local_ts,
+            &mut section.remote_ts,
+            &mut section.remarks,
+            &mut section.wider,
+        ] {
             unique(texts);
         }
     }
 }
 
-/// Makes the sections, in the order in which they have to stand, and tells what became of each connection.
-pub(super) fn sections(sources: Vec<Source>, keys: &[Key]) -> (Vec<Section>, Vec<Outcome>) {
-    let (mut sections, mut outcomes): (Vec<Section>, Vec<Outcome>) = (Vec::new(), Vec::new());
-    let mut names = BTreeSet::new();
-    let working = sources.iter().filter(|source| source.reasons.is_empty());
-    let known: Vec<Identity> =
-        working.filter_map(|source| source.remote.who.exactly().cloned()).collect();
-    for mut source in sources {
-        let peers = peers(&mut source, keys, &known);
-        if peers.len() > 1 {
-            // Whose address it is nobody says.
-            source.wait_for_peer();
-        }
-        outcomes.push(Outcome { name: source.name.clone(), reasons: source.reasons.clone() });
-        for (remote, psk) in peers {
-            let mut section = section(&source, remote, psk);
-            if let Some(same) = sections.iter_mut().find(|other| other.is_for_same_peer(&section)) {
-                same.join(section);
-                continue;
-            }
-            section.name = new_name(&source, section.remote.as_ref(), &names);
-            names.insert(section.name.clone());
-            sections.push(section);
-        }
-    }
-    // A peer gets the first section that fits, and these fit everybody with the key.
-    sections.sort_by_key(|section| section.is_usable() && section.remote.is_none());
-    (sections, outcomes)
-}
-
 type Peer = (Option<Identity>, Option<SecretBytes>);
 
-/// Who comes by a connection; `known` peers have one of their own. One that cannot work has one section,
-/// whoever it would be for.
-fn peers(source: &mut Source, keys: &[Key], known: &[Identity]) -> Vec<Peer> {
-    if source.local.way != Way::Key && source.remote.way != Way::Key {
-        return vec![(without_key(source), None)];
-    }
-    let mut peers =
-        keys::peers(keys, &source.local.who, &source.remote.who, &source.remote.addresses);
-    let is_known = |(peer, _): &(Option<Identity>, &Key)| {
-        peer.as_ref().is_some_and(|peer| known.contains(peer))
-    };
-    if source.remote.who.exactly().is_none() && !peers.iter().all(is_known) {
-        peers.retain(|peer| !is_known(peer));
-    }
+/// Returns the peers of a connection, without the `known` ones, which have their own. A connection that cannot work
+/// gets one section.
+fn peers(source: &mut Source, keys: &Keys<'_>, known: &HashSet<Identity>) -> Vec<Peer> {
     for (side, who) in [("local", source.local.who.clone()), ("remote", source.remote.who.clone())]
     {
-        // With certificates these names are all right, and said to be in the way already.
-        if let Who::Unusable(why) = who
-            && source.reasons.is_empty()
-        {
+        if let Who::Unusable(why) = who {
             source.stop(Obstacle::Identity, format!("{side} id: {why}"));
         }
     }
+    let named = source.remote.who.exactly().cloned();
+    if source.local.way != Way::Key && source.remote.way != Way::Key {
+        return vec![(named, None)];
+    }
+    let mut peers = keys.peers(&source.local.who, &source.remote.who, &source.remote.addresses);
+    let is_known = |peer: &Option<Identity>| peer.as_ref().is_some_and(|peer| known.contains(peer));
+    if named.is_none() && !peers.iter().all(|(peer, _)| is_known(peer)) {
+        peers.retain(|(peer, _)| !is_known(peer));
+    }
     if source.reasons.is_empty() && peers.is_empty() {
-        let whom = source.remote.who.exactly().map_or("its peers".to_owned(), ToString::to_string);
+        let whom = named.as_ref().map_or("its peers".to_owned(), ToString::to_string);
         source.stop(
             Obstacle::NoKey,
             format!("no key for {whom} in these files: add psk, and uncomment the section"),
         );
     }
-    if let Who::Like(pattern) = &source.remote.who
-        && peers.iter().any(|(remote, _)| remote.is_none())
-    {
-        source.wider.push(format!("everybody with the key, not only {pattern}"));
-    }
     let mut peers = peers.into_iter().map(|(remote, key)| (remote, Some(key.psk.clone())));
     if source.reasons.is_empty() {
         return peers.collect();
     }
-    // Keys of whoever else there is have nothing to do with it.
-    let named = source.remote.who.exactly().cloned();
+    // The keys of other peers do not belong into this comment.
     vec![peers.next().filter(|_| named.is_some()).unwrap_or((named, None))]
 }
 
-/// Who comes by a connection that has no key.
-fn without_key(source: &mut Source) -> Option<Identity> {
-    match source.remote.who.clone() {
-        Who::Exactly(identity) => return Some(identity),
-        Who::Anybody => {}
-        Who::Like(pattern) => {
-            source.wider.push(format!("everybody whom they believe, not only {pattern}"));
-        }
-        Who::Unusable(why) => source.stop(Obstacle::Identity, format!("remote id: {why}")),
-    }
-    None
-}
-
-fn section(source: &Source, remote: Option<Identity>, psk: Option<SecretBytes>) -> Section {
+fn section(
+    source: &Source,
+    index: usize,
+    peer: Option<&Identity>,
+    psk: Option<SecretBytes>,
+) -> Section {
+    let own_id = source.local.who.exactly().and_then(identity::written);
     let mut section = Section {
         name: source.name.clone(),
+        sources: vec![index],
+        remote: peer.and_then(identity::written),
+        psk,
+        ways: (source.local.way, source.remote.way),
+        authorities: source.authorities.clone(),
+        credential: source.own_certificate.clone(),
+        local_ids: own_id.into_iter().chain(source.also_known_as.iter().cloned()).collect(),
+        local_addresses: source.local.addresses.clone(),
+        pool: source.pools.clone(),
         local_ts: Vec::new(),
         remote_ts: Vec::new(),
         options: source.options.clone(),
         remarks: source.remarks.clone(),
         wider: source.wider.clone(),
         reasons: source.reasons.clone(),
-        remote,
-        psk,
-        ways: (source.local.way, source.remote.way),
-        authorities: source.authorities.clone(),
-        pool: source.pools.clone(),
+        dropped: source.dropped.clone(),
+        tunnels: Vec::new(),
     };
-    if source.local.selectors.iter().any(|selector| selector.addresses != Addresses::OfEnd) {
-        section.local_ts = prefixes(&source.local, None);
+    match (&source.remote.who, peer) {
+        (Who::Like(pattern), None) if identity::is_supported(pattern) => {
+            section.remote = Some(pattern.clone())
+        }
+        (Who::Like(pattern), None) => {
+            section
+                .dropped
+                .push(format!("every peer that authenticates gets in, not only {pattern}"));
+        }
+        (Who::Anybody, Some(peer)) => {
+            section.remarks.push(format!("remote_id: the key is stored for {peer}"))
+        }
+        _ => {}
     }
-    if section.pool.is_some() {
-        unique(&mut section.local_ts);
-        return section;
-    }
-    section.remote_ts = prefixes(&source.remote, section.remote.as_ref());
-    let is_unknown = source.remote.selectors.is_empty()
-        || source.remote.selectors.iter().any(|selector| selector.addresses == Addresses::OfEnd)
-            && outer(&source.remote, section.remote.as_ref()).is_empty();
-    if is_unknown {
-        // Of a gateway at IPv6 alone, the peers are there as well.
-        let is_v6 = !source.local.addresses.is_empty()
-            && source.local.addresses.iter().all(IpAddr::is_ipv6);
-        section.remote_ts.push(if is_v6 { "::/0" } else { "0.0.0.0/0" }.to_owned());
-        section.wider.push(
-            "remote_ts: a peer had its own outer address only; name them if they are known"
-                .to_owned(),
-        );
-    }
-    unique(&mut section.local_ts);
-    unique(&mut section.remote_ts);
+    select(source, peer, &mut section);
+    let set = |prefixes: &[String]| prefixes.iter().cloned().collect();
+    section.tunnels.push((set(&section.local_ts), set(&section.remote_ts)));
     section
 }
 
-/// The inner addresses of an end, as far as they are known.
+/// Sets `local_ts` and `remote_ts`.
+fn select(source: &Source, peer: Option<&Identity>, section: &mut Section) {
+    let has = |end: &End, is_dynamic| {
+        end.selectors.iter().any(|it| (it.addresses == Addresses::OfEnd) == is_dynamic)
+    };
+    if has(&source.local, false) {
+        section.local_ts = prefixes(&source.local, None);
+        if has(&source.local, true) && source.local.addresses.is_empty() {
+            section.remarks.push(OWN_ADDRESS.to_owned());
+        }
+    } else if !source.options.transport {
+        let what = "local_ts: peers reached only the gateway's own address, and now reach every service address";
+        section.wider.push(what.to_owned());
+    }
+    if section.pool.is_some() {
+        if has(&source.remote, false) {
+            section
+                .remarks
+                .push("remote_ts: a peer may use only its address from the pool".to_owned());
+        }
+        return;
+    }
+    section.remote_ts = prefixes(&source.remote, peer);
+    if source.remote.selectors.is_empty()
+        || has(&source.remote, true) && outer(&source.remote, peer).is_empty()
+    {
+        // A gateway with only IPv6 addresses has only IPv6 peers.
+        let is_v6 = !source.local.addresses.is_empty()
+            && source.local.addresses.iter().all(IpAddr::is_ipv6);
+        section.remote_ts.push(if is_v6 { "::/0" } else { "0.0.0.0/0" }.to_owned());
+        let what = "remote_ts: a peer could use only its own outer address; list the peers' addresses if you know them";
+        section.wider.push(what.to_owned());
+    }
+}
+
+/// Returns the inner addresses of an end, as far as they are known.
 fn prefixes(end: &End, identity: Option<&Identity>) -> Vec<String> {
+    let mut outer = outer(end, identity);
     let of = |selector: &ranges::Selector| match selector.addresses {
         Addresses::Range(range) => ranges::prefixes(range),
-        Addresses::OfEnd => {
-            outer(end, identity).into_iter().map(|address| address.to_string()).collect()
-        }
+        Addresses::OfEnd => std::mem::take(&mut outer).iter().map(IpAddr::to_string).collect(),
     };
     end.selectors.iter().flat_map(of).collect()
 }
 
-/// The outer addresses of an end: those that are named, or the one it is named after.
+/// Returns the outer addresses of an end: those that are configured, or else the one that is its identity.
 fn outer(end: &End, identity: Option<&Identity>) -> Vec<IpAddr> {
     match identity.and_then(identity::address_of) {
         Some(address) if end.addresses.is_empty() => vec![address],
         _ => end.addresses.clone(),
     }
-}
-
-/// The connection's name, with the peer's where there are several.
-fn new_name(source: &Source, remote: Option<&Identity>, names: &BTreeSet<String>) -> String {
-    let with_peer = match remote {
-        Some(peer) if source.remote.who.exactly().is_none() => format!("{} {peer}", source.name),
-        _ => source.name.clone(),
-    };
-    let numbered = (2..).map(|number| format!("{with_peer} {number}"));
-    let free = |name: &String| !names.contains(name);
-    std::iter::once(with_peer.clone()).chain(numbered).find(free).unwrap_or_default()
 }

@@ -177,6 +177,8 @@ impl Sorted {
         match word {
             "esn" => return self.esn.push(true),
             "noesn" => return self.esn.push(false),
+            // Libreswan writes this as the integrity algorithm of an AEAD cipher.
+            "null" if self.had.contains(&Kind::Aead) => return,
             "none" | "modpnone" | "dh0" => return self.none = true,
             _ => {}
         }
@@ -258,16 +260,29 @@ pub(super) fn read(list: &str, protocol: Protocol, adds_defaults: bool) -> Propo
     let list = list.trim();
     let (list, is_strict) =
         list.strip_suffix('!').map_or((list, !adds_defaults), |list| (list, true));
-    let (mut has_defaults, mut esn) = (!is_strict, Vec::new());
+    let (mut has_defaults, mut has_plain, mut esn) = (!is_strict, false, Vec::new());
     for proposal in list.split(',').map(str::trim).filter(|proposal| !proposal.is_empty()) {
         if proposal == "default" {
             has_defaults = true;
             continue;
         }
         let sorted = Sorted::of(proposal);
-        proposals.taken.extend(sorted.written(protocol));
+        let written = sorted.written(protocol);
+        // Holdfast has some ciphers for only one of the two protocols.
+        let is_lost = |word: &&str| !written.iter().any(|it| it.split('-').any(|it| it == *word));
+        let ciphers = [Kind::Aead, Kind::Cipher].into_iter().flat_map(|kind| sorted.of_kind(kind));
+        let is_explained = written.is_empty() && !sorted.missing.is_empty();
+        proposals
+            .missing
+            .extend(ciphers.filter(is_lost).filter(|_| !is_explained).map(str::to_owned));
+        proposals.taken.extend(written);
         proposals.missing.extend(sorted.missing);
+        has_plain |= sorted.esn.is_empty();
         esn.extend(sorted.esn);
+    }
+    // A proposal that does not mention ESN is without it.
+    if esn.contains(&true) && (has_plain || has_defaults) {
+        esn.push(false);
     }
     proposals.is_hopeless = proposals.taken.is_empty() && !has_defaults;
     if has_defaults && !proposals.taken.is_empty() {
@@ -282,6 +297,12 @@ pub(super) fn read(list: &str, protocol: Protocol, adds_defaults: bool) -> Propo
     unique(&mut proposals.taken);
     unique(&mut proposals.missing);
     proposals
+}
+
+/// Returns whether every one of these ESP proposals names a group, so that rekeys need a key exchange.
+pub(super) fn require_pfs(proposals: &[String]) -> bool {
+    let has_group = |proposal: &String| !Sorted::of(proposal).of_kind(Kind::Group).is_empty();
+    !proposals.is_empty() && proposals.iter().all(has_group)
 }
 
 /// Leaves the first of equal texts.

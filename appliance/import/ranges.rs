@@ -28,13 +28,32 @@ impl Selector {
     pub(super) fn of(text: &str) -> Option<Self> {
         let (addresses, limits) = text.split_once('[').unwrap_or((text, ""));
         let limits = limits.trim_end_matches(']').trim();
-        let is_narrow = !matches!(limits, "" | "any" | "%any" | "0" | "0/0" | "%any/%any");
         let addresses = match addresses.trim() {
             "" | "dynamic" | "%dynamic" => Addresses::OfEnd,
             text => Addresses::Range(range(text)?),
         };
-        Some(Self { addresses, is_narrow })
+        Some(Self { addresses, is_narrow: is_narrow(limits) })
     }
+}
+
+/// Returns whether a text such as `tcp/80` selects a protocol or a port.
+pub(super) fn is_narrow(limits: &str) -> bool {
+    !limits.split('/').all(|part| matches!(part, "" | "any" | "%any" | "0"))
+}
+
+/// Returns the addresses of a pool in Holdfast's notation. A prefix with host bits starts at that address.
+pub(super) fn pool(text: &str) -> Option<String> {
+    let range = range(text)?;
+    let Some((base, _)) = text.split_once('/') else { return Some(text.replace(' ', "")) };
+    Some(match (base.parse().ok()?, range) {
+        (IpAddr::V4(base), AddressRange::V4(first, last)) if base != first => {
+            format!("{base}-{}", Ipv4Addr::from_bits(last.to_bits().saturating_sub(1)).max(base))
+        }
+        (IpAddr::V6(base), AddressRange::V6(first, last)) if base != first => {
+            format!("{base}-{}", Ipv6Addr::from_bits(last.to_bits().saturating_sub(1)).max(base))
+        }
+        _ => prefixes(range).concat(),
+    })
 }
 
 /// A prefix, one address, or the first and the last of some.

@@ -7,6 +7,11 @@ pub(super) struct Broken {
     pub(super) what: &'static str,
 }
 
+/// The number of bytes in a value: room for a thousand subnets.
+const VALUE_BYTES_MAX: usize = 64 << 10;
+/// The number of characters within which a closing typographic quote is looked for.
+const TYPOGRAPHIC_MAX: usize = 256;
+
 /// What is left of a text.
 pub(super) struct Scanner<'a> {
     rest: &'a str,
@@ -50,7 +55,11 @@ impl<'a> Scanner<'a> {
     pub(super) fn value(&mut self, ends: &str, sign: &str) -> Result<String, Broken> {
         let ends_value = |c: char| c == '\n' || ends.contains(c);
         let mut parts: Vec<String> = Vec::new();
+        let before = self.rest.len();
         loop {
+            if before.saturating_sub(self.rest.len()) > VALUE_BYTES_MAX {
+                return Err(self.broken("this value is longer than the limit of 64 KiB"));
+            }
             self.skip_blanks();
             let sign = self.take_prefix(sign);
             match self.peek() {
@@ -83,12 +92,12 @@ impl<'a> Scanner<'a> {
             '‘' | '‚' | '’' => ['’', '‘'],
             _ => return None,
         };
-        let line = self.rest.lines().next()?;
-        let ends = line.char_indices().skip(1).filter(|(_, c)| closing.contains(c));
+        let line = self.rest.char_indices().take(TYPOGRAPHIC_MAX).take_while(|(_, c)| *c != '\n');
+        let ends = line.skip(1).filter(|(_, c)| closing.contains(c));
         let mut ends = ends.map(|(at, c)| at.saturating_add(c.len_utf8()));
         // Not an apostrophe.
         ends.find(|end| {
-            !line.get(*end..).is_some_and(|rest| rest.starts_with(char::is_alphanumeric))
+            !self.rest.get(*end..).is_some_and(|rest| rest.starts_with(char::is_alphanumeric))
         })
     }
 

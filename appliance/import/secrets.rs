@@ -3,13 +3,17 @@
 //! An entry is a list of identities, a colon, the kind of the secret and the secret. It begins at the left
 //! margin and may go on in lines that do not.
 
-use super::estate::{Estate, User};
+use super::ImportError;
+use super::estate::Estate;
 use super::files::Files;
 use super::identity::Who;
 use super::keys::{self, Key};
 use super::scanner::{Scanner, is_blank};
 use super::text;
 use std::path::Path;
+
+/// The number of words that are read of one entry: a few identities, the colon, the kind and the secret.
+const WORDS_MAX: usize = 256;
 
 /// One word of an entry, and whether it stood in quotes.
 struct Word {
@@ -41,42 +45,63 @@ impl Entry {
             None if word.text.ends_with(':') => Some(2),
             None => None,
         };
-        self.words.push(word);
+        if self.words.len() < WORDS_MAX {
+            self.words.push(word);
+        }
     }
 }
 
 /// What an entry has for us.
 enum Secret {
     Key(Key),
-    Users(Vec<User>),
+    Password(Key),
+    /// The file of a private key.
+    File(String),
 }
 
 /// Adds the pre-shared keys and users of a text, which is the file `path`, and of what it includes.
-pub(super) fn read(text: &str, path: &Path, depth: usize, files: &mut Files, estate: &mut Estate) {
-    for Entry { line, words, .. } in entries(text) {
+pub(super) fn read(
+    text: &str,
+    path: &Path,
+    depth: usize,
+    files: &mut Files,
+    estate: &mut Estate,
+) -> Result<(), ImportError> {
+    for Entry { line, words, .. } in entries(text, path, files)? {
         let mut words = words.into_iter();
         if words.as_slice().first().is_some_and(|word| word.text == "include") {
             let pattern = words.nth(1).map(|word| word.text).unwrap_or_default();
             for (path, included) in files.included(&pattern, path, depth) {
-                read(&included, &path, depth.saturating_add(1), files, estate);
+                read(&included, &path, depth.saturating_add(1), files, estate)?;
             }
             continue;
         }
-        match entry(words) {
-            Ok(Some(Secret::Key(key))) => estate.keys.push(key),
-            Ok(Some(Secret::Users(users))) => estate.users.extend(users),
-            Ok(None) => {}
-            Err(what) => files.left_out.push(format!("{}:{line}: {what}", path.display())),
-        }
+        let added = entry(words).and_then(|secret| {
+            match secret {
+                Secret::Key(key) => estate.keys.push(key),
+                Secret::Password(key) => estate.add_users(&key.owners, key.psk.as_bytes())?,
+                Secret::File(file) => estate.certificates.add_key(Path::new(&file)),
+            }
+            Ok(())
+        });
+        files.left_out.extend(added.err().map(|what| format!("{}:{line}: {what}", path.display())));
     }
+    Ok(())
 }
 
-fn entries(text: &str) -> Vec<Entry> {
+fn entries(text: &str, path: &Path, files: &mut Files) -> Result<Vec<Entry>, ImportError> {
     let mut entries = Vec::new();
     let mut entry = Entry::default();
     for (number, line) in (1..).zip(text.lines()) {
         let mut is_new = !line.starts_with(is_blank) || entry.is_whole();
         for word in words(line) {
+            // Each word counts, since an entry can name many identities.
+            let counted = files.count_statement("");
+            counted.map_err(|what| ImportError::Syntax {
+                path: path.to_owned(),
+                line: number,
+                what,
+            })?;
             if std::mem::take(&mut is_new) {
                 entries.push(std::mem::replace(
                     &mut entry,
@@ -88,7 +113,7 @@ fn entries(text: &str) -> Vec<Entry> {
     }
     entries.push(entry);
     entries.retain(|entry| !entry.words.is_empty());
-    entries
+    Ok(entries)
 }
 
 /// The words of a line. Quotes have no escapes here; a comment begins behind a blank.
@@ -99,6 +124,7 @@ fn words(line: &str) -> Vec<Word> {
         text.skip_space();
         match text.peek() {
             None => return words,
+            Some(_) if words.len() >= WORDS_MAX => return words,
             Some(quote @ ('"' | '\'')) => {
                 text.advance();
                 let inner = text.take_while(|c| c != quote);
@@ -113,8 +139,8 @@ fn words(line: &str) -> Vec<Word> {
     }
 }
 
-/// What an entry says; `None` for secrets of other kinds.
-fn entry(mut words: impl Iterator<Item = Word>) -> Result<Option<Secret>, &'static str> {
+/// Returns what an entry says.
+fn entry(mut words: impl Iterator<Item = Word>) -> Result<Secret, &'static str> {
     let mut owners = Vec::new();
     loop {
         let Some(Word { text, is_quoted }) = words.next() else {
@@ -138,26 +164,23 @@ fn entry(mut words: impl Iterator<Item = Word>) -> Result<Option<Secret>, &'stat
     secret(&kind, words.next(), owners)
 }
 
-fn secret(
-    kind: &str,
-    secret: Option<Word>,
-    owners: Vec<Who>,
-) -> Result<Option<Secret>, &'static str> {
-    let is_login = kind.eq_ignore_ascii_case("eap");
-    if !is_login && !kind.eq_ignore_ascii_case("psk") {
-        return Ok(None);
-    }
+fn secret(kind: &str, secret: Option<Word>, owners: Vec<Who>) -> Result<Secret, &'static str> {
+    let is_login = match kind.to_ascii_lowercase().as_str() {
+        // strongSwan uses XAuth secrets for EAP too.
+        "eap" | "xauth" => true,
+        "psk" => false,
+        "rsa" | "ecdsa" | "pkcs8" | "p12" => {
+            return Ok(Secret::File(secret.map(|it| it.text).unwrap_or_default()));
+        }
+        _ => return Err(keys::OTHER_KIND),
+    };
     let psk = secret.and_then(|word| match word.is_quoted {
         true => Some(text::octets(&word.text).as_slice().into()),
         false => keys::of_word(&word.text),
     });
     psk.filter(|psk: &holdfast_crypto::SecretBytes| !psk.is_empty())
-        .map(|psk| {
-            Some(match is_login {
-                true => Secret::Users(User::all_of(&owners, psk.as_bytes())),
-                false => Secret::Key(Key { owners, psk }),
-            })
-        })
+        .map(|psk| Key { owners, psk })
+        .map(|key| if is_login { Secret::Password(key) } else { Secret::Key(key) })
         .ok_or(keys::BROKEN)
 }
 
@@ -167,7 +190,7 @@ mod tests {
 
     fn read_all(text: &str) -> (Vec<(usize, String)>, Vec<String>) {
         let (mut files, mut estate) = (Files::default(), Estate::default());
-        read(text, Path::new("/nowhere/ipsec.secrets"), 0, &mut files, &mut estate);
+        read(text, Path::new("/nowhere/ipsec.secrets"), 0, &mut files, &mut estate).unwrap();
         for user in &estate.users {
             assert_eq!((user.name.as_str(), user.password.as_str()), ("carol", "password"));
         }

@@ -1,27 +1,62 @@
 //! The format of `ipsec.conf`: sections of lines, of which one can stand in for parts of others.
 
-use super::ImportError;
 use super::files::Files;
 use super::scanner::{Broken, Scanner, is_blank};
+use super::sides::Dialect;
 use super::text::plain;
-use std::collections::{BTreeMap, BTreeSet};
+use super::{EXPANDED_BYTES_MAX, ImportError};
+use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Sections that stand in for parts of each other, one behind the other.
-const ALSO_MAX: usize = 32;
+/// The number of sections from which one section inherits, directly or not.
+const ALSO_MAX: usize = 64;
+/// The size that an inherited option counts in addition to its text, against [`EXPANDED_BYTES_MAX`].
+const OPTION_BYTES: usize = 64;
 
-/// What is for all connections; no connection has such a name.
-const SETUP: &str = "%setup";
-
-/// A connection's settings; names have `-` where `_` may stand as well.
+/// The options of a section. Their names have `-` where the file may have `_`.
 pub(super) type Settings = BTreeMap<String, String>;
 
-/// The `conn` sections of a configuration in their order, each with its lines.
+/// The keyword with which a section begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Conn,
+    Ca,
+    Setup,
+}
+
+/// A section as it is written.
+struct Written {
+    kind: Kind,
+    name: String,
+    settings: Settings,
+    /// The values of `also` and `alsoflip`, each with whether it swaps the sides.
+    also: Vec<(String, bool)>,
+}
+
+/// A section with everything that it inherits.
+pub(super) struct Resolved {
+    pub(super) name: String,
+    pub(super) settings: Settings,
+    /// The sections that it refers to and that could not be followed.
+    pub(super) missing: Vec<String>,
+}
+
+/// The sections of a configuration in their order.
 #[derive(Default)]
 pub(super) struct Sections {
-    conns: Vec<(String, Vec<(String, String)>)>,
-    /// Where lines go: to a connection, or nowhere.
+    all: Vec<Written>,
+    places: BTreeMap<(Kind, String), usize>,
+    /// The section to which lines are added.
     current: Option<usize>,
+}
+
+/// The state of following the `also` lines of one section.
+#[derive(Default)]
+struct Walk {
+    seen: Vec<(usize, bool)>,
+    finished: Vec<(usize, bool)>,
+    missing: Vec<String>,
+    steps: usize,
 }
 
 /// The value at this place. A key id begins with a sign that begins comments elsewhere.
@@ -51,13 +86,18 @@ impl Sections {
             text.skip_space();
             let word = text.take_while(|c| !is_blank(c) && !matches!(c, '\n' | '=' | '#' | '"'));
             text.skip_blanks();
+            files.count_statement(word).map_err(|what| fault(text.broken(what)))?;
             match (word, text.peek()) {
                 ("", None) => return Ok(()),
                 ("", _) => return Err(fault(text.broken("here a section or a key is expected"))),
                 (key, Some('=')) => {
                     text.advance();
                     let value = value(&mut text).map_err(fault)?;
-                    self.set(key, value);
+                    if self.set(key, &value).is_none() {
+                        files
+                            .left_out
+                            .push(format!("{}: {key} is outside of any section", path.display()));
+                    }
                 }
                 ("include", _) => {
                     let pattern = text.pattern().map_err(fault)?;
@@ -65,85 +105,112 @@ impl Sections {
                         self.read(&included, &path, depth.saturating_add(1), files)?;
                     }
                 }
-                ("conn", _) => self.begin(&value(&mut text).map_err(fault)?),
-                ("config" | "ca" | "version", _) => {
-                    let name = value(&mut text).map_err(fault)?;
-                    self.current = None;
-                    if word == "config" && name == "setup" {
-                        self.begin(SETUP);
-                    }
-                }
+                ("conn", _) => self.begin(Kind::Conn, value(&mut text).map_err(fault)?),
+                ("ca", _) => self.begin(Kind::Ca, value(&mut text).map_err(fault)?),
+                ("config", _) => self.begin(Kind::Setup, value(&mut text).map_err(fault)?),
+                ("version", _) => drop(value(&mut text).map_err(fault)?),
                 _ => return Err(fault(text.broken("behind a key, = is expected"))),
             }
         }
     }
 
-    fn begin(&mut self, name: &str) {
-        let known = self.conns.iter().position(|(other, _)| other == name);
-        self.current = Some(known.unwrap_or(self.conns.len()));
-        if known.is_none() {
-            self.conns.push((name.to_owned(), Vec::new()));
+    fn begin(&mut self, kind: Kind, name: String) {
+        let place = *self.places.entry((kind, name.clone())).or_insert(self.all.len());
+        if place == self.all.len() {
+            self.all.push(Written { kind, name, settings: Settings::new(), also: Vec::new() });
         }
+        self.current = Some(place);
     }
 
-    fn set(&mut self, key: &str, value: String) {
-        let conn = self.current.and_then(|current| self.conns.get_mut(current));
-        if let Some((_, lines)) = conn {
-            lines.push((key.to_ascii_lowercase().replace('_', "-"), plain(&value)));
+    /// Sets an option, or returns `None` outside of a section. Of several lines with one name the last counts.
+    fn set(&mut self, key: &str, value: &str) -> Option<()> {
+        let section = self.all.get_mut(self.current?)?;
+        match key.to_ascii_lowercase().replace('_', "-") {
+            key if key == "also" || key == "alsoflip" => {
+                section.also.push((plain(value), key == "alsoflip"))
+            }
+            key => drop(section.settings.insert(key, plain(value))),
         }
+        Some(())
     }
 
-    /// The last value of a key that is for all connections.
-    pub(super) fn setup(&self, key: &str) -> Option<&str> {
-        let (_, lines) = self.conns.iter().find(|(name, _)| name == SETUP)?;
-        lines.iter().rev().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
+    /// Returns every option as it is written.
+    pub(super) fn lines(&self) -> impl Iterator<Item = (Kind, &str, &str)> {
+        self.all.iter().flat_map(|it| {
+            it.settings.iter().map(|(key, value)| (it.kind, key.as_str(), value.as_str()))
+        })
     }
 
-    /// Every connection with all its settings.
-    pub(super) fn connections(&self) -> Vec<(&str, Settings)> {
-        let named = self.conns.iter().filter(|(name, _)| name != "%default" && name != SETUP);
-        let whole = |(name, _): &'_ (String, _)| {
-            let mut settings = Settings::new();
-            let mut seen = BTreeSet::new();
-            self.collect((name, false), ALSO_MAX, &mut seen, &mut settings);
-            self.collect(("%default", false), ALSO_MAX, &mut seen, &mut settings);
+    /// Returns the number of sections of a kind.
+    pub(super) fn count(&self, kind: Kind) -> usize {
+        self.all.iter().filter(|it| it.kind == kind).count()
+    }
+
+    /// Returns the sections of a kind with what they inherit, or `None` if they expand beyond the limit.
+    pub(super) fn resolved(&self, kind: Kind, dialect: Dialect) -> Option<Vec<Resolved>> {
+        let default = self.places.get(&(kind, "%default".to_owned())).copied();
+        let mut left = EXPANDED_BYTES_MAX;
+        let mut resolved = Vec::new();
+        for (place, section) in self.all.iter().enumerate() {
+            if section.kind != kind || Some(place) == default {
+                continue;
+            }
+            let (mut settings, mut missing) = (Settings::new(), Vec::new());
+            for start in default.into_iter().chain([place]) {
+                let mut walk = Walk::default();
+                self.walk((start, false), &mut walk);
+                left = left.checked_sub(walk.steps)?;
+                missing.append(&mut walk.missing);
+                // Later entries override earlier ones. The last `also` wins in strongSwan, and the first in libreswan.
+                let order = match dialect {
+                    Dialect::StrongSwan => walk.finished,
+                    Dialect::Libreswan => walk.seen.into_iter().rev().collect(),
+                };
+                for (from, is_flipped) in order {
+                    for (key, value) in &self.all.get(from)?.settings {
+                        left = left.checked_sub(OPTION_BYTES.saturating_add(value.len()))?;
+                        settings.insert(
+                            if is_flipped { turned(key) } else { key.clone() },
+                            value.clone(),
+                        );
+                    }
+                }
+            }
             settings.retain(|_, value| !value.is_empty());
-            settings
-        };
-        named.map(|conn| (conn.0.as_str(), whole(conn))).collect()
+            resolved.push(Resolved { name: section.name.clone(), settings, missing });
+        }
+        Some(resolved)
     }
 
-    /// Adds what a section has and `settings` lack; with its sides turned round if it is `flipped`. What was
-    /// `seen` has nothing to add.
-    fn collect<'a>(
-        &'a self,
-        (name, flipped): (&'a str, bool),
-        deep: usize,
-        seen: &mut BTreeSet<(&'a str, bool)>,
-        settings: &mut Settings,
-    ) {
-        let lines = self.conns.iter().find(|(other, _)| other == name).map(|(_, lines)| lines);
-        let (Some(lines), Some(deeper)) = (lines, deep.checked_sub(1)) else { return };
-        if !seen.insert((name, flipped)) {
+    fn walk(&self, (place, is_flipped): (usize, bool), walk: &mut Walk) {
+        let Some(section) =
+            self.all.get(place).filter(|_| !walk.seen.contains(&(place, is_flipped)))
+        else {
             return;
-        }
-        let is_also = |key: &str| matches!(key, "also" | "alsoflip");
-        // Of several lines with one key the last counts.
-        for (key, value) in lines.iter().rev().filter(|(key, _)| !is_also(key)) {
-            let key = if flipped { turned(key) } else { key.clone() };
-            settings.entry(key).or_insert_with(|| value.clone());
-        }
-        for (key, names) in lines.iter().filter(|(key, _)| is_also(key)) {
-            let flipped = flipped != (key == "alsoflip");
-            for name in names.split([' ', ',']).filter(|name| !name.is_empty()) {
-                self.collect((name, flipped), deeper, seen, settings);
+        };
+        walk.seen.push((place, is_flipped));
+        let find = |name: &str| self.places.get(&(section.kind, name.to_owned())).copied();
+        for (list, flips) in &section.also {
+            // strongSwan takes the whole value as one name, and libreswan takes a list.
+            let names = if find(list).is_some() {
+                vec![list.as_str()]
+            } else {
+                list.split([' ', ',']).collect()
+            };
+            for name in names.into_iter().filter(|name| !matches!(*name, "" | "%default")) {
+                walk.steps = walk.steps.saturating_add(OPTION_BYTES).saturating_add(name.len());
+                match find(name).filter(|_| walk.seen.len() <= ALSO_MAX) {
+                    Some(next) => self.walk((next, is_flipped != *flips), walk),
+                    None => walk.missing.push(name.to_owned()),
+                }
             }
         }
+        walk.finished.push((place, is_flipped));
     }
 }
 
 /// A key of the other side.
-pub(super) fn turned(key: &str) -> String {
+fn turned(key: &str) -> String {
     match (key.strip_prefix("left"), key.strip_prefix("right")) {
         (Some(rest), _) => format!("right{rest}"),
         (_, Some(rest)) => format!("left{rest}"),
@@ -158,7 +225,8 @@ mod tests {
     fn read(text: &str) -> Result<Vec<(String, Settings)>, String> {
         let sections = parse(text, Path::new("/nowhere/ipsec.conf"), &mut Files::default());
         let sections = sections.map_err(|error| error.to_string())?;
-        Ok(sections.connections().into_iter().map(|(n, s)| (n.to_owned(), s)).collect())
+        let resolved = sections.resolved(Kind::Conn, Dialect::Libreswan).unwrap();
+        Ok(resolved.into_iter().map(|it| (it.name, it.settings)).collect())
     }
 
     #[test]

@@ -1,73 +1,89 @@
 //! The format of `swanctl.conf` and `strongswan.conf`: sections in braces that can refer to each other.
 
-use super::ImportError;
 use super::files::Files;
 use super::scanner::{Broken, Scanner, is_blank};
 use super::text::plain;
+use super::{EXPANDED_BYTES_MAX, ImportError};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Sections within sections; four are in use, and each takes room on the stack.
 const NESTED_MAX: usize = 32;
-/// Sections there may be once every reference is followed, which can double them with each line.
-const SECTIONS_MAX: usize = 200_000;
+/// The size that a section or an option counts in addition to its text, against [`EXPANDED_BYTES_MAX`].
+const ENTRY_BYTES: usize = 64;
 
 /// A section with what it has, in the order of the file.
 #[derive(Clone, Default)]
 pub(super) struct Section {
     /// Keys and values; an empty value clears what is inherited.
-    values: Vec<(String, String)>,
-    sections: Vec<(String, Self)>,
+    values: Ordered<String>,
+    sections: Ordered<Self>,
     /// Sections whose contents this one has too, by their path from the top.
     references: Vec<String>,
+}
+
+/// A map that keeps the order in which its names were added.
+#[derive(Clone, Default)]
+struct Ordered<T> {
+    entries: Vec<(String, T)>,
+    places: BTreeMap<String, usize>,
+}
+
+impl<T> Ordered<T> {
+    fn get(&self, name: &str) -> Option<&T> {
+        self.entries.get(*self.places.get(name)?).map(|(_, value)| value)
+    }
+
+    fn get_mut(&mut self, name: &str) -> Option<&mut T> {
+        self.entries.get_mut(*self.places.get(name)?).map(|(_, value)| value)
+    }
+
+    fn put(&mut self, name: &str, value: T) {
+        if let Some(old) = self.get_mut(name) {
+            *old = value;
+            return;
+        }
+        self.places.insert(name.to_owned(), self.entries.len());
+        self.entries.push((name.to_owned(), value));
+    }
 }
 
 impl Section {
     /// The value of a key, unless it is empty.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
-        self.values().find(|(name, _)| *name == key).map(|(_, value)| value)
+        self.values.get(key).map(String::as_str).filter(|value| !value.is_empty())
     }
 
     /// Every key that has a value.
     pub(super) fn values(&self) -> impl Iterator<Item = (&str, &str)> {
-        let all = self.values.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let all = self.values.entries.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         all.filter(|(_, value)| !value.is_empty())
     }
 
     pub(super) fn section(&self, name: &str) -> Option<&Self> {
-        self.sections().find(|(other, _)| *other == name).map(|(_, section)| section)
+        self.sections.get(name)
     }
 
     pub(super) fn sections(&self) -> impl Iterator<Item = (&str, &Self)> {
-        self.sections.iter().map(|(name, section)| (name.as_str(), section))
+        self.sections.entries.iter().map(|(name, section)| (name.as_str(), section))
     }
 
     fn set(&mut self, key: &str, value: String) {
         let value = if key == "secret" { value } else { plain(&value) };
-        match self.values.iter_mut().find(|(name, _)| name == key) {
-            Some((_, old)) => *old = value,
-            None => self.values.push((key.to_owned(), value)),
-        }
-    }
-
-    /// Puts a section that was taken out, or a new one, at its place.
-    fn put(&mut self, name: &str, section: Self) {
-        match self.sections.iter_mut().find(|(other, _)| other == name) {
-            Some((_, old)) => *old = section,
-            None => self.sections.push((name.to_owned(), section)),
-        }
+        self.values.put(key, value);
     }
 
     /// Takes what this section does not have itself.
-    fn inherit(&mut self, other: Self) {
-        for (key, value) in other.values {
-            if !self.values.iter().any(|(name, _)| *name == key) {
-                self.values.push((key, value));
+    pub(super) fn inherit(&mut self, other: Self) {
+        for (key, value) in other.values.entries {
+            if self.values.get(&key).is_none() {
+                self.values.put(&key, value);
             }
         }
-        for (name, section) in other.sections {
-            match self.sections.iter_mut().find(|(own, _)| *own == name) {
-                Some((_, own)) => own.inherit(section),
-                None => self.sections.push((name, section)),
+        for (name, section) in other.sections.entries {
+            match self.sections.get_mut(&name) {
+                Some(own) => own.inherit(section),
+                None => self.sections.put(&name, section),
             }
         }
     }
@@ -78,11 +94,11 @@ pub(super) fn parse(text: &str, path: &Path, files: &mut Files) -> Result<Sectio
     let mut root = Section::default();
     let place = Place { path, files_deep: 0, nested: 0, open: 0 };
     statements(&mut Scanner::new(text), &mut root, place, files)?;
-    let mut left = SECTIONS_MAX;
-    resolved(&root, &root, NESTED_MAX, &mut left).ok_or_else(|| ImportError::Syntax {
+    let mut left = EXPANDED_BYTES_MAX;
+    resolved(&root, &root, NESTED_MAX, (&mut left, &mut files.left_out)).ok_or_else(|| ImportError::Syntax {
         path: path.to_owned(),
         line: 1,
-        what: "its sections refer to each other without an end",
+        what: "its sections refer to each other in a loop, or expand to more than the limit of 32 MiB",
     })
 }
 
@@ -124,6 +140,7 @@ fn statements(
                 }
             };
         }
+        files.count_statement(name).map_err(|what| place.fault(text.broken(what)))?;
         let is_include = name == "include" && text.peek().is_some_and(is_blank);
         text.skip_blanks();
         if is_include && !matches!(text.peek(), Some('=' | '{' | ':')) {
@@ -158,8 +175,7 @@ fn section(
         return Err(place.fault(text.broken("too many sections are within each other")));
     }
     // A section that was there is extended.
-    let known = into.sections.iter_mut().find(|(other, _)| other == name);
-    let mut section = known.map(|(_, section)| std::mem::take(section)).unwrap_or_default();
+    let mut section = into.sections.get_mut(name).map(std::mem::take).unwrap_or_default();
     if refers {
         let names = text.take_while(|c| c != '{');
         let lines = names.lines().map(|line| line.split('#').next().unwrap_or_default());
@@ -174,22 +190,40 @@ fn section(
     if text.advance() != Some('}') {
         return Err(place.fault(text.broken("the file ends within a section")));
     }
-    into.put(name, section);
+    into.sections.put(name, section);
     Ok(())
 }
 
 /// A copy of `section` with everything that it refers to; `None` when there is no end to it.
-fn resolved(root: &Section, section: &Section, deep: usize, left: &mut usize) -> Option<Section> {
-    *left = left.checked_sub(1)?;
+fn resolved(
+    root: &Section,
+    section: &Section,
+    deep: usize,
+    (left, left_out): (&mut usize, &mut Vec<String>),
+) -> Option<Section> {
+    let values =
+        section.values.entries.iter().map(|(key, value)| key.len().saturating_add(value.len()));
+    let names = section
+        .sections
+        .entries
+        .iter()
+        .map(|(name, _)| name)
+        .chain(&section.references)
+        .map(String::len);
+    for bytes in values.chain(names) {
+        *left = left.checked_sub(bytes.saturating_add(ENTRY_BYTES))?;
+    }
     let deeper = deep.checked_sub(1)?;
     let mut whole = Section { values: section.values.clone(), ..Section::default() };
-    for (name, inner) in &section.sections {
-        whole.sections.push((name.clone(), resolved(root, inner, deeper, left)?));
+    for (name, inner) in section.sections() {
+        whole.sections.put(name, resolved(root, inner, deeper, (left, left_out))?);
     }
     for reference in &section.references {
-        let target = reference.split('.').try_fold(root, |at, name| at.section(name));
-        if let Some(target) = target {
-            whole.inherit(resolved(root, target, deeper, left)?);
+        match reference.split('.').try_fold(root, |at, name| at.section(name)) {
+            Some(target) => whole.inherit(resolved(root, target, deeper, (left, left_out))?),
+            None => {
+                left_out.push(format!("the reference to {reference}: there is no such section"))
+            }
         }
     }
     Some(whole)
@@ -273,8 +307,10 @@ mod tests {
 
     #[test]
     fn references_that_double_end() {
-        let doubling = |n: usize| format!("s{n} {{ a : s{0} {{}}\n b : s{0} {{}}\n }}\n", n + 1);
-        let text: String = (0..28).map(doubling).collect();
+        let value = "x".repeat(50_000);
+        let doubling =
+            |n: usize| format!("s{n} {{ v = {value}\n a : s{0} {{}}\n b : s{0} {{}}\n }}\n", n + 1);
+        let text: String = (0..12).map(doubling).collect();
         assert!(read(&text).is_err());
     }
 

@@ -2,7 +2,8 @@
 
 use super::identity::Who;
 use super::proposals::{Esn, Proposals, Protocol, unique};
-use super::ranges::Selector;
+use super::ranges::{self, Selector};
+use super::sides::Dialect;
 use crate::config::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
 use holdfast_ike::Start;
 use serde::Serialize;
@@ -10,7 +11,11 @@ use std::net::IpAddr;
 
 /// The bounds that our configuration has for values which others have without them.
 const LIFETIME_S_MIN: u64 = 60;
-pub(super) const LIVENESS_S_MAX: u64 = 86_400;
+const LIVENESS_S_MAX: u64 = 86_400;
+/// The number of reasons that are listed for one connection.
+const REASONS_MAX: usize = 32;
+/// The number of proposals that joined children or connections keep.
+const PROPOSALS_MAX: usize = 256;
 const WINDOW_DEFAULT: u64 = 1_024;
 const WINDOW_MAX: u64 = 131_072;
 
@@ -35,11 +40,13 @@ pub enum Obstacle {
     Identity,
     /// No key for it is in the files.
     NoKey,
+    /// `holdfast config check` refuses its section.
+    Check,
 }
 
 impl Obstacle {
     /// Every obstacle.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Ikev1,
         Self::Kind,
         Self::Eap,
@@ -48,6 +55,7 @@ impl Obstacle {
         Self::Algorithms,
         Self::Identity,
         Self::NoKey,
+        Self::Check,
     ];
 
     /// What is said of so many connections: "12 need certificates".
@@ -62,6 +70,7 @@ impl Obstacle {
             Self::Algorithms => "without an algorithm that is here",
             Self::Identity => "with an identity that cannot be written",
             Self::NoKey => "without a key in these files",
+            Self::Check => "refused by config check",
         }
     }
 }
@@ -131,9 +140,6 @@ impl Options {
         self.replay_window = self.replay_window.max(other.replay_window);
         self.start = self.start.max(other.start);
         self.per_subnet_pair |= other.per_subnet_pair;
-        let known = self.remote_addresses.clone();
-        let new = other.remote_addresses.iter().filter(|address| !known.contains(address));
-        self.remote_addresses.extend(new);
     }
 }
 
@@ -148,36 +154,75 @@ fn join_proposals(own: &mut Vec<String>, other: &[String], protocol: Protocol) {
     }
     own.extend(if other.is_empty() { defaults.to_vec() } else { other.to_vec() });
     unique(own);
+    own.truncate(PROPOSALS_MAX);
 }
 
 /// What is said where the other program began by itself, and it does not say where to.
 const BEGINS: &str = "the peer has to begin, unless remote_addresses say where it is";
 
-/// What is said of a selector that is none.
-pub(super) const NO_NETWORK: &str = "that is no address and no network; write which is meant";
+/// The explanation for a selector that cannot be read.
+pub(super) const NO_NETWORK: &str = "that is not an address or a network";
+/// The remark on a connection that does not select an IKE version.
+pub(super) const IKEV1_TOO: &str =
+    "the file does not rule out IKEv1, and only IKEv2 peers can connect";
+/// The explanation for a policy that discards traffic.
+pub(super) const DROP_POLICY: &str =
+    "this policy is not imported, so the traffic that it dropped may pass";
 
-/// How an end proves who it is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The method by which an end authenticates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Way {
     Key,
     Certificate,
-    /// By name and password, with EAP.
+    /// EAP-MSCHAPv2.
     Passwords,
-    /// As a RADIUS server wants it.
+    EapTls,
+    /// Any EAP method that a RADIUS server asks for.
     Relay,
+}
+
+impl Way {
+    pub(super) const fn is_eap(self) -> bool {
+        matches!(self, Self::Passwords | Self::EapTls | Self::Relay)
+    }
+
+    pub(super) const fn has_certificate(self) -> bool {
+        matches!(self, Self::Certificate | Self::EapTls)
+    }
 }
 
 /// One end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct End {
     pub(super) who: Who,
+    /// Whether the file gives the identity, rather than leaving it to a default.
+    pub(super) is_named: bool,
     pub(super) way: Way,
-    /// Files of certificates: our own, or of authorities that the peer's has to come from.
+    /// The files of this end's own certificates.
     pub(super) certificates: Vec<String>,
+    /// The files or subjects of the CAs of which one must have issued its certificate.
+    pub(super) authorities: Vec<String>,
+    /// Whether its certificate must have the same issuer as the gateway's.
+    pub(super) has_our_issuer: bool,
     /// Outer addresses, as far as they are known.
     pub(super) addresses: Vec<IpAddr>,
-    /// Inner ones.
+    /// Inner addresses.
     pub(super) selectors: Vec<Selector>,
+}
+
+impl End {
+    pub(super) const fn new(way: Way) -> Self {
+        Self {
+            who: Who::Anybody,
+            is_named: false,
+            way,
+            certificates: Vec::new(),
+            authorities: Vec::new(),
+            has_our_issuer: false,
+            addresses: Vec::new(),
+            selectors: Vec::new(),
+        }
+    }
 }
 
 /// A connection of the file.
@@ -199,18 +244,20 @@ pub(super) struct Source {
     pub(super) remarks: Vec<String>,
     /// What peers may do here and not there.
     pub(super) wider: Vec<String>,
+    /// The conditions that a peer had to meet there and does not have to meet here.
+    pub(super) dropped: Vec<String>,
     pub(super) reasons: Vec<Reason>,
+    /// The program whose `ipsec.conf` has the connection, or `None` for `swanctl.conf`.
+    pub(super) dialect: Option<Dialect>,
+    /// Whether the file leaves open which end is the gateway.
+    pub(super) is_side_guessed: bool,
+    /// The option by which peers without a known revocation status were refused.
+    pub(super) strict_revocation: Option<String>,
 }
 
 impl Source {
     pub(super) fn new(name: &str) -> Self {
-        let end = End {
-            who: Who::Anybody,
-            way: Way::Key,
-            certificates: Vec::new(),
-            addresses: Vec::new(),
-            selectors: Vec::new(),
-        };
+        let end = End::new(Way::Key);
         Self {
             name: name.to_owned(),
             local: end.clone(),
@@ -222,7 +269,11 @@ impl Source {
             authorities: Vec::new(),
             remarks: Vec::new(),
             wider: Vec::new(),
+            dropped: Vec::new(),
             reasons: Vec::new(),
+            dialect: None,
+            is_side_guessed: false,
+            strict_revocation: None,
         }
     }
 
@@ -232,7 +283,9 @@ impl Source {
         // These were the peer's, and whom it believes.
         for end in [&mut self.local, &mut self.remote] {
             end.certificates.clear();
+            end.authorities.clear();
         }
+        self.dropped.clear();
         // The peer begins, as it should be.
         self.wait_for_peer();
         self.remarks.retain(|remark| !remark.ends_with(BEGINS));
@@ -257,26 +310,65 @@ impl Source {
     }
 
     pub(super) fn remark(&mut self, what: impl Into<String>) {
-        let what = what.into();
-        if !self.remarks.contains(&what) {
-            self.remarks.push(what);
-        }
+        self.remarks.push(what.into());
     }
 
-    /// An outer address; a remark tells of a name that stands in its place. `None` also where any will do.
-    pub(super) fn address(&mut self, key: &str, text: &str) -> Option<IpAddr> {
-        let address = text.parse().ok();
-        if address.is_none() && is_name(text) {
-            self.remark(format!(
-                "{key} = {text}: names are not looked up; peers may come from anywhere"
+    /// Reports the uniqueness policy `keep`, which Holdfast does not have.
+    pub(super) fn keep_is_replace(&mut self, key: &str) {
+        self.wider
+            .push(format!("{key} = keep: a second IKE SA with the same identity is accepted"));
+    }
+
+    /// Returns the single addresses in a list of hosts. With `is_restriction`, peers had to come from one of the hosts.
+    pub(super) fn addresses(&mut self, key: &str, list: &str, is_restriction: bool) -> Vec<IpAddr> {
+        let is_any = |item: &str| {
+            item.starts_with('%')
+                || item.ends_with("/0")
+                || item.parse().is_ok_and(|it: IpAddr| it.is_unspecified())
+        };
+        if items(list).any(|item| item.starts_with("%group") || item.starts_with("%opportunistic"))
+        {
+            self.stop(
+                Obstacle::Kind,
+                format!("{key} = {list}: opportunistic encryption is not supported"),
+            );
+        }
+        if is_restriction && !items(list).any(is_any) {
+            self.dropped.push(format!(
+                "{key} = {list}: a peer that authenticates is accepted from any address"
             ));
         }
-        address.filter(|address: &IpAddr| !address.is_unspecified())
+        for name in items(list).filter(|item| !is_any(item) && ranges::range(item).is_none()) {
+            self.remark(format!("{key} = {name}: names are not looked up"));
+        }
+        items(list).filter(|item| !is_any(item)).filter_map(|item| item.parse().ok()).collect()
+    }
+
+    /// Returns the users of an EAP connection, given its IKE identity as it is written and read, and its EAP identity.
+    pub(super) fn user(
+        &mut self,
+        (key, text): (&str, Option<&str>),
+        ike: Option<Who>,
+        eap: Option<Who>,
+    ) -> Who {
+        let Some(ike) = ike.filter(|ike| *ike != Who::Anybody) else {
+            return eap.unwrap_or(Who::Anybody);
+        };
+        let text = text.unwrap_or_default();
+        let Some(eap) = eap else {
+            self.remark(format!(
+                "{key} = {text}: this is compared with the user's name, not with the IKE identity"
+            ));
+            return ike;
+        };
+        self.dropped
+            .push(format!("{key} = {text}: the IKE identity of an EAP client is not checked"));
+        eap
     }
 
     pub(super) fn stop(&mut self, kind: Obstacle, what: impl Into<String>) {
         let reason = Reason { kind, what: what.into() };
-        if !self.reasons.contains(&reason) {
+        if self.reasons.len() < REASONS_MAX && !self.reasons.contains(&reason) {
             self.reasons.push(reason);
         }
     }
@@ -290,25 +382,67 @@ impl Source {
         }
     }
 
-    /// How an end proves itself by a method of the file, which may be in the way.
-    pub(super) fn authenticate(&mut self, key: &str, method: &str) -> Way {
-        const SIGNATURES: [&str; 5] = ["pubkey", "rsa", "ecdsa", "ed25519", "any"];
-        let kind = match method {
+    /// Translates an authentication method, and records an obstacle if Holdfast does not have it.
+    pub(super) fn authenticate(&mut self, key: &str, method: &str, is_peer: bool) -> Way {
+        const SIGNATURES: [&str; 7] =
+            ["pubkey", "rsa", "ecdsa", "eddsa", "ed25519", "ed448", "ike:"];
+        let line = format!("{key} = {method}");
+        let method = method.to_ascii_lowercase();
+        let way = match method.as_str() {
             "psk" | "secret" => return Way::Key,
-            "eap" | "eap-dynamic" | "eap-mschapv2" => return Way::Passwords,
+            "pubkey" => return Way::Certificate,
+            "eap-mschapv2" => return Way::Passwords,
+            "eap-tls" => return Way::EapTls,
             "eap-radius" => return Way::Relay,
-            "never" => Obstacle::Kind,
-            _ if method.starts_with("eap") || method.starts_with("xauth") => Obstacle::Eap,
-            _ if SIGNATURES.iter().any(|known| method.starts_with(known)) => {
-                if method.contains('-') {
-                    self.remark(format!("{key} = {method}: any signature that is built"));
-                }
+            "eap" | "eap-dynamic" => {
+                self.remark(format!("{line}: only EAP-MSCHAPv2 is imported"));
+                return Way::Passwords;
+            }
+            "any" => {
+                self.remark(format!("{line}: only certificates are imported"));
                 return Way::Certificate;
             }
-            _ => Obstacle::Certificates,
+            method if method.starts_with("eap-tls:") => Way::EapTls,
+            method if SIGNATURES.iter().any(|known| method.starts_with(known)) => Way::Certificate,
+            method => {
+                let kind = match method {
+                    "never" | "null" => Obstacle::Kind,
+                    _ if method.starts_with("eap") || method.starts_with("xauth") => Obstacle::Eap,
+                    _ => Obstacle::Certificates,
+                };
+                self.stop(kind, line);
+                return Way::Key;
+            }
         };
-        self.stop(kind, format!("{key} = {method}"));
-        Way::Key
+        if is_peer {
+            self.dropped
+                .push(format!("{line}: every supported key type, key size and hash is accepted"));
+        }
+        way
+    }
+
+    /// Returns the value of the first of some options that has one. A value that cannot be read is reported.
+    fn first<'k>(
+        &mut self,
+        get: Get<'_>,
+        keys: &[&'k str],
+        read: fn(&str) -> Option<u64>,
+    ) -> Option<(&'k str, u64)> {
+        keys.iter().find_map(|key| {
+            let text = get(key)?;
+            let value = read(text);
+            if value.is_none() {
+                self.remark(format!(
+                    "{key} = {text}: this value cannot be read, so the default applies"
+                ));
+            }
+            Some((*key, value?))
+        })
+    }
+
+    /// Returns the DPD interval in seconds.
+    pub(super) fn liveness(&mut self, get: Get<'_>, key: &str) -> Option<u64> {
+        self.first(get, &[key], seconds).map(|(_, delay)| delay.min(LIVENESS_S_MAX))
     }
 
     /// The value that our bounds leave; a remark tells where one was moved. 0 means none, or never.
@@ -323,7 +457,7 @@ impl Source {
 
     /// The first of some keys that has a time, in seconds.
     pub(super) fn lifetime(&mut self, get: Get<'_>, keys: &[&str]) -> Option<u64> {
-        let (key, value) = first(get, keys, seconds)?;
+        let (key, value) = self.first(get, keys, seconds)?;
         Some(self.bounded(key, value, LIFETIME_S_MIN, LIFETIME_S_MAX))
     }
 
@@ -331,14 +465,14 @@ impl Source {
     pub(super) fn limit_child(&mut self, get: Get<'_>, keys: &Limits, options: &mut Options) {
         options.child_lifetime_s = self.lifetime(get, keys.time);
         let mut volumes = |keys, least| {
-            let (key, value) = first(get, keys, volume).filter(|(_, value)| *value > 0)?;
+            let (key, value) = self.first(get, keys, volume).filter(|(_, value)| *value > 0)?;
             Some(self.bounded(key, value, least, i64::MAX as u64))
         };
         options.child_lifetime_bytes = volumes(keys.bytes, BYTES_MIN);
         options.child_lifetime_packets = volumes(keys.packets, PACKETS_MIN);
         // A smaller window than ours would only refuse more.
         let window =
-            first(get, keys.window, volume).filter(|(_, w)| *w == 0 || *w > WINDOW_DEFAULT);
+            self.first(get, keys.window, volume).filter(|(_, w)| *w == 0 || *w > WINDOW_DEFAULT);
         options.replay_window =
             window.map(|(key, window)| self.bounded(key, window, WINDOW_DEFAULT, WINDOW_MAX));
     }
@@ -353,14 +487,6 @@ pub(super) struct Limits {
     pub(super) bytes: &'static [&'static str],
     pub(super) packets: &'static [&'static str],
     pub(super) window: &'static [&'static str],
-}
-
-fn first<'k>(
-    get: Get<'_>,
-    keys: &[&'k str],
-    read: fn(&str) -> Option<u64>,
-) -> Option<(&'k str, u64)> {
-    keys.iter().find_map(|key| Some((*key, get(key).and_then(read)?)))
 }
 
 /// Seconds of a time with its unit: `3600`, `60m`, `1h`, `1d`.
@@ -400,11 +526,14 @@ pub(super) fn is_name(text: &str) -> bool {
 
 /// Whether a value turns something off.
 pub(super) fn is_off(value: &str) -> bool {
-    matches!(value.trim(), "" | "no" | "0" | "0s" | "off" | "false" | "never" | "none" | "disabled")
+    matches!(
+        value.trim().to_ascii_lowercase().as_str(),
+        "" | "000000" | "no" | "0" | "0s" | "off" | "false" | "never" | "none" | "disabled"
+    )
 }
 
 pub(super) fn is_on(value: &str) -> bool {
-    matches!(value.trim(), "yes" | "1" | "on" | "true" | "enabled")
+    matches!(value.trim().to_ascii_lowercase().as_str(), "yes" | "1" | "on" | "true" | "enabled")
 }
 
 /// The parts of a list with commas.

@@ -17,7 +17,7 @@ fn import_of(files: &[(&str, &str)], from_peer: bool) -> Import {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
-    import(&folder.path().join(files[0].0), from_peer).unwrap()
+    import(&folder.path().join(files[0].0), &Choices { from_peer, ..Choices::default() }).unwrap()
 }
 
 /// What the configuration makes of the imported sections, among the other sections of its example.
@@ -25,7 +25,7 @@ fn accepted(import: &Import) -> Vec<Connection> {
     configured(import).connections
 }
 
-fn configured(import: &Import) -> Traffic {
+pub(super) fn configured(import: &Import) -> Traffic {
     let (before, rest) = EXAMPLE.split_once("[[connection]]").unwrap();
     let (_, after) = rest.split_once("[[target]]").unwrap();
     let mut before = before.to_owned();
@@ -299,12 +299,12 @@ fn what_is_no_configuration_says_so() {
     let path = folder.path().join("some.conf");
     let error = |text: &str| {
         fs::write(&path, text).unwrap();
-        import(&path, false).map(|_| ()).unwrap_err()
+        import(&path, &Choices::default()).map(|_| ()).unwrap_err()
     };
     assert!(matches!(error(""), ImportError::Empty(_)));
     assert!(matches!(error("charon { }"), ImportError::Empty(_)));
     assert!(matches!(error("crypto isakmp policy 10\n"), ImportError::Syntax { line: 1, .. }));
-    let missing = import(&folder.path().join("missing"), false);
+    let missing = import(&folder.path().join("missing"), &Choices::default());
     assert!(matches!(missing, Err(ImportError::Unreadable { .. })));
 }
 
@@ -406,7 +406,7 @@ fn what_cannot_work_in_a_swanctl_conf_is_a_comment_with_its_reason() {
         ("local { auth = pubkey }", "", Obstacle::Certificates, "no certificate with its key"),
         ("remote { auth = pubkey }", "", Obstacle::Certificates, "no authority for its peers"),
         ("remote { auth = eap-mschapv2 }", "", Obstacle::NoKey, "no user with a password"),
-        ("remote-2 { auth = psk }", "", Obstacle::Kind, "remote: 2 rounds to prove it"),
+        ("remote-2 { auth = psk }", "", Obstacle::Kind, "remote: 2 authentication rounds"),
         ("remote { auth = eap-md5 }", "", Obstacle::Eap, "remote: auth = eap-md5"),
         ("remote { id = %fromcert }", "", Obstacle::Identity, "any name of a certificate"),
         ("proposals = 3des-sha1-modp1024", "", Obstacle::Algorithms, "proposals = 3des"),
@@ -419,7 +419,7 @@ fn what_cannot_work_in_a_swanctl_conf_is_a_comment_with_its_reason() {
             "",
             "local_ts = web.example.org",
             Obstacle::Kind,
-            "a: local_ts = web.example.org: that is no",
+            "a: local_ts = web.example.org: that is not",
         ),
     ] {
         let text = swanctl_with(connection, child);
@@ -444,9 +444,9 @@ fn what_cannot_work_in_an_ipsec_conf_is_a_comment_with_its_reason() {
     for (lines, kind, what) in [
         ("keyexchange=ikev1", Obstacle::Ikev1, "keyexchange = ikev1"),
         ("ikev2=no", Obstacle::Ikev1, "ikev2 = no"),
-        ("authby=pubkey", Obstacle::Certificates, "no certificate with its key"),
+        ("authby=pubkey", Obstacle::Certificates, "no certificate for 192.0.2.1 with its key"),
         ("rightauth=eap-radius", Obstacle::Eap, "no RADIUS server"),
-        ("rightauth=eap-tls", Obstacle::Eap, "rightauth = eap-tls"),
+        ("rightauth=eap-md5", Obstacle::Eap, "rightauth = eap-md5"),
         ("rightsourceip=%dhcp", Obstacle::VirtualAddresses, "rightsourceip = %dhcp"),
         ("leftsourceip=%config", Obstacle::VirtualAddresses, "leftsourceip = %config"),
         ("type=passthrough", Obstacle::Kind, "type = passthrough"),
@@ -482,7 +482,7 @@ fn a_file_is_read_the_same_however_it_was_saved() {
     let path = folder.path().join("swanctl.conf");
     let sections = |octets: &[u8]| {
         fs::write(&path, octets).unwrap();
-        import(&path, false).unwrap().text.to_string()
+        import(&path, &Choices::default()).unwrap().text.to_string()
     };
     let expected = sections(plain.as_bytes());
     assert!(expected.contains("\n[[connection]]\n"), "{expected}");
@@ -597,7 +597,7 @@ fn people() -> tempfile::TempDir {
 #[test]
 fn certificates_users_and_pools_come_with_the_connections_that_need_them() {
     let folder = people();
-    let import = import(&folder.path().join("swanctl/swanctl.conf"), false).unwrap();
+    let import = import(&folder.path().join("swanctl/swanctl.conf"), &Choices::default()).unwrap();
     assert_eq!(import.summary(), "4 of 4 connections came through");
     let config = configured(&import);
     let [offices, keys, people, directory] = &config.connections[..] else {
@@ -618,10 +618,10 @@ fn certificates_users_and_pools_come_with_the_connections_that_need_them() {
     let said = |line: &str| import.text.lines().any(|found| found == line);
     assert!(said("password = \"Ar3 \\\"etTnp\""), "{}", *import.text);
     assert!(said(
-        "# [ike] needs local_id = [\"gateway.example.org\", \"198.51.100.100\"]: peers ask for it."
+        "# [ike] needs local_id = [\"gateway.example.org\", \"O=Example, CN=gateway\", \"198.51.100.100\"]: peers ask for it."
     ));
     assert!(said(
-        "# allows more than before: remote: groups = sales: everybody with a certificate"
+        "# allows more than before: remote: groups = sales: groups are not checked; every peer that authenticates gets this connection"
     ));
     let left_out = import.left_out.join("\n");
     assert!(left_out.contains("broken.pem: ") && left_out.contains("pools.v4.split_include: "));
@@ -648,7 +648,7 @@ fn an_ipsec_conf_has_its_certificates_in_folders_beside_it() {
         fs::write(&path, text).unwrap();
         fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     }
-    let import = import(&folder.path().join("ipsec.conf"), false).unwrap();
+    let import = import(&folder.path().join("ipsec.conf"), &Choices::default()).unwrap();
     let config = configured(&import);
     let [offices, people] = &config.connections[..] else { panic!("{}", *import.text) };
     assert!(matches!(people.remote_auth, RemoteAuth::Eap(_)));

@@ -1,41 +1,17 @@
 //! Sections as text of our configuration.
 
+use super::Import;
 use super::estate::Needed;
-use super::plan::Section;
+use super::plan::{Section, local_ids};
 use super::proposals::Esn;
-use super::source::{Source, Way};
+use super::source::Way;
 use super::text::{octets, shown};
-use super::{Import, identity};
 use crate::config::shared::to_hex;
 use holdfast_ike::Start;
 use std::fmt::Write;
 use std::net::IpAddr;
 use std::path::Path;
 use zeroize::Zeroizing;
-
-/// What the other sections of a configuration need for the imported ones.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(super) struct Surroundings {
-    /// Who we were to the peers.
-    local_ids: Vec<String>,
-    /// Where they found us.
-    common: Vec<String>,
-}
-
-impl Surroundings {
-    pub(super) fn of(sources: &[&Source]) -> Self {
-        let mut own = Self::default();
-        for source in sources {
-            let id = source.local.who.exactly().and_then(identity::written);
-            own.local_ids.extend(id);
-            own.local_ids.extend(source.also_known_as.iter().cloned());
-            own.common.extend(source.local.addresses.iter().map(ToString::to_string));
-        }
-        super::proposals::unique(&mut own.local_ids);
-        super::proposals::unique(&mut own.common);
-        own
-    }
-}
 
 /// A text in quotes on one line, as TOML reads it.
 fn quoted(text: &str) -> Zeroizing<String> {
@@ -65,7 +41,7 @@ fn key(psk: &[u8]) -> Zeroizing<String> {
     }
 }
 
-fn list(texts: &[String]) -> String {
+pub(super) fn list(texts: &[String]) -> String {
     let texts: Vec<String> = texts.iter().map(|text| quoted(text).to_string()).collect();
     format!("[{}]", texts.join(", "))
 }
@@ -75,25 +51,33 @@ pub(super) fn text(
     import: &Import,
     path: &str,
     (sections, needed): (&[Section], &Needed<'_>),
-    own: &Surroundings,
 ) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     let mut comment = |line: &str| {
         let _infallible = writeln!(text, "# {}", shown(line));
     };
     comment(&format!("From {path}: {}.", import.summary()));
-    for line in needs(import, sections, own) {
-        comment(&line);
+    for line in import.notes.iter().chain(&needs(import, sections)) {
+        comment(line);
     }
     for left_out in &import.left_out {
         comment(&format!("left out: {left_out}"));
     }
-    estate(&mut text, needed);
+    tables(&mut text, sections.iter(), needed);
+    text
+}
+
+/// Appends the connections, after the sections that they refer to.
+pub(super) fn tables<'a>(
+    text: &mut String,
+    sections: impl Iterator<Item = &'a Section>,
+    needed: &Needed<'_>,
+) {
+    estate(text, needed);
     for section in sections {
         text.push('\n');
-        one(&mut text, section);
+        one(text, section);
     }
-    text
 }
 
 /// The sections that connections refer to.
@@ -137,26 +121,28 @@ fn estate(text: &mut String, needed: &Needed<'_>) {
     }
     for server in needed.servers {
         let (name, address) = (quoted(&server.name), quoted(&server.address));
-        table(
-            "radius",
-            &[("name", name), ("address", address), ("secret", quoted(&server.secret))],
-        );
+        let mut values =
+            vec![("name", name), ("address", address), ("secret", quoted(&server.secret))];
+        values.extend(server.accounting.then(|| ("accounting", Zeroizing::new("true".to_owned()))));
+        table("radius", &values);
     }
 }
 
 /// What only the person who puts the configuration together can write.
-fn needs(import: &Import, sections: &[Section], own: &Surroundings) -> Vec<String> {
+fn needs(import: &Import, sections: &[Section]) -> Vec<String> {
     let mut needs = Vec::new();
     let usable = || sections.iter().filter(|section| section.is_usable());
     if usable().next().is_none() {
         return needs;
     }
-    if !own.local_ids.is_empty() && own.local_ids != own.common {
-        needs.push(format!("[ike] needs local_id = {}: peers ask for it.", list(&own.local_ids)));
+    let ids = local_ids(&Vec::from_iter(usable()));
+    let mut common = usable().flat_map(|it| &it.local_addresses).map(IpAddr::to_string).collect();
+    super::proposals::unique(&mut common);
+    if !ids.is_empty() && ids != common {
+        needs.push(format!("[ike] needs local_id = {}: peers ask for it.", list(&ids)));
     }
-    if !own.common.is_empty() {
-        needs
-            .push(format!("[addresses]: peers look for the gateway at {}.", own.common.join(", ")));
+    if !common.is_empty() {
+        needs.push(format!("[addresses]: peers look for the gateway at {}.", common.join(", ")));
     }
     if usable().any(|section| !section.local_ts.is_empty()) {
         needs.push(
@@ -197,8 +183,10 @@ fn one(text: &mut String, section: &Section) {
     comments.extend(
         section.reasons.iter().map(|reason| format!("cannot be used yet: {}", reason.what)),
     );
-    let wider = section.wider.iter().filter(|_| section.is_usable());
-    comments.extend(wider.map(|wider| format!("allows more than before: {wider}")));
+    // The operator may uncomment the section later, and must then know this too.
+    let allows = if section.is_usable() { "allows" } else { "would allow" };
+    comments
+        .extend(section.wider.iter().map(|wider| format!("{allows} more than before: {wider}")));
     comments.extend(section.remarks.iter().cloned());
     for comment in comments {
         let _infallible = writeln!(text, "# {}", shown(&comment));
@@ -224,13 +212,13 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
         Way::Key => "\"psk\"",
         Way::Certificate => "\"certificate\"",
         Way::Passwords => "\"eap\"",
+        Way::EapTls => "\"eap-tls\"",
         Way::Relay => "\"radius\"",
     };
     add("auth", word(theirs != Way::Key, way(theirs)));
-    add("local_auth", word(ours != theirs, way(ours)));
+    add("local_auth", word(ours != theirs && !ours.is_eap(), way(ours)));
     add("authorities", texts(&section.authorities));
-    let remote = section.remote.as_ref().and_then(identity::written);
-    add("remote_id", remote.map(|id| quoted(&id).to_string()));
+    add("remote_id", section.remote.as_ref().map(|id| quoted(id).to_string()));
     add("psk", section.psk.as_ref().map(|psk| key(psk.as_bytes()).to_string()));
     add("local_ts", texts(&section.local_ts));
     add("remote_ts", texts(&section.remote_ts));

@@ -35,3 +35,24 @@ fetch_clients() {
   done
   return "$status"
 }
+
+# unpack_starter: puts strongSwan's reader of ipsec.conf, and the charon that it starts, into $TARGET/starter. Installed, they
+# would add a second IKE service to this machine, and among the clients their `ipsec` command would replace libreswan's.
+unpack_starter() {
+  local folder=$TARGET/starter version package
+  version=$(dpkg-query -W -f '${Version}' libstrongswan)
+  [ "$(cat "$folder/unpacked" 2>/dev/null)" != "$version" ] || return 0
+  rm -rf "$folder"
+  mkdir -p "$folder"
+  fetch_starter "$folder" "$version" || { apt-get -q update && fetch_starter "$folder" "$version"; } ||
+    die "strongswan-starter $version cannot be downloaded: upgrade libstrongswan to the version that apt offers"
+  for package in "$folder"/*.deb; do
+    dpkg -x "$package" "$folder" && rm "$package"
+  done
+  printf '%s\n' "$version" >"$folder/unpacked"
+}
+
+# fetch_starter FOLDER VERSION: the plugin in these packages must have the version of the installed library.
+fetch_starter() {
+  (cd "$1" && apt-get -q download -o APT::Sandbox::User=root "strongswan-starter=$2" "strongswan-charon=$2" </dev/null >/dev/null)
+}

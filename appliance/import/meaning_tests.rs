@@ -1,0 +1,388 @@
+//! Tests that each option and default which changes a meaning is translated or reported.
+
+use super::options::{self, Place};
+use super::tests::configured;
+use super::*;
+use holdfast_ike::testing::certificates::{AUTHORITY, CLIENT, GATEWAY, OTHER_AUTHORITY, STRANGER};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+const WIDER: &str = "# allows more than before: ";
+const REFUSED: &str = "# cannot be used yet: ";
+const SECRETS: &str = ": PSK key\nann %any% : EAP a\nbob %any% : XAUTH b\n";
+
+/// Imports the first of some files, beside the certificates of a gateway with two CAs.
+fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, ImportError> {
+    let folder = tempfile::tempdir().unwrap();
+    let [hosts, keys, cas] = match files[0].0 {
+        "ipsec.conf" => ["ipsec.d/certs", "ipsec.d/private", "ipsec.d/cacerts"],
+        _ => ["x509", "private", "x509ca"],
+    };
+    let usual = [
+        (format!("{hosts}/gateway.pem"), GATEWAY),
+        (format!("{hosts}/client.pem"), CLIENT),
+        (format!("{hosts}/stranger.pem"), STRANGER),
+        (format!("{keys}/gateway.pem"), GATEWAY),
+        (format!("{cas}/ours.pem"), AUTHORITY),
+        (format!("{cas}/other.pem"), OTHER_AUTHORITY),
+        ("ipsec.secrets".to_owned(), SECRETS),
+    ];
+    for (name, text) in
+        usual.iter().map(|(name, text)| (name.as_str(), *text)).chain(files.iter().copied())
+    {
+        let path = folder.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
+    }
+    let import = import(&folder.path().join(files[0].0), choices)?;
+    if import.usable() > 0 {
+        configured(&import);
+    }
+    Ok(import)
+}
+
+/// Returns an `ipsec.conf` from a text in which `;` separates the lines.
+fn conf(lines: &str) -> String {
+    let line = |line: &str| {
+        let is_header = ["conn ", "ca ", "config "].iter().any(|it| line.starts_with(it));
+        format!("{}{line}\n", if is_header { "" } else { "\t" })
+    };
+    lines.split("; ").map(line).collect()
+}
+
+fn ipsec(lines: &str) -> Import {
+    try_import(&[("ipsec.conf", &conf(lines))], &Choices::default()).unwrap()
+}
+
+fn swanctl(connections: &str, rest: &str) -> Import {
+    let text = format!(
+        "connections {{ {connections} }}\n{rest}\npools {{ p {{ addrs = 10.9.0.0/24 }} }}\n\
+         secrets {{ ike {{ secret = key }}\n eap {{ id = ann\n secret = a }} }}"
+    );
+    try_import(&[("swanctl.conf", &text.replace("; ", "\n"))], &Choices::default()).unwrap()
+}
+
+/// Asserts that lines with these beginnings are in the result or, after `!`, are not.
+#[track_caller]
+fn expect(import: &Import, expected: &[&str]) {
+    for line in expected {
+        let (start, is_wanted) =
+            line.strip_prefix('!').map_or((*line, true), |start| (start, false));
+        let start = start.replace("WIDER ", WIDER).replace("REFUSED ", REFUSED);
+        assert_eq!(
+            import.text.lines().any(|it| it.starts_with(&start)),
+            is_wanted,
+            "{line}\n{}",
+            *import.text
+        );
+    }
+}
+
+const SITE: &str = "conn a; keyexchange=ikev2; authby=secret; leftsubnet=10.1.0.0/16; rightsubnet=10.2.0.0/16; auto=add";
+const PEOPLE: &str = "conn a; keyexchange=ikev2; leftcert=gateway.pem; leftid=gateway.example.org; \
+                      leftsubnet=10.1.0.0/16; rightsourceip=10.9.0.0/24; auto=add";
+const AS_WRITTEN: &str = "local_ts = [\"10.1.0.0/16\"]";
+const SWAPPED: &str = "local_ts = [\"10.2.0.0/16\"]";
+
+#[test]
+fn sides_are_decided_as_the_programs_do_and_a_guess_is_reported() {
+    for (ends, side, is_guess) in [
+        ("left=%any; right=203.0.113.9", AS_WRITTEN, true),
+        ("right=203.0.113.9", AS_WRITTEN, true),
+        ("left=%defaultroute; right=203.0.113.9", AS_WRITTEN, false),
+        ("left=203.0.113.9; right=%any", AS_WRITTEN, false),
+        ("left=203.0.113.9; right=203.0.113.1", AS_WRITTEN, true),
+        ("left=203.0.113.9; right=192.168.7.2", SWAPPED, true),
+        ("left=203.0.113.9; right=%defaultroute", SWAPPED, false),
+        ("left=%any; right=203.0.113.9; ikev2=insist", SWAPPED, false),
+        ("left=203.0.113.9; right=%eth0; ikev2=insist", SWAPPED, false),
+        ("left=%any; right=203.0.113.9; leftsourceip=10.9.0.0/24", SWAPPED, true),
+        // Two subnets of one peer do not make that peer the gateway.
+        ("left=%any; right=203.0.113.9; conn b; also=a; rightsubnet=10.3.0.0/16", AS_WRITTEN, true),
+    ] {
+        let import = ipsec(&format!("{SITE}; {ends}"));
+        expect(&import, &[side]);
+        assert_eq!(
+            (import.guessed > 0, import.text.contains("import with --local")),
+            (is_guess, is_guess),
+            "{ends}"
+        );
+    }
+}
+
+#[test]
+fn the_operator_can_choose_the_side_and_the_dialect() {
+    let text = conf(&format!("{SITE}; left=%any; right=203.0.113.9"));
+    for (local, dialect, side) in [
+        (&["right"][..], None, SWAPPED),
+        (&["left"], None, AS_WRITTEN),
+        (&["203.0.113.9"], None, SWAPPED),
+        (&[], Some(Dialect::Libreswan), SWAPPED),
+    ] {
+        let choices = Choices {
+            local: local.iter().map(|it| (*it).to_owned()).collect(),
+            dialect,
+            from_peer: false,
+        };
+        let import = try_import(&[("ipsec.conf", &text)], &choices).unwrap();
+        expect(&import, &[side]);
+        assert_eq!(import.guessed, 0);
+    }
+}
+
+#[test]
+fn restrictions_in_an_ipsec_conf_are_translated_or_marked() {
+    let eap = "rightauth=eap-mschapv2; eap_identity=%identity";
+    for (lines, expected) in [
+        (String::new(), &["auth = \"certificate\"", "!WIDER ", "!remote_id"][..]),
+        ("right=203.0.113.9".into(), &["remote_id = \"203.0.113.9\"", "WIDER right = 203.0.113.9"]),
+        ("right=%203.0.113.9".into(), &["remote_id = \"203.0.113.9\"", "!WIDER "]),
+        ("right=203.0.113.0/24; rightid=%any".into(), &["WIDER right = 203.0.113.0/24"]),
+        ("rightid=*@example.org".into(), &["remote_id = \"*@example.org\"", "!WIDER "]),
+        ("rightid=@*.example.org".into(), &["remote_id = \"*.example.org\""]),
+        ("rightid=\"/O=Example/CN=*\"".into(), &["remote_id = \"O=Example, CN=*\""]),
+        ("rightid=10.0.0.0/8".into(), &["!remote_id", "WIDER every peer that authenticates"]),
+        ("rightcert=client.pem".into(), &["remote_id = \"O=Example, CN=client\"", "WIDER pinned"]),
+        (
+            "rightcert=client.pem; rightid=client@example.org".into(),
+            &["remote_id = \"client@example.org\""],
+        ),
+        ("rightcert=lost.pem".into(), &["REFUSED the peer's certificate lost.pem"]),
+        (
+            "leftca=\"O=Example, CN=Authority of tests\"; rightca=%same".into(),
+            &["authorities = [\"ours\"]"],
+        ),
+        ("rightauth=rsa-3072-sha384".into(), &["WIDER rightauth = rsa-3072-sha384"]),
+        ("rightcertpolicy=1.2.3".into(), &["WIDER rightcertpolicy"]),
+        ("config setup; strictcrlpolicy=yes".into(), &["WIDER strictcrlpolicy = yes"]),
+        ("ca c; cacert=ours.pem; crluri=http://x/c.crl; auto=add".into(), &["WIDER ca c: crluri"]),
+        (
+            "conn b; type=drop; rightsubnet=10.9.0.9; auto=route".into(),
+            &["WIDER conn b: type = drop"],
+        ),
+        ("also=lost".into(), &["REFUSED also = lost"]),
+        ("leftprotoport=tcp/443".into(), &["WIDER leftprotoport"]),
+        ("leftprotoport=17/1701".into(), &["REFUSED leftprotoport = 17/1701: L2TP"]),
+        (
+            "rightgroups=a; leftgroups=b".into(),
+            &["WIDER rightgroups = a: groups are not checked", "!WIDER left"],
+        ),
+        ("rigthid=x".into(), &["# rigthid: unknown option"]),
+        ("ikelifetime=soon".into(), &["# ikelifetime = soon: this value cannot be read"]),
+        ("rightauth=eap-tls".into(), &["auth = \"eap-tls\"", "[[authority]]"]),
+        (
+            eap.into(),
+            &["name = \"ann\"", "name = \"bob\"", "!name = \"any", "!remote_id", "!WIDER "],
+        ),
+        (format!("{eap}; eap_identity=ann"), &["remote_id = \"ann\""]),
+        (format!("{eap}; eap_identity=eve"), &["REFUSED the connection is for the user eve"]),
+        (format!("{eap}; rightid=@laptops"), &["!remote_id", "WIDER rightid = @laptops"]),
+        (format!("{eap}; pfs=no"), &["pool = "]),
+        (format!("{eap}; authby=secret"), &["local_auth = \"certificate\""]),
+        (format!("{eap}; rightsourceip=10.9.0.5/24"), &["addresses = [\"10.9.0.5-10.9.0.254\"]"]),
+    ] {
+        expect(&ipsec(&format!("{PEOPLE}; {lines}")), expected);
+    }
+}
+
+#[test]
+fn libreswan_defaults_and_keywords_keep_their_meaning() {
+    let base = "conn a; ikev2=insist; left=%defaultroute; leftcert=gateway.pem; leftid=%fromcert; \
+                leftsubnet=10.1.0.0/16; right=%any; rightid=%fromcert; rightaddresspool=10.9.0.10-10.9.0.99; auto=add";
+    for (lines, expected) in [
+        (
+            "pfs=no",
+            &[
+                "auth = \"certificate\"",
+                "!remote_id",
+                "!WIDER ",
+                "# [ike] needs local_id = [\"O=Example, CN=gateway\"",
+            ][..],
+        ),
+        ("rightca=%same", &["authorities = [\"ours\"]", "WIDER pfs = yes"]),
+        ("esp=aes_gcm256-null-dh19", &["!WIDER "]),
+        ("pam-authorize=yes", &["WIDER pam-authorize"]),
+        (
+            "config setup; uniqueids=no; ocsp-enable=yes",
+            &["unique = \"never\"", "WIDER ocsp-enable"],
+        ),
+    ] {
+        expect(&ipsec(&format!("{base}; {lines}")), expected);
+    }
+    // strongSwan would use this key for any peer, because it names the gateway.
+    let text = conf(&format!("{SITE}; ikev2=insist; left=192.0.2.1; right=203.0.113.9"));
+    let files =
+        [("ipsec.conf", text.as_str()), ("ipsec.secrets", "192.0.2.1 203.0.113.77 : PSK other\n")];
+    expect(&try_import(&files, &Choices::default()).unwrap(), &["REFUSED no key for 203.0.113.9"]);
+}
+
+#[test]
+fn restrictions_in_a_swanctl_conf_are_translated_or_marked() {
+    for (remote, rest, expected) in [
+        ("", "", &["auth = \"certificate\"", "!WIDER "][..]),
+        ("certs = client.pem", "", &["remote_id = \"O=Example, CN=client\"", "WIDER pinned"]),
+        ("cert1 { file = client.pem }", "", &["remote_id = \"O=Example, CN=client\""]),
+        ("cacert1 { file = ours.pem }", "", &["authorities = [\"ours\"]"]),
+        ("cacert1 { handle = 01 }", "", &["REFUSED remote: cacert1"]),
+        ("revocation = strict", "", &["WIDER remote: revocation = strict"]),
+        (
+            "",
+            "authorities { c { cacert = ours.pem; ocsp_uris = http://x } }",
+            &["WIDER authorities.c.ocsp_uris"],
+        ),
+        (
+            "auth = eap-mschapv2; id = laptops; eap_id = %any",
+            "",
+            &["!remote_id", "WIDER remote: id = laptops"],
+        ),
+        (
+            "auth = eap-mschapv2; groups = admins",
+            "",
+            &["WIDER remote: groups = admins: groups are not checked"],
+        ),
+        (
+            "auth = eap-tls; cacerts = ours.pem",
+            "",
+            &["auth = \"eap-tls\"", "authorities = [\"ours\"]"],
+        ),
+    ] {
+        let connection = format!(
+            "a {{ version = 2; pools = p; local {{ certs = gateway.pem }}; remote {{ {remote} }}; \
+             children {{ a {{ local_ts = 10.1.0.0/16 }} }} }}"
+        );
+        expect(&swanctl(&connection, rest), expected);
+    }
+}
+
+#[test]
+fn strongswan_conf_supplies_dns_servers_and_its_restrictions_are_marked() {
+    let text = conf(&format!("{PEOPLE}; rightauth=eap-radius"));
+    for (charon, expected) in [
+        (
+            "plugins { eap-radius { server = logins.example.org\n secret = s } }",
+            &["REFUSED RADIUS server logins.example.org"][..],
+        ),
+        (
+            "dns1 = 10.1.0.53\n plugins { whitelist { enable = yes }\n\
+             eap-radius { accounting = yes\n servers { a { address = 10.1.0.2\n secret = s } } } }",
+            &[
+                "dns = [\"10.1.0.53\"]",
+                "accounting = true",
+                "WIDER charon.plugins.whitelist.enable",
+            ],
+        ),
+    ] {
+        let files =
+            [("ipsec.conf", text.as_str()), ("strongswan.conf", &format!("charon {{ {charon} }}"))];
+        expect(&try_import(&files, &Choices::default()).unwrap(), expected);
+    }
+}
+
+#[test]
+fn a_crl_that_cannot_be_assigned_is_marked() {
+    let files = [("ipsec.conf", &*conf(PEOPLE)), ("ipsec.d/crls/broken.crl", "none")];
+    let import = try_import(&files, &Choices::default()).unwrap();
+    assert!(
+        import.connections[0].wider.iter().any(|it| it.contains("broken.crl")),
+        "{}",
+        *import.text
+    );
+}
+
+#[test]
+fn connections_are_joined_only_if_they_served_the_same_peers() {
+    let site = |name: &str, address: &str, local: &str, remote: &str| {
+        format!(
+            "{name} {{ remote_addrs = {address}; local {{ auth = psk }}; remote {{ auth = psk }}; \
+             children {{ c {{ local_ts = 10.{local}.0.0/16; remote_ts = 10.{remote}.0.0/16 }} }} }}; "
+        )
+    };
+    let north = site("north", "203.0.113.9", "1", "2");
+    let two_sites = swanctl(&(north.clone() + &site("south", "203.0.113.77", "1", "3")), "");
+    expect(
+        &two_sites,
+        &["name = \"south\"", "remote_addresses = [\"203.0.113.9\"]", "WIDER peers of south get"],
+    );
+    let same_site = swanctl(&(north.clone() + &site("more", "203.0.113.9", "1", "3")), "");
+    expect(&same_site, &["remote_ts = [\"10.2.0.0/16\", \"10.3.0.0/16\"]", "!WIDER 2 connections"]);
+    expect(
+        &swanctl(&(north + &site("more", "203.0.113.9", "4", "3")), ""),
+        &["WIDER 2 connections are one"],
+    );
+
+    let groups = ipsec(&format!(
+        "{PEOPLE}; rightgroups=admins; conn b; also=a; rightgroups=guests; leftsubnet=10.4.0.0/16"
+    ));
+    expect(&groups, &[AS_WRITTEN, "WIDER peers of b get", "REFUSED peers that initiate get a"]);
+}
+
+#[test]
+fn a_section_that_config_check_refuses_becomes_a_comment() {
+    let addresses: Vec<String> = (1..=17).map(|host| format!("203.0.113.{host}")).collect();
+    let lines =
+        format!("{SITE}; rightid=@a; conn b; also=a; rightid=@b; right={}", addresses.join(","));
+    let import = ipsec(&lines);
+    expect(
+        &import,
+        &["name = \"a\"", "REFUSED config check: connection \"b\" has 17 remote_addresses"],
+    );
+    assert_eq!(import.connections[1].obstacle(), Some(Obstacle::Check));
+
+    let secrets = format!("{} : EAP long\nann : EAP a\nANN : EAP b\n", "x".repeat(300));
+    let files = [
+        ("ipsec.conf", &*conf(&format!("{PEOPLE}; rightauth=eap-mschapv2"))),
+        ("ipsec.secrets", &secrets),
+    ];
+    let import = try_import(&files, &Choices::default()).unwrap();
+    assert_eq!((import.usable(), import.left_out.len()), (1, 2), "{}", *import.text);
+}
+
+#[test]
+fn every_option_is_listed_once_and_each_that_matters_is_reported() {
+    let mut seen = std::collections::HashSet::new();
+    for (place, name, is_quiet) in options::all() {
+        assert!(seen.insert((place, name)), "{name} is listed twice");
+        let is_ipsec = matches!(place, Place::Conn | Place::End | Place::Setup | Place::Ca);
+        assert!(!(is_ipsec && name.contains('_')), "{name} can never be found");
+        let mut source = Source::new("a");
+        for value in ["yes", "no", "ah", "insist", "force", "relaxed", "1.3"] {
+            options::Setting::new(place, name, value).report(&mut source);
+        }
+        let is_silent =
+            [&source.remarks, &source.wider, &source.dropped].iter().all(|it| it.is_empty());
+        assert_eq!(is_silent && source.reasons.is_empty(), is_quiet, "{name}");
+    }
+}
+
+#[test]
+fn input_above_a_limit_is_refused_with_the_limit() {
+    let error =
+        |files: &[(&str, &str)]| try_import(files, &Choices::default()).unwrap_err().to_string();
+    let many =
+        |line: &dyn Fn(usize) -> String, count: usize| (0..count).map(line).collect::<String>();
+    let value = "x".repeat(60_000);
+    for (text, limit) in [
+        (many(&|n| format!("conn c{n}\n"), SOURCES_MAX + 1), "4096 connections"),
+        (format!("conn a\n\tleft={value}{value}\n"), "64 KiB"),
+        (
+            format!("conn %default\n\tleft={value}\n{}", many(&|n| format!("conn c{n}\n"), 600)),
+            "32 MiB",
+        ),
+        ("include ipsec.conf\n".repeat(4), "8192"),
+    ] {
+        let error = error(&[("ipsec.conf", &text)]);
+        assert!(error.contains(limit), "{error}");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let (main, large) = (folder.path().join("swanctl.conf"), folder.path().join("large.conf"));
+    fs::write(&main, "include large.conf").unwrap();
+    fs::File::create(&large).unwrap().set_len(files::FILE_BYTES_MAX + 1).unwrap();
+    for path in [&main, &large] {
+        let error = import(path, &Choices::default()).unwrap_err().to_string();
+        assert!(
+            error.contains("large.conf: the configuration exceeds the limit of 16 MiB"),
+            "{error}"
+        );
+    }
+}

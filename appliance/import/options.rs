@@ -1,0 +1,325 @@
+//! The table of all options of strongSwan and libreswan, with what the import does about each.
+//!
+//! The names are those of strongSwan 5.9 and 6.0 (`keywords.txt`, `swanctl.opt`) and of libreswan 3.25 to 5.4. An
+//! option that is not in the table is reported as unknown. In `ipsec.conf`, `_` is read as `-`.
+
+use super::source::{Obstacle, Source, is_off};
+use Effect::{Harmless, Noted, Restriction, Translated, Unsupported, Widening};
+use Program::{Both, Libreswan, StrongSwan};
+use When::{Is, Off, On};
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+/// The number of characters of a value that a comment repeats.
+const VALUE_SHOWN: usize = 120;
+
+/// The kind of section in which an option stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Place {
+    /// `conn` of `ipsec.conf`.
+    Conn,
+    /// `conn` of `ipsec.conf`, after `left` or `right`.
+    End,
+    /// `config setup` of `ipsec.conf`.
+    Setup,
+    /// `ca` of `ipsec.conf`.
+    Ca,
+    /// `connections.*` of `swanctl.conf`.
+    Connection,
+    /// `connections.*.local*` and `connections.*.remote*`.
+    Round,
+    /// `connections.*.children.*`.
+    Child,
+    /// `authorities.*`.
+    Authority,
+    /// `charon` of `strongswan.conf`. Options that only tune the daemon are not listed.
+    Daemon,
+}
+
+/// The programs that know an option.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Program {
+    Both,
+    StrongSwan,
+    Libreswan,
+}
+
+/// The values for which an effect applies. All other values are harmless.
+#[derive(Debug, Clone, Copy)]
+enum When {
+    On,
+    Off,
+    Is(&'static [&'static str]),
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Effect {
+    /// The reader of the format translates the option, and reports the values that it cannot translate.
+    Translated,
+    /// The option has no influence on who gets in, what they reach or whether they can connect.
+    Harmless,
+    /// The option lets nobody else in, but the operator may miss it.
+    Noted(When, &'static str),
+    /// Peers may do more without the option.
+    Widening(When, &'static str),
+    /// The option selects peers, so more peers get in without it. It has no effect on the gateway's own side.
+    Restriction(&'static str),
+    /// The connection cannot work without the option.
+    Unsupported(When, Obstacle),
+}
+
+const GROUPS: Effect =
+    Restriction("groups are not checked; every peer that authenticates gets this connection");
+const POLICY: Effect = Restriction("certificate policies are not checked");
+const ROUTED: Effect = Widening(
+    On,
+    "marks, interfaces and their routes do not limit the tunnel; only its selectors do",
+);
+const NO_POLICIES: Effect = Widening(Off, "all traffic within the selectors passes");
+const SCRIPT: Effect = Noted(On, "no script is run");
+const COMPRESSION: Effect = Noted(On, "nothing is compressed");
+const INACTIVITY: Effect = Noted(On, "an idle Child SA is not closed");
+const PADDING: Effect = Noted(On, "packets are not padded");
+const IKE_DSCP: Effect = Noted(On, "IKE packets get no DSCP value");
+const TUNNEL: Effect = Noted(On, "set this in [tunnel], which applies to all connections");
+const ENCAPSULATION: Effect =
+    Noted(Is(&["yes", "true", "1"]), "ESP is sent in UDP only if there is a NAT");
+const MOBIKE: Effect = Noted(Off, "peers may use MOBIKE to change their address");
+const PORT: Effect =
+    Noted(On, "IKE uses port 500 and nat_traversal_port of [ike]; peers may use any port");
+const REAUTHENTICATION: Effect =
+    Widening(On, "the IKE SA is rekeyed, and the peer does not have to authenticate again");
+const NOT_SENT: Effect = Noted(On, "this is not sent to clients");
+const PPK: Effect = Noted(On, "no post-quantum pre-shared key is used");
+const IKEV1_MODE: Effect = Noted(On, "this is an IKEv1 mode, and IKEv1 peers cannot connect");
+const KIND: Effect = Unsupported(On, Obstacle::Kind);
+
+/// Each row has the names of options, separated by spaces.
+#[rustfmt::skip]
+const TABLE: &[(Place, Program, Effect, &str)] = &[
+    (Place::Conn, Both, Translated, "also auto type keyexchange authby ike esp ikelifetime lifetime keylife dpddelay \
+        dpdaction replay-window pfs"),
+    (Place::Conn, StrongSwan, Translated, "eap-identity lifebytes lifepackets"),
+    (Place::Conn, Libreswan, Translated, "alsoflip ikev2 phase2alg esn salifetime ipsec-lifetime ipsec-max-bytes \
+        ipsec-max-packets modecfgdns modecfgdns1 modecfgdns2"),
+    (Place::Conn, Both, Harmless, "fragmentation keyingtries rekeymargin rekeyfuzz dpdtimeout reqid"),
+    (Place::Conn, StrongSwan, Harmless, "margintime marginbytes marginpackets closeaction modeconfig xauth \
+        xauth-identity aaa-identity me-peerid pfsgroup eap"),
+    (Place::Conn, Libreswan, Harmless, "accept-redirect accept-redirect-to cisco-unity cisco-split clientaddrfamily \
+        connaddrfamily hostaddrfamily connalias debug disablearrivalcheck failureshunt negotiationshunt \
+        fake-strongswan ignore-peer-dns ike-frag ikepad ikev1-dpdtimeout initial-contact intermediate iptfs-drop-time \
+        iptfs-fragmentation iptfs-init-delay iptfs-max-queue-size iptfs-packet-size iptfs-reorder-window modecfgpull \
+        ms-dh-downgrade narrowing nat-ikev1-method nat-keepalive nflog nflog-group nic-offload nm-configured \
+        pfs-rekey-workaround ppk-ids priority redirect-to reject-simultaneous-ike-auth remote-peer-type \
+        retransmit-interval retransmit-timeout sareftrack send-esp-tfc-padding-not-supported send-no-esp-tfc \
+        send-supported-auth-methods send-vendorid sendca session-resumption share-lease tcp-remoteport vti-routing \
+        vti-shared x-comment xauthby xauthfail"),
+    (Place::Conn, Both, COMPRESSION, "compress"),
+    (Place::Conn, Both, PADDING, "tfc"),
+    (Place::Conn, Both, ENCAPSULATION, "forceencaps"),
+    (Place::Conn, Libreswan, ENCAPSULATION, "encapsulation"),
+    (Place::Conn, Both, MOBIKE, "mobike"),
+    (Place::Conn, Both, IKEV1_MODE, "aggressive"),
+    (Place::Conn, Libreswan, IKEV1_MODE, "aggrmode"),
+    (Place::Conn, Both, Noted(Off, "the gateway rekeys SAs before their lifetimes end"), "rekey"),
+    (Place::Conn, StrongSwan, INACTIVITY, "inactivity"),
+    (Place::Conn, StrongSwan, IKE_DSCP, "ikedscp"),
+    (Place::Conn, Libreswan, TUNNEL, "decap-dscp encap-dscp nopmtudisc"),
+    (Place::Conn, Libreswan, NOT_SENT, "modecfgbanner modecfgwins1 modecfgwins2"),
+    (Place::Conn, Libreswan, Noted(On, "add these to domains of the [[pool]]"), "modecfgdomain modecfgdomains"),
+    (Place::Conn, Libreswan, Noted(On, "this is not imported; see metric and mtu in the example configuration"), "metric mtu"),
+    (Place::Conn, Libreswan, Noted(On, "see per_worker"), "clones"),
+    (Place::Conn, Libreswan, Noted(On, "peers cannot share an inner address"), "overlapip"),
+    (Place::Conn, Libreswan, Noted(On, "IKE and ESP over TCP are not supported"), "enable-tcp"),
+    (Place::Conn, Libreswan, Noted(Off, "a peer's certificate must contain its identity"), "require-id-on-certificate"),
+    (Place::Conn, Both, REAUTHENTICATION, "reauth"),
+    (Place::Conn, Both, ROUTED, "mark mark-in mark-out"),
+    (Place::Conn, Libreswan, ROUTED, "vti-interface ipsec-interface"),
+    (Place::Conn, StrongSwan, NO_POLICIES, "installpolicy"),
+    (Place::Conn, Libreswan, Widening(On, "PAM is not asked whether a peer may connect"), "pam-authorize"),
+    (Place::Conn, Libreswan, Widening(On, "identities are not checked in the DNS"), "dns-match-id"),
+    (Place::Conn, Libreswan, Widening(On, "peers are served here instead of being redirected"), "send-redirect"),
+    (Place::Conn, Both, KIND, "ah"),
+    (Place::Conn, StrongSwan, KIND, "sha256-96 mediation mediated-by"),
+    (Place::Conn, Libreswan, KIND, "sha2-truncbug policy-label sec-label labeled-ipsec iptfs"),
+    (Place::Conn, Libreswan, Unsupported(Is(&["ah", "ah+esp"]), Obstacle::Kind), "phase2"),
+    (Place::Conn, Libreswan, Unsupported(Is(&["insist"]), Obstacle::Kind), "ppk"),
+
+    (Place::End, Both, Translated, "subnet protoport sourceip auth id cert ca rsasigkey"),
+    (Place::End, StrongSwan, Translated, "subnetwithin allowany dns auth2 sigkey"),
+    (Place::End, Libreswan, Translated, "subnets addresspool autheap modecfgclient modecfgserver rsasigkey2 ecdsakey \
+        eddsakey pubkey ckaid"),
+    (Place::End, Both, Harmless, "nexthop sendcert"),
+    (Place::End, StrongSwan, Harmless, "hostaccess id2 cert2 ca2 groups2"),
+    (Place::End, Libreswan, Harmless, "interface-ip vti updown-config username xauthname xauthusername groundhog"),
+    (Place::End, Both, SCRIPT, "updown"),
+    (Place::End, StrongSwan, SCRIPT, "firewall"),
+    (Place::End, Both, PORT, "ikeport"),
+    (Place::End, StrongSwan, GROUPS, "groups"),
+    (Place::End, StrongSwan, POLICY, "certpolicy"),
+    (Place::End, Libreswan, KIND, "cat"),
+    (Place::End, Libreswan, Unsupported(On, Obstacle::Eap), "xauthclient xauthserver"),
+
+    (Place::Setup, Both, Translated, "uniqueids strictcrlpolicy crlcheckinterval"),
+    (Place::Setup, Libreswan, Translated, "crl-strict ocsp-enable ocsp-strict secretsfile listen"),
+    (Place::Setup, Both, Harmless, "interfaces dumpdir klipsdebug plutodebug prepluto postpluto plutostderrlog fragicmp \
+        hidetos overridemtu nocrsend nat-traversal keep-alive force-keepalive virtual-private"),
+    (Place::Setup, StrongSwan, Harmless, "charondebug cachecrls charonstart plutostart packetdefault pkcs11module \
+        pkcs11initargs pkcs11keepstate pkcs11proxy"),
+    (Place::Setup, Libreswan, Harmless, "audit-log crl-timeout curl-iface curl-timeout ddos-ike-threshold ddos-mode \
+        disable-port-floating dns-resolver dnssec-anchors dnssec-enable dnssec-rootkey-file drop-oppo-null exampledir \
+        expire-lifetime expire-shunt-interval force-busy forwardcontrol global-redirect-to ike-socket-bufsize \
+        ike-socket-errqueue ikev1-policy ikev1-secctx-attr-type ipsec-interface-managed ipsecdir listen-udp logappend \
+        logfile logip loglimit logstderr logtime max-halfopen-ike myvendorid nflog-all nhelpers nssdir \
+        ocsp-cache-max-age ocsp-cache-min-age ocsp-cache-size ocsp-method ocsp-timeout ocsp-trust-name ocsp-trustname \
+        ocsp-uri oe perpeerlog perpeerlogdir pluto plutofork plutoopts plutorestartoncrash plutostderrlogtime plutowait \
+        protostack rp-filter rundir seccomp secctx-attr-type secctx-attr-value seedbits seeddev shuntlifetime statsbin \
+        syslog xfrmlifetime"),
+    (Place::Setup, Libreswan, PORT, "ikeport nat-ikeport"),
+    (Place::Setup, Libreswan, Noted(On, "IKE and ESP over TCP are not supported"), "listen-tcp"),
+    (Place::Setup, Libreswan, Widening(On, "peers are served here instead of being redirected"), "global-redirect"),
+
+    (Place::Ca, StrongSwan, Translated, "also auto cacert crluri crluri1 crluri2 ocspuri ocspuri1 ocspuri2"),
+    (Place::Ca, StrongSwan, Harmless, "certuribase ldaphost ldapbase"),
+
+    (Place::Connection, StrongSwan, Translated, "version local_addrs remote_addrs proposals dpd_delay unique rekey_time \
+        pools"),
+    (Place::Connection, StrongSwan, Harmless, "dpd_timeout over_time rand_time mediation_peer pull send_certreq send_cert \
+        ocsp keyingtries fragmentation"),
+    (Place::Connection, StrongSwan, IKEV1_MODE, "aggressive"),
+    (Place::Connection, StrongSwan, MOBIKE, "mobike"),
+    (Place::Connection, StrongSwan, ENCAPSULATION, "encap"),
+    (Place::Connection, StrongSwan, PORT, "local_port remote_port"),
+    (Place::Connection, StrongSwan, IKE_DSCP, "dscp"),
+    (Place::Connection, StrongSwan, PPK, "ppk_id"),
+    (Place::Connection, StrongSwan, REAUTHENTICATION, "reauth_time"),
+    (Place::Connection, StrongSwan, ROUTED, "if_id_in if_id_out"),
+    (Place::Connection, StrongSwan, KIND, "ppk_required mediation mediated_by"),
+    (Place::Connection, StrongSwan, Unsupported(Is(&["force"]), Obstacle::Kind), "childless"),
+    (Place::Connection, StrongSwan, Unsupported(On, Obstacle::VirtualAddresses), "vips"),
+
+    (Place::Round, StrongSwan, Translated, "auth id eap_id certs cacerts ca_id revocation"),
+    (Place::Round, StrongSwan, Harmless, "round aaa_id xauth_id"),
+    (Place::Round, StrongSwan, GROUPS, "groups"),
+    (Place::Round, StrongSwan, POLICY, "cert_policy"),
+    (Place::Round, StrongSwan, Unsupported(On, Obstacle::Certificates), "pubkeys"),
+
+    (Place::Child, StrongSwan, Translated, "local_ts remote_ts esp_proposals rekey_time life_time rekey_bytes life_bytes \
+        rekey_packets life_packets mode replay_window per_cpu_sas start_action"),
+    (Place::Child, StrongSwan, Harmless, "rand_time rand_bytes rand_packets close_action dpd_action hostaccess \
+        policies_fwd_out hw_offload reqid priority label_mode mark_in_sa"),
+    (Place::Child, StrongSwan, SCRIPT, "updown"),
+    (Place::Child, StrongSwan, COMPRESSION, "ipcomp"),
+    (Place::Child, StrongSwan, INACTIVITY, "inactivity"),
+    (Place::Child, StrongSwan, PADDING, "tfc_padding"),
+    (Place::Child, StrongSwan, Noted(On, "ICMP errors pass if the selectors allow them"), "icmp"),
+    (Place::Child, StrongSwan, Noted(Off, "set this in [tunnel], which applies to all connections"), "copy_df copy_ecn"),
+    (Place::Child, StrongSwan, Noted(Is(&["in", "yes", "no"]), "set this in [tunnel], which applies to all connections"), "copy_dscp"),
+    (Place::Child, StrongSwan, ROUTED, "mark_in mark_out set_mark_in set_mark_out if_id_in if_id_out interface"),
+    (Place::Child, StrongSwan, NO_POLICIES, "policies"),
+    (Place::Child, StrongSwan, KIND, "ah_proposals label sha256_96"),
+
+    (Place::Authority, StrongSwan, Translated, "cacert file crl_uris ocsp_uris"),
+    (Place::Authority, StrongSwan, Harmless, "cert_uri_base slot module"),
+    (Place::Authority, StrongSwan, Noted(On, "a CA certificate on a token is not imported"), "handle"),
+
+    (Place::Daemon, StrongSwan, Translated, "dns1 dns2 plugins.attr.dns plugins.stroke.allow_swap \
+        plugins.stroke.secrets_file plugins.eap-radius.server plugins.eap-radius.port plugins.eap-radius.secret \
+        plugins.eap-radius.accounting"),
+    (Place::Daemon, StrongSwan, PORT, "port port_nat_t"),
+    (Place::Daemon, StrongSwan, NOT_SENT, "nbns1 nbns2 plugins.attr.nbns plugins.attr.subnet plugins.attr.split-include \
+        plugins.attr.split-exclude"),
+    (Place::Daemon, StrongSwan, Noted(Is(&["reordered", "relaxed"]), "subjects must match in full and in order"), "rdn_matching"),
+    (Place::Daemon, StrongSwan, Noted(On, "user names are sent to the server without a prefix"), "plugins.eap-radius.id_prefix"),
+    (Place::Daemon, StrongSwan, Noted(On, "the server sees another NAS-Identifier"), "plugins.eap-radius.nas_identifier"),
+    (Place::Daemon, StrongSwan, Widening(On, "peers are accepted at every common address"), "interfaces_use interfaces_ignore"),
+    (Place::Daemon, StrongSwan, Widening(On, "peers may initiate"), "initiator_only"),
+    (Place::Daemon, StrongSwan, Widening(On, "this check of peers is not made"), "plugins.whitelist.enable \
+        plugins.ext-auth.script plugins.coupling.file plugins.addrblock.strict"),
+    (Place::Daemon, StrongSwan, Widening(On, "the RADIUS server cannot end sessions this way"), "plugins.eap-radius.dae.enable \
+        plugins.eap-radius.close_all_on_timeout"),
+    (Place::Daemon, StrongSwan, Widening(On, "EAP-TLS accepts TLS 1.2 and 1.3 with all its cipher suites"), "tls.cipher \
+        tls.key_exchange tls.mac tls.suites tls.ke_group tls.signature"),
+    (Place::Daemon, StrongSwan, Widening(Is(&["1.3"]), "EAP-TLS accepts TLS 1.2 too"), "tls.version_min"),
+];
+
+type Index<'a> = HashMap<(Place, &'a str), (Program, Effect)>;
+
+static INDEX: LazyLock<Index<'static>> = LazyLock::new(|| {
+    let rows = TABLE.iter().flat_map(|&(place, program, effect, names)| {
+        names.split_whitespace().map(move |name| ((place, name), (program, effect)))
+    });
+    rows.collect()
+});
+
+fn find<'a>(place: Place, name: &'a str) -> Option<(Program, Effect)> {
+    let index: &Index<'a> = &INDEX;
+    index.get(&(place, name)).copied()
+}
+
+/// Returns the programs that know an option.
+pub(super) fn program(place: Place, name: &str) -> Option<Program> {
+    find(place, name).map(|(program, _)| program)
+}
+
+/// Returns the place and name under which the table has an option of a `conn` section.
+pub(super) fn of_conn(key: &str) -> (Place, &str) {
+    match key.strip_prefix("left").or(key.strip_prefix("right")) {
+        // `left` and `right` themselves are translated, as `id` is.
+        Some("") => (Place::End, "id"),
+        Some(name) => (Place::End, name),
+        None => (Place::Conn, key),
+    }
+}
+
+/// An option as it stands in a file.
+#[derive(Clone, Copy)]
+pub(super) struct Setting<'a> {
+    pub(super) place: Place,
+    /// The name in the table.
+    pub(super) name: &'a str,
+    /// The name in comments.
+    pub(super) label: &'a str,
+    pub(super) value: &'a str,
+    /// Whether the option describes the gateway's own side.
+    pub(super) is_local: bool,
+}
+
+impl<'a> Setting<'a> {
+    pub(super) const fn new(place: Place, name: &'a str, value: &'a str) -> Self {
+        Self { place, name, label: name, value, is_local: false }
+    }
+
+    /// Records at a connection what is lost without this option.
+    pub(super) fn report(self, source: &mut Source) {
+        let Self { label, value, .. } = self;
+        let applies = |when| match when {
+            On => !is_off(value),
+            Off => is_off(value),
+            Is(values) => values.iter().any(|it| it.eq_ignore_ascii_case(value)),
+        };
+        let line = || format!("{label} = {}", value.chars().take(VALUE_SHOWN).collect::<String>());
+        match find(self.place, self.name).map(|(_, effect)| effect) {
+            // The value is not repeated, because it may be a misplaced secret.
+            None => source.remark(format!("{label}: unknown option, which is not imported")),
+            Some(Noted(when, text)) if applies(when) => source.remark(format!("{label}: {text}")),
+            Some(Widening(when, text)) if applies(when) => {
+                source.wider.push(format!("{}: {text}", line()));
+            }
+            Some(Restriction(text)) if !self.is_local => {
+                source.dropped.push(format!("{}: {text}", line()));
+            }
+            Some(Unsupported(when, kind)) if applies(when) => source.stop(kind, line()),
+            Some(_) => {}
+        }
+    }
+}
+
+/// Returns every name with its place and whether it is harmless or translated.
+#[cfg(test)]
+pub(super) fn all() -> impl Iterator<Item = (Place, &'static str, bool)> {
+    TABLE.iter().flat_map(|&(place, _, effect, names)| {
+        let is_quiet = matches!(effect, Translated | Harmless);
+        names.split_whitespace().map(move |name| (place, name, is_quiet))
+    })
+}

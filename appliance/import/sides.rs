@@ -1,0 +1,248 @@
+//! Decides which program an `ipsec.conf` was written for, and which end of each connection is the gateway.
+//!
+//! Both programs find their end by looking at the machine's interfaces. The import may run on another machine, so it
+//! concludes what it can from the files, and says so where it has to guess.
+
+use super::identity;
+use super::options::{self, Place, Program};
+use super::sections::{Kind, Sections, Settings};
+use super::source::{is_name, items};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// The program whose reading of an `ipsec.conf` applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[value(rename_all = "lower")]
+pub enum Dialect {
+    /// strongSwan with `starter`.
+    StrongSwan,
+    /// Libreswan.
+    Libreswan,
+}
+
+impl Dialect {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::StrongSwan => "strongSwan",
+            Self::Libreswan => "libreswan",
+        }
+    }
+
+    pub(super) const fn other(self) -> Self {
+        match self {
+            Self::StrongSwan => Self::Libreswan,
+            Self::Libreswan => Self::StrongSwan,
+        }
+    }
+
+    /// Returns whether only the other program knows an option.
+    pub(super) fn lacks(self, place: Place, name: &str) -> bool {
+        matches!(
+            (self, options::program(place, name)),
+            (Self::StrongSwan, Some(Program::Libreswan))
+                | (Self::Libreswan, Some(Program::StrongSwan))
+        )
+    }
+
+    /// Returns the program for which more options and values of the file speak, or strongSwan in a tie.
+    pub(super) fn of(sections: &Sections) -> Self {
+        let signs: BTreeSet<(&str, bool)> = sections
+            .lines()
+            .filter_map(|(kind, key, value)| {
+                let (place, name) = match kind {
+                    Kind::Conn => options::of_conn(key),
+                    Kind::Setup => (Place::Setup, key),
+                    Kind::Ca => (Place::Ca, key),
+                };
+                match options::program(place, name)? {
+                    Program::Both => Some((key, is_libreswan_value(key, name, value)?)),
+                    program => Some((key, program == Program::Libreswan)),
+                }
+            })
+            .collect();
+        let for_libreswan = signs.iter().filter(|(_, is_libreswan)| *is_libreswan).count();
+        if for_libreswan > signs.len() / 2 { Self::Libreswan } else { Self::StrongSwan }
+    }
+}
+
+/// Returns `None` for a value that both programs accept.
+fn is_libreswan_value(key: &str, name: &str, value: &str) -> Option<bool> {
+    let has_word = |word: &str| value.split(['-', ',']).any(|it| it == word);
+    match name {
+        // strongSwan reads this as `%any`, which nobody means.
+        _ if key == "right" && value == "%defaultroute" => Some(true),
+        "id" if ["%fromcert", "%opportunistic", "%group", "@["]
+            .iter()
+            .any(|it| value.starts_with(it)) =>
+        {
+            Some(true)
+        }
+        "ike" | "esp" if value.ends_with('!') => Some(false),
+        "ike" | "esp"
+            if value.contains([';', '+']) || value.contains("aes_") || has_word("sha2") =>
+        {
+            Some(true)
+        }
+        "auto" if matches!(value, "up" | "ondemand" | "keep") => Some(true),
+        "subnet" if value.starts_with("vhost:") || value.starts_with("vnet:") => Some(true),
+        "subnet" if value.contains(['[', '%']) => Some(false),
+        "sourceip" if value.contains(['/', '%', '-']) => Some(false),
+        "auth" | "authby"
+            if ["psk", "pubkey", "eap-", "xauth"].iter().any(|it| value.starts_with(it)) =>
+        {
+            Some(false)
+        }
+        _ => None,
+    }
+}
+
+/// The prefixes of the options for the gateway's end and for the peer's end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Sides {
+    pub(super) local: &'static str,
+    pub(super) remote: &'static str,
+}
+
+pub(super) const LEFT: Sides = Sides { local: "left", remote: "right" };
+const RIGHT: Sides = Sides { local: "right", remote: "left" };
+
+/// The facts about the gateway that hold for all connections of a file.
+pub(super) struct Gateway<'a> {
+    dialect: Dialect,
+    /// The values of `--local`.
+    given: &'a [String],
+    /// Hosts that are the gateway in a connection that leaves no doubt.
+    certain: BTreeSet<&'a str>,
+    /// Hosts that are an end of every connection, if there are several connections.
+    everywhere: BTreeSet<&'a str>,
+}
+
+impl<'a> Gateway<'a> {
+    pub(super) fn new(
+        dialect: Dialect,
+        given: &'a [String],
+        listen: Option<&'a str>,
+        connections: &[&'a Settings],
+    ) -> Self {
+        let mut certain = BTreeSet::from_iter(listen);
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for &settings in connections {
+            certain
+                .extend(evident(dialect, settings).and_then(|sides| host(settings, sides.local)));
+            for end in [host(settings, "left"), host(settings, "right")].into_iter().flatten() {
+                let count = counts.entry(end).or_default();
+                *count = count.saturating_add(1);
+            }
+        }
+        counts.retain(|_, count| *count > 1 && *count == connections.len());
+        Self { dialect, given, certain, everywhere: counts.into_keys().collect() }
+    }
+
+    /// Returns the sides of a connection and, if they are a guess, a sentence that says so. `has_key` returns whether
+    /// the private key of a certificate is in the files.
+    pub(super) fn sides(
+        &self,
+        settings: &Settings,
+        has_key: &mut dyn FnMut(&str) -> bool,
+    ) -> (Sides, Option<String>) {
+        if let Some(sides) = evident(self.dialect, settings) {
+            let is_odd =
+                sides == LEFT && settings.get("right").is_some_and(|it| it == "%defaultroute");
+            let note = "strongSwan reads right = %defaultroute as %any, so left is this gateway";
+            return (sides, is_odd.then(|| note.to_owned()));
+        }
+        let is_given = |text: &str| self.given.iter().any(|given| is_same_host(given, text));
+        let by_host =
+            only(|side| host(settings, side).is_some_and(|list| items(list).any(is_given)));
+        if let Some(sides) = by_host.or_else(|| only(is_given)) {
+            return (sides, None);
+        }
+        let (sides, why) = self.guess(settings, has_key);
+        let Sides { local, remote } = sides;
+        let end = settings.get(local).map_or("%any", String::as_str);
+        let note = format!(
+            "{local} = {end} is taken as this gateway, because {why}; if {remote} is, import with --local {remote}"
+        );
+        (sides, Some(note))
+    }
+
+    fn guess(
+        &self,
+        settings: &Settings,
+        has_key: &mut dyn FnMut(&str) -> bool,
+    ) -> (Sides, &'static str) {
+        let get = |side: &str, name: &str| settings.get(&format!("{side}{name}"));
+        let is_in = |set: &BTreeSet<&str>, side: &str| {
+            host(settings, side).is_some_and(|it| set.contains(it))
+        };
+        let has_pool = |side: &str| {
+            get(side, "addresspool").is_some()
+                || get(side, "sourceip").is_some_and(|it| it.contains(['/', '-']))
+        };
+        let is_private = |side: &str| {
+            let address = host(settings, side).and_then(|it| it.parse().ok());
+            address.is_some_and(|address| identity::of_address(address).is_private_address())
+        };
+        let of_two_hosts =
+            |sides: Option<Sides>| sides.filter(|_| host(settings, "left").is_some());
+        let clues = [
+            (only(|side| is_in(&self.certain, side)), "it is the gateway elsewhere in the file"),
+            (
+                only(has_pool).map(|sides| Sides { local: sides.remote, remote: sides.local }),
+                "the other end gets an address from a pool",
+            ),
+            (
+                only(|side| get(side, "cert").is_some_and(|list| items(list).any(&mut *has_key))),
+                "the private key of its certificate is here",
+            ),
+            (
+                of_two_hosts(only(|side| is_in(&self.everywhere, side))),
+                "it is an end of every connection",
+            ),
+            (of_two_hosts(only(is_private)), "only this end has a private address"),
+        ];
+        let found = clues.into_iter().find_map(|(sides, why)| Some((sides?, why)));
+        found.unwrap_or((LEFT, "that is the convention"))
+    }
+}
+
+/// Returns the sides for which `is_local` holds at exactly one end.
+fn only(mut is_local: impl FnMut(&str) -> bool) -> Option<Sides> {
+    match (is_local("left"), is_local("right")) {
+        (true, false) => Some(LEFT),
+        (false, true) => Some(RIGHT),
+        _ => None,
+    }
+}
+
+fn is_same_host(a: &str, b: &str) -> bool {
+    a.eq_ignore_ascii_case(b) || a.parse::<IpAddr>().is_ok_and(|a| b.parse() == Ok(a))
+}
+
+/// Returns the value of `left` or `right` if it names a host, and not a network or a keyword.
+fn host<'a>(settings: &'a Settings, side: &str) -> Option<&'a str> {
+    let is_host =
+        |item: &str| item.parse::<IpAddr>().map_or(is_name(item), |it| !it.is_unspecified());
+    settings.get(side).map(String::as_str).filter(|list| items(list).any(is_host))
+}
+
+/// Returns the sides if they do not depend on the machine's addresses.
+fn evident(dialect: Dialect, settings: &Settings) -> Option<Sides> {
+    let value = |side: &str| settings.get(side).map_or("%any", String::as_str);
+    match dialect {
+        // strongSwan swaps the ends only if `right` is one of the machine's addresses.
+        Dialect::StrongSwan => {
+            (host(settings, "right").is_none() || value("left") == "%defaultroute").then_some(LEFT)
+        }
+        // Libreswan never takes a wildcard as its own end. Other keywords name one of its interfaces.
+        Dialect::Libreswan => {
+            let is_wildcard = |side: &str| {
+                let starts = ["%any", "%group", "%opportunistic"];
+                matches!(value(side), "0.0.0.0" | "::")
+                    || starts.iter().any(|it| value(side).starts_with(it))
+            };
+            only(|side| value(side).starts_with('%') && !is_wildcard(side))
+                .or_else(|| only(|side| !is_wildcard(side)))
+        }
+    }
+}
