@@ -28,6 +28,7 @@
 #![deny(unsafe_code)]
 
 pub mod checks;
+mod child_output;
 pub mod chronicle;
 pub mod cli;
 pub mod clock;

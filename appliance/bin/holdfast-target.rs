@@ -1,7 +1,7 @@
 //! What runs beside the services of a target. Everything is in [`holdfast::target`].
 
 use clap::Parser;
-use holdfast::config::TargetProgram;
+use holdfast::config::{Checked, TargetProgram};
 use holdfast::log::Log;
 use holdfast::os::forbid_core_dumps;
 use holdfast::pki::ProofFiles;
@@ -22,7 +22,7 @@ fn main() -> ExitCode {
         eprintln!("holdfast-target: a crash may write keys to the disk: {error}");
     }
     match (arguments.command, arguments.config) {
-        (Some(TargetCommand::Check { file }), _) => with(&file, |config| check(&file, config)),
+        (Some(TargetCommand::Check { file }), _) => check(&file),
         (Some(TargetCommand::Status(arguments)), _) => status(&arguments),
         (Some(TargetCommand::Renew(arguments)), _) => {
             with(&arguments.config, |config| renew(&arguments, config))
@@ -72,15 +72,24 @@ fn renew(arguments: &TargetRenewArguments, config: &TargetProgram) -> ExitCode {
     }
 }
 
-/// Tells what may not be meant; a value that nobody can mean is a failure.
-fn check(file: &Path, config: &TargetProgram) -> ExitCode {
-    for warning in &config.warnings {
-        let _closed = writeln!(io::stdout(), "{}:{warning}", file.display());
+/// Reports faults, warnings and what could not be checked on this machine. A fault is a failure.
+fn check(file: &Path) -> ExitCode {
+    let Checked { findings, unchecked, .. } = match TargetProgram::check(file) {
+        Ok(checked) => checked,
+        Err(error) => return complain(&error, USAGE),
+    };
+    let name = file.display();
+    for finding in &findings {
+        let _closed = writeln!(io::stdout(), "{name}:{finding}");
     }
-    if config.warnings.iter().any(|warning| warning.is_fault) {
+    if findings.iter().any(|finding| finding.is_fault) {
         return ExitCode::from(USAGE);
     }
-    let _closed = writeln!(io::stdout(), "{}: sound.", file.display());
+    for what in &unchecked {
+        let _closed = writeln!(io::stdout(), "{name}: not checked: {what}");
+    }
+    let limit = if unchecked.is_empty() { "" } else { " as far as this machine can check" };
+    let _closed = writeln!(io::stdout(), "{name}: sound{limit}.");
     ExitCode::SUCCESS
 }
 

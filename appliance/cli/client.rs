@@ -5,7 +5,7 @@ use super::files::unsound;
 use super::render::clean;
 use super::settings::{as_map, fetch};
 use crate::config::Config;
-use crate::config::shared::Document;
+use crate::config::shared::{Document, config_of};
 use crate::pki::{write_private, write_public};
 use crate::profiles::{Access, Client, Profile, Unusable, Wish, profile};
 use clap::{Args, Subcommand, ValueEnum};
@@ -61,7 +61,8 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault
         None => as_map(&fetch(socket, with_key)?),
     };
     let access = Access::new(&settings, &name, &Wish { server, user, with_key });
-    let written = access.and_then(|access| profile(client, &access)).map_err(refused)?;
+    let mut written = access.and_then(|access| profile(client, &access)).map_err(refused)?;
+    written.remarks.extend(faults_of(&settings, &name));
     let kind = client.to_possible_value();
     let mut value = json!({
         "client": kind.as_ref().map(|kind| kind.get_name()),
@@ -96,6 +97,15 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault
     let mut answer = Answer::new(text, &value)?;
     answer.notes = remarks.iter().map(|remark| clean(remark)).collect();
     Ok(answer)
+}
+
+/// Returns the faults that `config check` finds in a connection, such as that no peer can get it.
+fn faults_of(settings: &SettingMap, name: &str) -> Vec<String> {
+    let subject = format!("connection {name:?}");
+    let findings = config_of(settings).map(|config| config.warnings).unwrap_or_default();
+    let faults = findings.into_iter().filter(|it| it.is_in_status).map(|it| it.problem);
+    let faults = faults.filter(|fault| fault.what.starts_with(&subject));
+    faults.map(|fault| format!("{}; {}", fault.what, fault.remedy)).collect()
 }
 
 /// What all members share, as one member's file says it.

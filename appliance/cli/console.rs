@@ -10,11 +10,13 @@ use super::render::{self, Width, clean_lines};
 use holdfast_api::ResponseKind;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fs;
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, Read};
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 
+/// The size limit of a typed line, which is also that of a terminal.
+const LINE_BYTES_MAX: u64 = 4_096;
 /// A repaired address stands before all other files of the network, in the alphabet and so in force.
 const FILE: &str = "/etc/holdfast/00-console.network";
 /// How old what is shown may be.
@@ -98,7 +100,7 @@ pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Result<Answer, Faul
             continue;
         }
         let mut line = String::new();
-        if stdin.lock().read_line(&mut line).unwrap_or(0) == 0 {
+        if stdin.lock().take(LINE_BYTES_MAX).read_line(&mut line).unwrap_or(0) == 0 {
             return Answer::new(String::new(), &());
         }
         let done = Wish::parse(&line).and_then(|wish| carry_out(&wish));

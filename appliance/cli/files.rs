@@ -4,7 +4,7 @@ use super::answer::{Answer, Exit, Fault};
 use super::arguments::{CertificateArguments, DropReasonsArguments, InitArguments};
 use super::ask;
 use super::render::{self, Width};
-use crate::config::{Config, ConfigError, Problem};
+use crate::config::{Checked, Config, ConfigError, Problem, Warning};
 use crate::pki::{self, PkiError};
 use crate::stats::{self, Counter, Kind, Segment, StatsError};
 use crate::{clock, store};
@@ -127,32 +127,48 @@ fn unreadable(error: StatsError) -> Fault {
     Fault::failure(error, next_action)
 }
 
-/// Tells every problem of a configuration, and what may not be meant.
+/// The number of faults, and of warnings, that are printed as text. `--json` has the others.
+const FINDINGS_SHOWN: usize = 100;
+
+/// Reports every problem of a configuration, what may not be meant, and what could not be checked here.
 pub(super) fn check_config(path: &Path) -> Result<Answer, Fault> {
-    let config = match Config::load(path) {
-        Ok(config) => config,
+    let Checked { config, findings, unchecked } = match Config::check(path) {
+        Ok(checked) => checked,
         Err(ConfigError::Invalid { problems, .. }) => {
             let value = verdict(path, &problems, &[]);
             return Ok(Answer::new(lines(path, &problems), &value)?.ending(Exit::Failure));
         }
         Err(error @ ConfigError::Unreadable { .. }) => return Err(unsound(&error)),
     };
-    let of_kind = |is_fault| {
-        let all = config.warnings.iter().filter(move |warning| warning.is_fault == is_fault);
-        all.map(|warning| warning.problem.clone()).collect::<Vec<_>>()
-    };
-    let faults = of_kind(true);
-    let value = verdict(path, &faults, &of_kind(false));
-    let text = lines(path, &config.warnings);
+    let (faults, warnings): (Vec<&Warning>, Vec<&Warning>) =
+        findings.iter().partition(|finding| finding.is_fault);
+    let problems = |all: &[&Warning]| all.iter().map(|it| it.problem.clone()).collect::<Vec<_>>();
+    let mut value = verdict(path, &problems(&faults), &problems(&warnings));
+    let shown = [&faults, &warnings].into_iter().flat_map(|all| all.iter().take(FINDINGS_SHOWN));
+    let mut shown: Vec<_> = shown.collect();
+    shown.sort();
+    let mut text = lines(path, &shown);
+    if let omitted @ 1.. = findings.len().saturating_sub(shown.len()) {
+        let _infallible = write!(text, "\n{omitted} more findings are listed with --json.");
+    }
     if !faults.is_empty() {
         return Ok(Answer::new(text, &value)?.ending(Exit::Failure));
+    }
+    for what in &unchecked {
+        let _infallible =
+            write!(text, "\n{}: not checked: {}", path.display(), render::clean(what));
+    }
+    let sound =
+        if unchecked.is_empty() { "sound" } else { "sound as far as this machine can check" };
+    if let Some(object) = value.as_object_mut().filter(|_| !unchecked.is_empty()) {
+        object.insert("unchecked".to_owned(), unchecked.into());
     }
     let (connections, targets) = config
         .traffic
         .as_ref()
         .map_or((0, 0), |traffic| (traffic.connections.len(), traffic.targets.len()));
     let text = format!(
-        "{text}\n{}: sound. Member {} of {}, {}, {}.",
+        "{text}\n{}: {sound}. Member {} of {}, {}, {}.",
         path.display(),
         config.member.id,
         config.cluster.members.len(),
@@ -185,6 +201,9 @@ fn problem_json(problem: &Problem) -> serde_json::Value {
 
 pub(super) fn unsound(error: &ConfigError) -> Fault {
     let next_action = match error {
+        ConfigError::Unreadable { source, .. } if source.kind() == ErrorKind::FileTooLarge => {
+            "check that this is the configuration file"
+        }
         ConfigError::Unreadable { .. } => "check the path and its permissions",
         ConfigError::Invalid { .. } => "correct the file; `holdfast config check` looks again",
     };

@@ -6,6 +6,7 @@ use super::files::unsound;
 use super::key::{self, KeyArguments};
 use super::lists::{Screen, View};
 use super::render::{self, Width, clean, counted};
+use crate::config::files::{self, CONFIG_BYTES_MAX, SECRET_BYTES_MAX};
 use crate::config::shared::{self, Document};
 use crate::pki::write_private;
 use clap::{Args, Subcommand};
@@ -19,7 +20,6 @@ use holdfast_crypto::SecretBytes;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::Zeroizing;
@@ -340,17 +340,20 @@ pub(super) fn text_of<'s>(
     })
 }
 
+/// Reads a key or a password from a file or, for `-`, from standard input.
 pub(super) fn read_octets(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
-    let mut octets = Zeroizing::new(Vec::new());
+    read_input(file, SECRET_BYTES_MAX)
+}
+
+fn read_input(file: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, Fault> {
     let read = if file == Path::new("-") {
-        std::io::stdin().read_to_end(&mut octets).map(drop)
+        files::read_stream(std::io::stdin(), max_bytes)
     } else {
-        std::fs::read(file).map(|read| octets = Zeroizing::new(read))
+        files::read(file, max_bytes)
     };
     read.map_err(|error| {
         Fault::failure(format_args!("{}: {error}", file.display()), "check the path")
-    })?;
-    Ok(octets)
+    })
 }
 
 /// The octets of a file with a key.
@@ -368,7 +371,7 @@ fn read_wish(file: &Path) -> Result<SettingMap, Fault> {
     if file != Path::new("-") {
         return Document::load_wish(file).map_err(|error| unsound(&error));
     }
-    let octets = read_octets(file)?;
+    let octets = read_input(file, CONFIG_BYTES_MAX)?;
     let text = std::str::from_utf8(&octets)
         .map_err(|_| Fault::failure("standard input is not UTF-8", "save the text as UTF-8"))?;
     Document::parse_wish(text, Path::new(".")).map_err(|problems| {

@@ -1,19 +1,38 @@
 //! Checks that look at more than one value.
 
+use super::commons::FURTHER_COMMONS_MAX;
+use super::mapped::MAPPED_PORTS_MAX;
 use super::read::Problems;
 use super::sections::Places;
 use super::{Addresses, Config, Role, SERVICES_MAX, Traffic};
-use holdfast_ike::{Connection, Start};
+use holdfast_cluster::limits::CONNECTION_NAME_BYTES_MAX;
+use holdfast_ike::{Connection, RemoteAuth, Start};
 use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_member::Delivery;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Addresses of one peer: two sites with several lines each have fewer.
 const REMOTE_ADDRESSES_MAX: usize = 16;
 /// As many Child SAs as one IKE SA may have.
 const SUBNET_PAIRS_MAX: usize = 128;
+
+/// Checks the lengths of the lists in `[addresses]`, whose entries are later compared with each other.
+pub(super) fn counts([services, further, mapped]: [usize; 3], at: usize, problems: &Problems<'_>) {
+    if services > SERVICES_MAX {
+        let what = format!("{services} service addresses; {SERVICES_MAX} is the most");
+        problems.exceed(at, what, "a target may use any port of one address");
+    }
+    for (count, what, most) in [
+        (further, "further common addresses", FURTHER_COMMONS_MAX),
+        (mapped, "mapped_ports", MAPPED_PORTS_MAX),
+    ] {
+        if count > most {
+            problems.exceed(at, format!("{count} {what}"), format!("{most} is the most"));
+        }
+    }
+}
 
 /// Adds a problem for each contradiction between the values of `config`.
 pub(super) fn across_sections(config: &Config, places: &Places, problems: &Problems<'_>) {
@@ -24,6 +43,7 @@ pub(super) fn across_sections(config: &Config, places: &Places, problems: &Probl
     super::ports::check_addresses(traffic, places, problems);
     connections(traffic, places, problems);
     super::certificates::acceptance::check(traffic, places, problems);
+    super::collisions::check(config, traffic, places, problems);
     targets(traffic, places, problems);
     notices(config, traffic, places, problems);
     member_targets(config, traffic, places, problems);
@@ -114,10 +134,6 @@ fn addresses(addresses: &Addresses, places: &Places, problems: &Problems<'_>) {
 fn services(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
     let all: Vec<IpAddr> = addresses.services().collect();
     unique(all.iter(), &vec![at; all.len()], "service address", problems);
-    if all.len() > SERVICES_MAX {
-        let what = format!("{} service addresses; {SERVICES_MAX} is the most", all.len());
-        problems.add(at, what, "a target may use any port of one address");
-    }
     let inside =
         [Some(IpAddr::from(addresses.inside)), addresses.ipv6.map(|own| own.inside.into())];
     if let Some(address) = all.iter().find(|address| inside.contains(&Some(**address))) {
@@ -163,7 +179,9 @@ fn connections(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     pools(config, places, problems);
     for (connection, offset) in config.connections.iter().zip(at) {
         dialled(config, connection, *offset, problems);
+        usable(connection, *offset, problems);
     }
+    metrics(config, places, problems);
     algorithms(config, places, problems);
     weak_algorithms(config, places, problems);
     super::peers::check(config, at, problems);
@@ -191,7 +209,8 @@ fn pools(config: &Traffic, places: &Places, problems: &Problems<'_>) {
             let what =
                 format!("connection {name:?}: phones and Windows could not reach any service");
             let remedy = "they send packets for the common address beside the tunnel: name another address in service";
-            problems.fault(*offset, what, remedy);
+            // Other clients can use such a pool, so a running cluster is not degraded by it.
+            problems.outside_status(|| problems.fault(*offset, what, remedy));
         }
     }
 }
@@ -208,7 +227,7 @@ fn dialled(config: &Traffic, connection: &Connection, offset: usize, problems: &
     }
     if remote_addresses.len() > REMOTE_ADDRESSES_MAX {
         let what = format!("has {} remote_addresses", remote_addresses.len());
-        problem(what, "name 16 at most: they are tried one after the other");
+        return problem(what, "name 16 at most: they are tried one after the other");
     }
     for address in remote_addresses {
         let is_own = config.addresses.commons().any(|own| own == *address);
@@ -219,19 +238,59 @@ fn dialled(config: &Traffic, connection: &Connection, offset: usize, problems: &
             problem(what, "add common_ipv6 to [addresses]");
         }
     }
-    let is_beside = |other: &Connection| {
-        other.metric != connection.metric && other.remote_ts == connection.remote_ts
-    };
-    if connection.metric > 0 && !config.connections.iter().any(is_beside) {
-        let what =
-            format!("connection {name:?} has a metric, and no other leads to the same network");
-        let remedy = "give the ways to one network the same remote_ts, and a metric each";
-        problems.warn(offset, what, remedy);
-    }
     let pairs = connection.local_ts.len().saturating_mul(connection.remote_ts.len());
     if connection.per_subnet_pair && pairs > SUBNET_PAIRS_MAX {
         let what = format!("has {pairs} pairs of subnets");
         problem(what, "a peer can have 128 Child SAs: join subnets, or leave per_subnet_pair out");
+    }
+}
+
+/// Reports options with which no peer can get a tunnel, or with which the wrong one can.
+fn usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
+    let Connection { name, start, remote_auth, .. } = connection;
+    let fault = |what: &str, remedy: &str| {
+        problems.fault(offset, format!("connection {name:?} {what}"), remedy);
+    };
+    if name.len() > CONNECTION_NAME_BYTES_MAX {
+        let what = format!("has a name of more than {CONNECTION_NAME_BYTES_MAX} bytes");
+        fault(&what, "its SAs cannot be stored: shorten the name");
+    }
+    if connection.ike_proposals.is_empty() || connection.esp_proposals.is_empty() {
+        fault("has an empty list of proposals", "name algorithms, or omit the option");
+    }
+    if *start != Start::Never && matches!(remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_)) {
+        let what = format!(
+            "has start = \"{}\", but only the peer can initiate an EAP login",
+            start.name()
+        );
+        fault(&what, "remove start, or set auth to \"psk\" or \"certificate\"");
+    }
+    if matches!(remote_auth, RemoteAuth::Certificate(_))
+        && !connection.remote_addresses.is_empty()
+        && connection.remote_identity.is_none()
+    {
+        let what = format!(
+            "connection {name:?} has remote_addresses but no remote_id: any certificate of its CAs is accepted as \
+             this peer, from any address"
+        );
+        problems.warn(offset, what, "set remote_id to the name in the peer's certificate");
+    }
+}
+
+/// Warns of a metric that has no other metric for the same network to be compared with.
+fn metrics(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+    let mut metrics: BTreeMap<&[TrafficSelector], BTreeSet<u8>> = BTreeMap::new();
+    for connection in &config.connections {
+        metrics.entry(&connection.remote_ts).or_default().insert(connection.metric);
+    }
+    for (connection, offset) in config.connections.iter().zip(&places.connections) {
+        let Connection { name, metric, remote_ts, .. } = connection;
+        if *metric > 0 && metrics.get(remote_ts.as_slice()).is_some_and(|all| all.len() == 1) {
+            let what =
+                format!("connection {name:?} has a metric, and no other leads to the same network");
+            let remedy = "give the ways to one network the same remote_ts, and a metric each";
+            problems.warn(*offset, what, remedy);
+        }
     }
 }
 
@@ -339,6 +398,17 @@ fn targets(config: &Traffic, places: &Places, problems: &Problems<'_>) {
 
 /// Where targets find this member.
 fn notices(config: &Config, traffic: &Traffic, places: &Places, problems: &Problems<'_>) {
+    let own = config.cluster.members.iter().find(|member| member.id == config.member.id);
+    if let Some((listen, own)) = traffic.notice_address.zip(own) {
+        let clashes = |taken: SocketAddr| {
+            taken.port() == listen.port() && (taken == listen || listen.ip().is_unspecified())
+        };
+        if listen != own.address && own.second_address.into_iter().chain([own.address]).any(clashes)
+        {
+            let what = "targets.listen has a port on which this member listens for other members";
+            problems.fault(places.notice, what, "use another port");
+        }
+    }
     if traffic.notice_address.is_some() && traffic.notice_address == config.own_address() {
         let what = "targets.listen is the members' own address";
         problems.add(places.notice, what, "use another port");

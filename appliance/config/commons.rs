@@ -76,6 +76,15 @@ impl Addresses {
         Some((network, self.outside_gateway.map(IpAddr::from)))
     }
 
+    /// Returns every outside network that all members share, with the next hop beyond it.
+    pub(super) fn outside_networks(&self) -> impl Iterator<Item = (Prefix, Option<IpAddr>)> {
+        let further = self.further.iter().filter_map(|further| {
+            let resolved = further.resolve(self.first_way(further.address.is_ipv6())?);
+            Some((resolved.prefix, resolved.gateway))
+        });
+        [false, true].into_iter().filter_map(|is_ipv6| self.first_way(is_ipv6)).chain(further)
+    }
+
     /// Every address at which peers reach the cluster.
     pub(crate) fn commons(&self) -> impl Iterator<Item = IpAddr> {
         let first_v6 = self.outside_ipv6.map(|own| own.common.into());
@@ -87,10 +96,6 @@ impl Addresses {
 /// Checks the further common addresses, and that connections name none that is not there.
 pub(super) fn check(config: &Traffic, (at, connections): (usize, &[usize]), to: &Problems<'_>) {
     let addresses = &config.addresses;
-    if addresses.further.len() > FURTHER_COMMONS_MAX {
-        let what = format!("{} further common addresses", addresses.further.len());
-        to.add(at, what, format!("{FURTHER_COMMONS_MAX} is the most"));
-    }
     let inside = [Some(addresses.inside.into()), addresses.ipv6.map(|own| own.inside.into())];
     for further in &addresses.further {
         let own = further.address;

@@ -19,6 +19,10 @@ pub(crate) const SECRET_BYTES_MAX: u64 = MIB;
 pub(crate) const CERTIFICATE_BYTES_MAX: u64 = 4 * MIB;
 /// The size limit of a file with CRLs, which is enough for about a million revoked certificates.
 pub(crate) const CRL_BYTES_MAX: u64 = 64 * MIB;
+/// The size limit of a small file that a program wrote for itself: a counter, a name, a state or a boot entry.
+pub(crate) const STATE_BYTES_MAX: u64 = MIB;
+/// The size limit of a file of the replicated log, or of a kernel image: several times the largest snapshot.
+pub(crate) const BULK_BYTES_MAX: u64 = 1_024 * MIB;
 
 /// The first buffer for a stream of unknown length. Keys fit into it, so no copy of a key is left behind by growth.
 const STREAM_BUFFER_BYTES: u64 = 64 * KIB;
@@ -57,6 +61,23 @@ pub(crate) fn read_secret(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u
 /// Returns the system's error, or [`io::ErrorKind::FileTooLarge`] with the limit.
 pub(crate) fn read(path: &Path, max_bytes: u64) -> io::Result<Zeroizing<Vec<u8>>> {
     read_open(&File::open(path)?, max_bytes)
+}
+
+/// Reads a file of at most `max_bytes` that holds no secret, or whose copy needs no wiping.
+///
+/// # Errors
+/// Returns the errors of [`read`].
+pub(crate) fn read_plain(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    read(path, max_bytes).map(|mut bytes| std::mem::take(&mut *bytes))
+}
+
+/// Reads a UTF-8 file of at most `max_bytes`.
+///
+/// # Errors
+/// Returns the errors of [`read`], or [`io::ErrorKind::InvalidData`].
+pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
+    String::from_utf8(read_plain(path, max_bytes)?)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8"))
 }
 
 fn read_open(file: &File, max_bytes: u64) -> io::Result<Zeroizing<Vec<u8>>> {

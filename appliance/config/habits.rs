@@ -4,6 +4,7 @@
 //! upgrade must not end a cluster over a value that does no harm to the others.
 
 use super::read::Problems;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use toml::de::{DeTable, DeValue};
 
@@ -14,6 +15,26 @@ const MAPPED_BITS: u8 = 96;
 pub(super) fn check(table: &DeTable<'_>, problems: &Problems<'_>) {
     for (key, value) in table {
         look(key.get_ref(), value.get_ref(), value.span().start, problems);
+    }
+}
+
+/// Reports pools and RADIUS servers with the same name, of which the members would share only one.
+pub(super) fn check_names(table: &DeTable<'_>, problems: &Problems<'_>) {
+    for list in ["pool", "radius"] {
+        let Some(entries) = table.get(list).and_then(|it| it.get_ref().as_array()) else {
+            continue;
+        };
+        let mut names = BTreeSet::new();
+        for value in entries.iter().filter_map(|entry| entry.get_ref().get("name")) {
+            if let Some(name) = value.get_ref().as_str().filter(|name| !names.insert(*name)) {
+                let what = format!("two [[{list}]] entries have the name {name:?}");
+                problems.fault(
+                    value.span().start,
+                    what,
+                    "only one of them is used: rename the other",
+                );
+            }
+        }
     }
 }
 

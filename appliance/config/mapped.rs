@@ -6,7 +6,7 @@ use holdfast_datapath::MappedPort;
 use std::net::{IpAddr, SocketAddr};
 
 /// Ports that are looked through for each packet once there are any.
-const MAPPED_PORTS_MAX: usize = 64;
+pub(super) const MAPPED_PORTS_MAX: usize = 64;
 /// How one is written, for whoever wrote something else.
 const FORM: &str = "a port such as \"443 -> 8443\", or of one service \"203.0.113.8:443 -> 8443\"";
 
@@ -30,10 +30,6 @@ pub(super) fn mapped_port(text: &str) -> Result<MappedPort, String> {
 /// Checks all of them.
 pub(super) fn check(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
     let all = &addresses.mapped_ports;
-    if all.len() > MAPPED_PORTS_MAX {
-        let what = format!("{} mapped_ports", all.len());
-        problems.add(at, what, format!("{MAPPED_PORTS_MAX} is the most"));
-    }
     let services: Vec<IpAddr> = addresses.services().collect();
     for (place, one) in all.iter().enumerate() {
         if let Some(service) = one.service.filter(|it| !services.contains(it)) {

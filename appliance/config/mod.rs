@@ -11,15 +11,19 @@
 
 pub(crate) mod certificates;
 mod check;
+mod collisions;
 mod commons;
 pub(crate) mod files;
+mod findings;
 mod habits;
 pub(crate) mod key;
 mod mapped;
+mod overlaps;
 mod peers;
 mod pool;
 mod ports;
 mod prefix;
+mod preflight;
 mod problem;
 pub(crate) mod psk;
 mod read;
@@ -32,6 +36,7 @@ mod users;
 pub use commons::Further;
 pub use prefix::Prefix;
 pub(crate) use prefix::length_v4;
+pub use preflight::Checked;
 pub use problem::{ConfigError, Problem, Warning};
 use sections::Home;
 pub use sections::SOCKET_DEFAULT;
@@ -58,7 +63,7 @@ use std::sync::Arc;
 
 /// Most members of a cluster: Raft's majority of more would only be slower.
 pub const MEMBERS_MAX: usize = 7;
-/// Most connections; each is tried in order when a peer arrives.
+/// The largest number of connections.
 pub const CONNECTIONS_MAX: usize = 1_024;
 /// Most certificates of the cluster's own.
 pub const CREDENTIALS_MAX: usize = 16;
@@ -456,10 +461,13 @@ impl Config {
     /// # Errors
     /// Every problem of the file, or why it cannot be read.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = text::read(path)?;
+        Self::of_file(path, &text::read(path)?)
+    }
+
+    fn of_file(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let folder = path.parent().unwrap_or(Path::new("."));
         let is_open = std::fs::metadata(path).is_ok_and(|file| sections::is_open(&file));
-        sections::parse(&text, Home { folder, is_open, is_wish: false })
+        sections::parse(text, Home { folder, is_open, is_wish: false })
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
@@ -492,5 +500,7 @@ impl Config {
     }
 }
 
+#[cfg(test)]
+mod check_tests;
 #[cfg(test)]
 mod tests;

@@ -1,18 +1,44 @@
 //! What connections say of their peers that may not be what is meant.
 
 use super::Traffic;
+use super::overlaps::nested;
 use super::read::Problems;
-use holdfast_ike::{Connection, Identity, LocalAuth, RemoteAuth};
-use holdfast_ipsec::AddressRange;
+use holdfast_ike::{
+    Connection, Identity, LocalAuth, Reassignment, RemoteAuth, changed_by_level, hidden_connections,
+};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// strongSwan's type prefixes. A name that still has one after parsing was not understood.
+const PREFIXES: [&str; 10] = [
+    "ipv4",
+    "ipv6",
+    "ipv4net",
+    "ipv6net",
+    "ipv4range",
+    "ipv6range",
+    "asn1dn",
+    "asn1gn",
+    "xmppaddr",
+    "uri",
+];
 
 /// Warns of peers that could be taken for each other, or that do not get what they ask for.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
-    let all = || config.connections.iter().zip(places);
-    for (connection, offset) in all() {
+    reachability(config, places, problems);
+    shared_keys(&config.connections, places, problems);
+    nested_networks(&config.connections, places, problems);
+    for (connection, offset) in config.connections.iter().zip(places) {
         let warn = |what: String, remedy: &str| problems.warn(*offset, what, remedy);
         let name = &connection.name;
-        if let Some((id, why)) = connection.remote_identity.as_ref().and_then(odd) {
-            warn(format!("connection {name:?}: remote_id {id:?} is taken as a domain name"), why);
+        let is_login = matches!(connection.remote_auth, RemoteAuth::Eap(_));
+        if let Some((id, why)) =
+            connection.remote_identity.as_ref().and_then(|id| odd(id, is_login))
+        {
+            let what = format!(
+                "connection {name:?}: remote_id {id:?} is not understood, and is taken as a plain name"
+            );
+            problems.fault(*offset, what, why);
         }
         let is_keyed = connection.remote_auth == RemoteAuth::Psk;
         let is_for_users = matches!(connection.remote_auth, RemoteAuth::Eap(_));
@@ -38,27 +64,86 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             );
             warn(what, "give each peer a connection of its own, with remote_id and a key");
         }
-        // One line of each kind for a connection, however many others there are.
-        let mut others = all().map(|(other, _)| other).filter(|other| other.name != *name);
-        let shares = |other: &&Connection| {
-            other.remote_auth == RemoteAuth::Psk
-                && keys(connection).any(|own| keys(other).any(|k| k == own))
-        };
-        if is_keyed
-            && connection.remote_identity.is_some()
-            && let Some(other) = others.clone().find(shares)
-        {
+    }
+}
+
+/// Reports connections that no peer can get, and peers whose connection changes at cluster level 15.
+fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
+    let connections = &config.connections;
+    let pair = |own: usize, other: usize| {
+        Some((&connections.get(own)?.name, &connections.get(other)?.name, *places.get(own)?))
+    };
+    let hidden = hidden_connections(connections).into_iter();
+    for (name, winner, offset) in hidden.filter_map(|(own, winner)| pair(own, winner)) {
+        let what =
+            format!("connection {name:?} cannot be reached: all its peers get {winner:?} instead");
+        let remedy = "give one of them its own remote_id, key, CA or common address, or remove it";
+        problems.fault(offset, what, remedy);
+    }
+    for Reassignment { connection, previous } in changed_by_level(connections, &config.users) {
+        let Some((name, previous, offset)) = pair(connection, previous) else { continue };
+        let what = format!(
+            "peers of connection {name:?} get it from cluster level 15 on, where the most specific connection wins; \
+             below that level they get {previous:?}"
+        );
+        problems.warn(
+            offset,
+            what,
+            "if the cluster is still below level 15, check that this is meant before you upgrade",
+        );
+    }
+}
+
+/// Reports identities of ours that no peer can ask for.
+pub(super) fn check_local_ids(identities: &[Identity], offset: usize, problems: &Problems<'_>) {
+    for identity in identities {
+        let text = identity.to_string();
+        let is_name =
+            matches!(identity, Identity::Fqdn(_) | Identity::Email(_) | Identity::Distinguished(_));
+        if is_name && matches!(Identity::parse_remote(&text), None | Some(Identity::Pattern(_))) {
+            let remedy = "the gateway has to give one name: write the name that peers expect";
+            problems.fault(offset, format!("local_id {text:?} is a wildcard"), remedy);
+        } else if let Some((id, why)) = odd(identity, false) {
+            let what = format!("local_id {id:?} is not understood, and is taken as a plain name");
+            problems.fault(offset, what, why);
+        }
+    }
+}
+
+/// Warns of named peers whose key also opens another connection.
+fn shared_keys(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
+    let keyed = connections.iter().zip(places).filter(|(it, _)| it.remote_auth == RemoteAuth::Psk);
+    let mut holders: BTreeMap<&[u8], Vec<(usize, &str)>> = BTreeMap::new();
+    for (connection, offset) in keyed.clone() {
+        for key in keys(connection) {
+            holders.entry(key.as_bytes()).or_default().push((*offset, &connection.name));
+        }
+    }
+    for (connection, offset) in keyed.filter(|(it, _)| it.remote_identity.is_some()) {
+        let others = keys(connection).filter_map(|key| {
+            holders.get(key.as_bytes())?.iter().find(|(place, _)| place != offset)
+        });
+        if let Some((_, other)) = others.min() {
             let what = format!(
-                "connection {name:?} has the key of {:?}: its remote_id proves nothing",
-                other.name
+                "connection {:?} has the key of {other:?}: its remote_id proves nothing",
+                connection.name
             );
-            warn(what, "give each peer a key of its own");
+            problems.warn(*offset, what, "give each peer a key of its own");
         }
-        let around = others.find_map(|other| Some((part_of(connection, other)?, &other.name)));
-        if let Some(((part, whole), other)) = around {
-            let what = format!("{part} is for connection {name:?}, not for peers of {other:?}");
-            warn(format!("{what} with {whole}"), "");
-        }
+    }
+}
+
+/// Warns of networks that one connection takes out of the wider network of another.
+fn nested_networks(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
+    let ranges = connections.iter().enumerate().flat_map(|(index, connection)| {
+        connection.remote_ts.iter().map(move |selector| (selector.addresses, index))
+    });
+    for (index, (part, (whole, other))) in nested(ranges.collect()) {
+        let found = (connections.get(index), connections.get(other), places.get(index));
+        let (Some(narrow), Some(wide), Some(offset)) = found else { continue };
+        let (name, other) = (&narrow.name, &wide.name);
+        let what = format!("{part} is for connection {name:?}, not for peers of {other:?}");
+        problems.warn(*offset, format!("{what} with {whole}"), "");
     }
 }
 
@@ -71,27 +156,28 @@ const fn is_mute(identity: &Identity) -> bool {
     matches!(identity, Identity::KeyId(_) | Identity::Other(..))
 }
 
-/// A range of `narrow` that lies in a wider one of `wide`.
-fn part_of(narrow: &Connection, wide: &Connection) -> Option<(AddressRange, AddressRange)> {
-    let ranges = |of: &Connection| -> Vec<AddressRange> {
-        of.remote_ts.iter().map(|selector| selector.addresses).collect()
-    };
-    let wide = ranges(wide);
-    ranges(narrow).into_iter().find_map(|part| {
-        let around = |whole: &&AddressRange| whole.covers(&part) && **whole != part;
-        wide.iter().find(around).map(|whole| (part, *whole))
-    })
-}
-
-/// A form that other programs give a meaning which it has not here, and what to write instead.
-fn odd(identity: &Identity) -> Option<(&str, &'static str)> {
-    let Identity::Fqdn(name) = identity else { return None };
+/// Returns a name that is written in a notation which has a meaning in other products only, and what to write instead.
+/// The name in a login may be any text, so less is odd there.
+fn odd(identity: &Identity, is_login: bool) -> Option<(&str, &'static str)> {
+    let (Identity::Fqdn(name) | Identity::Email(name)) = identity else { return None };
+    let is_domain = !is_login && matches!(identity, Identity::Fqdn(_));
+    let address = name.split(['/', '-']).next().unwrap_or_default();
+    let has_prefix = name
+        .split_once(':')
+        .is_some_and(|(prefix, _)| PREFIXES.iter().any(|known| known.eq_ignore_ascii_case(prefix)));
     let why = match name {
-        name if name.starts_with('#') => "a key id is written keyid: and its text",
-        name if name.starts_with('@') => "an e-mail address is written as it is",
-        name if name.contains(['*', '%']) => "for any peer that knows the key leave remote_id out",
-        name if name.contains('=') => {
-            "the subject of a certificate is written as in O=Example, CN=alice"
+        name if name.starts_with('%') => "write the identity itself, or %any for every peer",
+        name if name.contains('*') => {
+            "a wildcard is written as in *.example.org, *@example.org or \"O=Example, CN=*\""
+        }
+        name if name.starts_with(['#', '{']) => "a key ID is written as keyid:text or keyid:#6869",
+        name if name.starts_with('@') => "an e-mail address is written as in ann@example.org",
+        _ if has_prefix => "check the value after the prefix; address ranges are not supported",
+        name if is_domain && name.contains('=') => {
+            "the subject of a certificate is written as in \"O=Example, CN=alice\""
+        }
+        _ if is_domain && address.parse::<IpAddr>().is_ok() => {
+            "write one address: ranges of addresses are not supported as identities"
         }
         _ => return None,
     };

@@ -31,6 +31,8 @@ pub struct Warning {
     pub problem: Problem,
     /// Whether nobody can mean it: `holdfast config check` fails then, and a member starts all the same.
     pub is_fault: bool,
+    /// Whether `holdfast status` reports the fault while this configuration is in force.
+    pub is_in_status: bool,
 }
 
 impl fmt::Display for Warning {

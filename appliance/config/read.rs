@@ -1,6 +1,6 @@
 //! Reading tables key by key: every key that is asked for is known, every other one is a problem.
 
-use super::problem::{Problem, Warning, place};
+pub(super) use super::findings::Problems;
 use std::cell::RefCell;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -8,54 +8,16 @@ use toml::de::{DeTable, DeValue};
 /// How different a misspelt key may be from the one that is suggested (Jaro-Winkler).
 const SIMILARITY_MIN: f64 = 0.75;
 
+/// The length above which an unknown key is not compared with the known ones.
+const KEY_BYTES_MAX: usize = 100;
+/// The largest number of items in a list: more networks than fit into one shared setting.
+const LIST_ITEMS_MAX: usize = 100_000;
+
 /// A value and where it stands.
 #[derive(Debug, Clone)]
 pub(super) struct At<T> {
     pub(super) value: T,
     pub(super) offset: usize,
-}
-
-/// The problems found so far in one text.
-#[derive(Debug)]
-pub(super) struct Problems<'t> {
-    text: &'t str,
-    list: RefCell<Vec<Problem>>,
-    warnings: RefCell<Vec<Warning>>,
-}
-
-impl<'t> Problems<'t> {
-    pub(super) fn of(text: &'t str) -> Self {
-        Self { text, list: RefCell::default(), warnings: RefCell::default() }
-    }
-
-    pub(super) fn add(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.list.borrow_mut().push(self.at(offset, what, remedy));
-    }
-
-    /// Something that is taken as it stands and worth a word.
-    pub(super) fn warn(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        let problem = self.at(offset, what, remedy);
-        self.warnings.borrow_mut().push(Warning { problem, is_fault: false });
-    }
-
-    /// Something that is taken as it stands although nobody can mean it.
-    pub(super) fn fault(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        let problem = self.at(offset, what, remedy);
-        self.warnings.borrow_mut().push(Warning { problem, is_fault: true });
-    }
-
-    fn at(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) -> Problem {
-        let (line, column) = place(self.text, offset);
-        Problem { line, column, what: what.into(), remedy: remedy.into() }
-    }
-
-    /// Every problem, or else every warning, in the order of their places.
-    pub(super) fn into_sorted(self) -> Result<Vec<Warning>, Vec<Problem>> {
-        let (mut list, mut warnings) = (self.list.into_inner(), self.warnings.into_inner());
-        list.sort();
-        warnings.sort();
-        if list.is_empty() { Ok(warnings) } else { Err(list) }
-    }
 }
 
 /// One table that is being read.
@@ -109,7 +71,7 @@ impl<'p, 'i> Section<'p, 'i> {
 
     fn find(&self, key: &'static str) -> Option<&'p Spanned<DeValue<'i>>> {
         self.asked.borrow_mut().push(key);
-        self.table.iter().find(|(name, _)| name.get_ref() == key).map(|(_, value)| value)
+        self.table.get(key)
     }
 
     /// The value of `key` if it is there and `parse` understands it.
@@ -160,7 +122,7 @@ impl<'p, 'i> Section<'p, 'i> {
 
     /// Whether the key is there, understood or not.
     pub(super) fn has(&self, key: &'static str) -> bool {
-        self.table.iter().any(|(name, _)| name.get_ref() == key)
+        self.table.contains_key(key)
     }
 
     /// A table within this one.
@@ -183,11 +145,27 @@ impl<'p, 'i> Section<'p, 'i> {
         self.table(key)
     }
 
+    /// Reports an array of tables that has more than `most` entries.
+    pub(super) fn check_count(&self, key: &'static str, most: usize) {
+        let Some(found) = self.table.get(key) else { return };
+        let count = found.get_ref().as_array().map_or(0, |array| array.len());
+        if count > most {
+            let name = self.path_to(key).join(".");
+            let what = format!("{count} times [[{name}]]; at most {most} are allowed");
+            self.problems.exceed(found.span().start, what, "");
+        }
+    }
+
     /// The tables of an array within this one, at most `most` of them.
     pub(super) fn tables(&self, key: &'static str, most: usize) -> Vec<Self> {
         let Some(found) = self.find(key) else { return Vec::new() };
         let path = self.path_to(key);
         let name = path.join(".");
+        let offset = found.span().start;
+        self.check_count(key, most);
+        if self.problems.is_over_limit() {
+            return Vec::new();
+        }
         let items = found.get_ref().as_array().map(|array| array.iter().collect::<Vec<_>>());
         let sections: Option<Vec<_>> = items.and_then(|items| {
             let section = |item: &'p Spanned<DeValue<'i>>| {
@@ -198,16 +176,10 @@ impl<'p, 'i> Section<'p, 'i> {
             };
             items.into_iter().map(section).collect()
         });
-        let offset = found.span().start;
-        let Some(sections) = sections else {
+        sections.unwrap_or_else(|| {
             self.problems.add(offset, format!("{name} must be written as [[{name}]]"), "");
-            return Vec::new();
-        };
-        if sections.len() > most {
-            let what = format!("{} times [[{name}]]; at most {most} are allowed", sections.len());
-            self.problems.add(offset, what, "");
-        }
-        sections
+            Vec::new()
+        })
     }
 
     /// Ends the reading: every key nobody asked for is a problem.
@@ -220,7 +192,9 @@ impl<'p, 'i> Section<'p, 'i> {
                 continue;
             }
             let what = format!("unknown key {name:?} in {section}");
-            self.problems.add(key.span().start, what, nearest(name, &asked));
+            let remedy =
+                if self.problems.is_full() { String::new() } else { nearest(name, &asked) };
+            self.problems.add(key.span().start, what, remedy);
         }
     }
 }
@@ -228,7 +202,8 @@ impl<'p, 'i> Section<'p, 'i> {
 /// "did you mean ...?" for a key that resembles a known one, else the known ones.
 fn nearest(name: &str, known: &[&str]) -> String {
     let likeness = |known: &&str| strsim::jaro_winkler(name, known);
-    let best = known.iter().max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
+    let candidates = known.iter().filter(|_| name.len() <= KEY_BYTES_MAX);
+    let best = candidates.max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
     match best {
         Some(best) if likeness(best) >= SIMILARITY_MIN => format!("did you mean {best:?}?"),
         _ => format!("known are {}", known.join(", ")),
@@ -295,6 +270,9 @@ pub(super) fn list<'i, T>(
 ) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {
     move |value| {
         let array = value.as_array().ok_or("must be a list in brackets")?;
+        if array.len() > LIST_ITEMS_MAX {
+            return Err(format!("{} entries; at most {LIST_ITEMS_MAX} are allowed", array.len()));
+        }
         array.iter().map(|element| item(element.get_ref())).collect()
     }
 }

@@ -24,6 +24,7 @@ use holdfast_ipsec::{Limits, TrafficSelector, WINDOW_PACKETS_MAX, WINDOW_PACKETS
 use holdfast_member::limits::TARGETS_MAX;
 use holdfast_member::{Check, Delivery, Takeback, TargetConfig};
 use holdfast_packet::udp::{PORT_IKE, PORT_NAT_TRAVERSAL};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::Metadata;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -31,7 +32,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
-use toml::de::DeValue;
+use toml::de::{DeTable, DeValue};
 
 /// Where the operator's socket is unless the file says otherwise.
 pub const SOCKET_DEFAULT: &str = "/run/holdfast/holdfast.sock";
@@ -54,6 +55,12 @@ const PATIENCE_S_MAX: u64 = 3_600;
 /// Longest Unix socket path the system takes.
 const SOCKET_BYTES_MAX: usize = 107;
 
+/// The largest number of selectors in all connections together: three times as many as the shared settings can spell out.
+const SELECTORS_TOTAL_MAX: usize = 1 << 20;
+
+/// A pool with the selectors of all its addresses.
+type KnownPool = (Arc<AddressPool>, Vec<TrafficSelector>);
+
 /// Places of values that checks across sections point at.
 #[derive(Debug, Default)]
 pub(super) struct Places {
@@ -65,7 +72,7 @@ pub(super) struct Places {
     pub(super) inside_device: usize,
     pub(super) inside_queues: usize,
     pub(super) cpus: usize,
-    pub(super) pools: Vec<usize>,
+    pub(super) pools: BTreeMap<String, usize>,
     pub(super) connections: Vec<usize>,
     pub(super) targets: Vec<usize>,
     pub(super) notice: usize,
@@ -98,14 +105,44 @@ pub(super) fn parse_with(
     let Some(table) = super::text::tables(text, &problems) else {
         return Err(problems.into_sorted().err().unwrap_or_default());
     };
-    habits::check(table.get_ref(), &problems);
+    count_entries(table.get_ref(), &problems);
+    if problems.is_over_limit() {
+        return Err(problems.into_sorted().err().unwrap_or_default());
+    }
+    problems.outside_status(|| habits::check(table.get_ref(), &problems));
+    habits::check_names(table.get_ref(), &problems);
     let mut places = Places::default();
     let config = whole(Section::whole(table.get_ref(), &problems), home, &mut places);
-    if let Some(config) = &config {
+    if let Some(config) = config.as_ref().filter(|_| !problems.is_over_limit()) {
         across_sections(config, &places, &problems);
     }
     let warnings = problems.into_sorted()?;
     config.map(|config| Config { warnings, ..config }).ok_or_else(Vec::new)
+}
+
+/// Checks only the number of entries in each list of a text.
+pub(super) fn check_counts(text: &str) -> Result<(), Vec<Problem>> {
+    let problems = Problems::of(text);
+    if let Some(table) = super::text::tables(text, &problems) {
+        count_entries(table.get_ref(), &problems);
+    }
+    if problems.is_over_limit() { problems.into_sorted().map(drop) } else { Ok(()) }
+}
+
+/// Reports the lists with too many entries, before any entry or file is read.
+fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
+    let file = Section::whole(table, problems);
+    for (list, most) in [
+        ("pool", POOLS_MAX),
+        ("credential", super::CREDENTIALS_MAX),
+        ("authority", super::AUTHORITIES_MAX),
+        ("connection", CONNECTIONS_MAX),
+        ("user", super::USERS_MAX),
+        ("radius", super::RADIUS_MAX),
+        ("target", TARGETS_MAX),
+    ] {
+        file.check_count(list, most);
+    }
 }
 
 fn whole(file: Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Option<Config> {
@@ -152,20 +189,38 @@ fn traffic(file: &Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Optio
         file.table("ike").map_or((Vec::new(), PORT_NAT_TRAVERSAL), ike);
     let service = addresses.as_ref().map(Addresses::served).unwrap_or_default();
     let pools = file.tables("pool", POOLS_MAX).into_iter().map(|section| {
-        places.pools.push(section.offset());
-        pool(section)
+        let offset = section.offset();
+        let pool = pool(section)?;
+        places.pools.entry(pool.name.clone()).or_insert(offset);
+        // Once for each pool, however many connections use it.
+        let selectors = pool.selectors();
+        Some((pool, selectors))
     });
     let pools = pools.collect::<Option<Vec<_>>>();
-    let mut certificates = Certificates::read(file, home, clock::unix_ms() / 1_000);
+    // A running member watches the expiry of certificates itself, by its clock.
+    let read_certificates = || Certificates::read(file, home, clock::unix_ms() / 1_000);
+    let mut certificates = file.problems().outside_status(read_certificates);
     let radius = users::radius(file, home);
     let has_radius = radius.as_ref().is_none_or(|servers| !servers.is_empty());
+    let mut selectors = 0_usize;
     let connections = file
         .tables("connection", CONNECTIONS_MAX)
         .into_iter()
         .map(|section| {
-            places.connections.push(section.offset());
+            let offset = section.offset();
+            places.connections.push(offset);
             let known = (&mut certificates, has_radius);
-            connection(section, home, (&service, pools.as_deref()), known)
+            let connection = connection(section, home, (&service, pools.as_deref()), known)?;
+            selectors += connection.local_ts.len() + connection.remote_ts.len();
+            if selectors > SELECTORS_TOTAL_MAX {
+                let what = format!(
+                    "the connections up to this one have more than {SELECTORS_TOTAL_MAX} networks in local_ts, \
+                     remote_ts and their pools"
+                );
+                file.problems().exceed(offset, what, "join networks into larger prefixes");
+                return None;
+            }
+            Some(connection)
         })
         .collect::<Option<Vec<_>>>();
     let users = users::users(file, home);
@@ -348,6 +403,8 @@ fn addresses(s: Section<'_, '_>, places: &mut Places) -> Option<Addresses> {
     let inside_gateway = s.optional("inside_gateway", parsed::<Ipv4Addr>(ADDRESS));
     let inside_hosts = s.or("inside_hosts", inside_gateway.is_some(), flag).value;
     let virtual_router = s.optional("virtual_router_id", number(1, u8::MAX.into()));
+    let services = service.as_ref().map_or(0, |at| at.value.len());
+    check::counts([services, further.len(), mapped_ports.len()], s.offset(), s.problems());
     let (service, service_ipv6) = by_version(service.map(|at| at.value));
     let ipv6 = addresses_v6(&s, inside_ipv6, &service_ipv6);
     s.finish();
@@ -492,6 +549,9 @@ fn code_point(value: &DeValue<'_>) -> Result<Option<u8>, String> {
 
 fn ike(s: Section<'_, '_>) -> (Vec<Identity>, u16) {
     let local_ids = s.optional("local_id", identities);
+    if let Some(At { value, offset }) = &local_ids {
+        super::peers::check_local_ids(value, *offset, s.problems());
+    }
     let port = s.or("nat_traversal_port", PORT_NAT_TRAVERSAL, esp_port).value;
     s.finish();
     (local_ids.map(|at| at.value).unwrap_or_default(), port)
@@ -510,7 +570,7 @@ fn esp_port(value: &DeValue<'_>) -> Result<u16, String> {
 fn connection(
     s: Section<'_, '_>,
     home: Home<'_>,
-    (service, pools): (&[TrafficSelector], Option<&[Arc<AddressPool>]>),
+    (service, pools): (&[TrafficSelector], Option<&[KnownPool]>),
     (certificates, has_radius): (&mut Certificates, bool),
 ) -> Option<Connection> {
     const POLICIES: &[(&str, TakeoverPolicy)] = &[
@@ -530,7 +590,8 @@ fn connection(
     const STARTS: &[(&str, Start)] =
         &[("never", Start::Never), ("on-traffic", Start::OnTraffic), ("now", Start::Now)];
     let name = s.required("name", text);
-    let remote_identity = s.optional("remote_id", identity);
+    let remote_identity =
+        s.optional("remote_id", |value| Ok(Identity::parse_remote(&text(value)?)));
     let auth = certificates.of_connection(&s, has_radius);
     let is_keyed = !matches!(
         &auth,
@@ -541,11 +602,9 @@ fn connection(
     );
     let keys = psk::keys(&s, home, is_keyed && auth.is_some());
     let local_ts = s.optional("local_ts", list(selected));
-    let pool = pool_of(&s, pools);
-    let remote_ts = match &pool {
-        Some(pool) => Some(pool.selectors()),
-        None => s.required("remote_ts", list(selected)).map(|at| at.value),
-    };
+    let (pool, pool_selectors) = pool_of(&s, pools).unzip();
+    let remote_ts =
+        pool_selectors.or_else(|| s.required("remote_ts", list(selected)).map(|at| at.value));
     let transport = s.or("mode", false, word(MODES)).value;
     let per_worker = s.or("per_worker", false, flag).value;
     let ike_proposals = s.or("ike_proposals", IkeProposal::defaults(), list(explained)).value;
@@ -577,7 +636,7 @@ fn connection(
     let (local_auth, remote_auth) = auth?;
     Some(Connection {
         name: name?.value,
-        remote_identity: remote_identity.map(|at| at.value),
+        remote_identity: remote_identity.and_then(|at| at.value),
         local_auth,
         remote_auth,
         psk,
@@ -619,14 +678,14 @@ fn limits(s: &Section<'_, '_>) -> Limits {
 }
 
 /// The pool that a connection names, whose addresses take the place of `remote_ts`.
-fn pool_of(s: &Section<'_, '_>, pools: Option<&[Arc<AddressPool>]>) -> Option<Arc<AddressPool>> {
+fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool> {
     let At { value: name, offset } = s.optional("pool", text)?;
     if let Some(place) = s.place_of("remote_ts") {
         let what = "a connection has a pool or remote_ts, not both";
         s.problems().add(place, what, "leave remote_ts out: peers come from the pool's addresses");
     }
     // One that could not be read is named where it stands.
-    let found = pools?.iter().find(|pool| pool.name == name).cloned();
+    let found = pools?.iter().find(|(pool, _)| pool.name == name).cloned();
     if found.is_none() {
         s.problems().add(
             offset,

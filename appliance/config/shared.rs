@@ -20,6 +20,9 @@ use super::files::{SECRET_BYTES_MAX, read_bounded};
 use super::problem::ConfigError;
 use super::sections::{self, Home};
 use super::{Config, Problem, psk, text, users};
+use holdfast_cluster::limits::{
+    SETTING_BYTES_MAX, SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX, SETTINGS_MAX,
+};
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_crypto::SecretBytes;
 use std::collections::BTreeMap;
@@ -74,6 +77,7 @@ impl Document {
     /// # Errors
     /// The first problem that keeps it from being taken apart; [`Config::parse`] names them all.
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Problem> {
+        text::check_size(text).map_err(|(offset, what)| problem(text, offset, &what))?;
         let mut own: Table = toml::from_str(text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);
             problem(text, offset, error.message())
@@ -116,6 +120,8 @@ impl Document {
     /// # Errors
     /// Every problem of the text.
     pub fn parse_wish(text: &str, folder: &Path) -> Result<SettingMap, Vec<Problem>> {
+        // The count limits come first, because taking the text apart reads the files of every entry.
+        sections::check_counts(text)?;
         let document = Self::parse(text, folder);
         let rest = match &document {
             Ok(document) if document.own.is_empty() => anybody(&document.shared),
@@ -132,6 +138,33 @@ impl Document {
     #[must_use]
     pub const fn settings(&self) -> &SettingMap {
         &self.shared
+    }
+
+    /// Returns the limit of the replicated configuration that the shared part exceeds, if any.
+    #[must_use]
+    pub fn excess(&self) -> Option<Problem> {
+        let sizes = self.shared.iter();
+        let sizes = sizes.map(|(name, it)| (name, name.len().saturating_add(it.text().len())));
+        let total: usize = sizes.clone().map(|(_, bytes)| bytes).sum();
+        let longest = self.shared.keys().map(String::len).max()?;
+        let (largest, bytes) = sizes.max_by_key(|(_, bytes)| *bytes)?;
+        let what = if longest > SETTING_NAME_BYTES_MAX {
+            format!(
+                "the name of a setting has {longest} bytes, and the limit is {SETTING_NAME_BYTES_MAX}"
+            )
+        } else if bytes > SETTING_BYTES_MAX {
+            format!(
+                "{largest:?} has {bytes} bytes with its files, and the limit is {SETTING_BYTES_MAX}"
+            )
+        } else if total > SETTINGS_BYTES_MAX {
+            format!("it has {total} bytes with its files, and the limit is {SETTINGS_BYTES_MAX}")
+        } else if self.shared.len() > SETTINGS_MAX {
+            format!("it has {} settings, and the limit is {SETTINGS_MAX}", self.shared.len())
+        } else {
+            return None;
+        };
+        let remedy = "shorten it: until then each member uses its own file".to_owned();
+        Some(Problem { line: 1, column: 1, what, remedy })
     }
 
     /// The configuration of this member with `settings` in place of those in the file.

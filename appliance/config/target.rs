@@ -122,9 +122,12 @@ impl TargetProgram {
     /// # Errors
     /// Every problem of the file, or why it cannot be read.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = super::text::read(path)?;
+        Self::of_file(path, &super::text::read(path)?)
+    }
+
+    pub(super) fn of_file(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let folder = path.parent().unwrap_or(Path::new("."));
-        Self::parse(&text, folder)
+        Self::parse(text, folder)
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 

@@ -7,15 +7,22 @@ use super::read::Problems;
 use std::path::Path;
 use toml::Spanned;
 use toml::de::DeTable;
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
+
+/// The largest number of tokens in a text. The largest configuration that a cluster can share has half as many.
+const TOKENS_MAX: usize = 3_000_000;
+/// The largest number of brackets, braces and dots that can open a table or a list. Each costs the parser up to a KiB.
+const OPENINGS_MAX: usize = 200_000;
 
 /// Reads a file that must be UTF-8.
 ///
 /// # Errors
 /// Why it cannot be read, or where it is something else: the remedy differs.
 pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
-    let mut bytes = files::read(path, CONFIG_BYTES_MAX)
+    let bytes = files::read_plain(path, CONFIG_BYTES_MAX)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
-    decode(std::mem::take(&mut bytes))
+    decode(bytes)
         .map_err(|problem| ConfigError::Invalid { path: path.to_owned(), problems: vec![problem] })
 }
 
@@ -34,6 +41,10 @@ fn decode(octets: Vec<u8>) -> Result<String, Problem> {
 
 /// The tables of a text. What is wrong is told without the line itself, which may hold a key.
 pub(super) fn tables<'i>(text: &'i str, problems: &Problems<'_>) -> Option<Spanned<DeTable<'i>>> {
+    if let Err((offset, what)) = check_size(text) {
+        problems.exceed(offset, what, "is this the right file?");
+        return None;
+    }
     let error = match DeTable::parse(text) {
         Ok(table) => return Some(table),
         Err(error) => error,
@@ -43,6 +54,30 @@ pub(super) fn tables<'i>(text: &'i str, problems: &Problems<'_>) -> Option<Spann
         None => problems.add(error.span().map_or(0, |span| span.start), error.message(), ""),
     }
     None
+}
+
+/// Refuses a text that would take the parser hundreds of times its size in memory.
+///
+/// # Errors
+/// Returns the offset at which a limit is exceeded, and a message.
+pub(super) fn check_size(text: &str) -> Result<(), (usize, String)> {
+    let mut openings = 0_usize;
+    for (count, token) in Source::new(text).lex().enumerate() {
+        let opens = matches!(
+            token.kind(),
+            TokenKind::Dot | TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket
+        );
+        openings = openings.saturating_add(opens.into());
+        let what = if openings > OPENINGS_MAX {
+            format!("the file has more than {OPENINGS_MAX} tables and lists")
+        } else if count > TOKENS_MAX {
+            format!("the file has more than {TOKENS_MAX} words, signs and line ends")
+        } else {
+            continue;
+        };
+        return Err((token.span().start(), what));
+    }
+    Ok(())
 }
 
 /// What comes along when a text is copied from a page or saved by an old program, with its offset and what to do:

@@ -28,6 +28,9 @@ const AGAIN_MS_MAX: u64 = 600_000;
 /// The time limit for the result of a reload: longer than a change takes, and shorter than the CLI's timeout.
 const VERDICT_MS: u64 = 20_000;
 
+/// The number of faults of the configuration that `status` lists.
+const FAULTS_SHOWN: usize = 5;
+
 /// The reason for reading the file. Each variant includes the work of the variants before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
@@ -77,12 +80,28 @@ pub(super) struct FileEdits {
     /// The removals that wait for an operator.
     held: Names,
     at_next_start: Vec<String>,
+    /// The faults of the configuration in force.
+    faults: Vec<Problem>,
 }
 
 impl FileEdits {
     /// Returns the own sections whose edits need a restart.
     pub(super) fn at_next_start(&self) -> &[String] {
         &self.at_next_start
+    }
+
+    /// Keeps the first faults of the configuration in force for `status`, and counts the others.
+    pub(super) fn set_faults(&mut self, faults: Vec<crate::config::Problem>) {
+        let omitted = faults.len().saturating_sub(FAULTS_SHOWN);
+        let shown = faults.into_iter().take(FAULTS_SHOWN).map(|fault| Problem {
+            what: format!("the configuration has a fault: {}", fault.what),
+            next_action: fault.remedy,
+        });
+        let others = (omitted > 0).then(|| Problem {
+            what: format!("the configuration has {omitted} more faults"),
+            next_action: "`holdfast config check FILE` lists them".to_owned(),
+        });
+        self.faults = shown.chain(others).collect();
     }
 
     fn look_later(&mut self) {
@@ -266,14 +285,15 @@ impl Controller {
 
     /// Returns the problems with this member's file and certificates, for `status`.
     pub(super) fn file_problems(&self) -> impl Iterator<Item = Problem> {
-        let FileEdits { refusal, held, at_next_start, .. } = &self.file_edits;
+        let FileEdits { refusal, held, at_next_start, faults, .. } = &self.file_edits;
         let is_shared = self.parts.member.state().settings().generation() > 0;
         let held = (is_shared && !held.is_empty()).then(|| held_removals(held));
         let certificates = self.certificates.problem.as_ref().map(|problem| Problem {
             what: format!("this member's certificate files were refused, and the previous ones stay in use: {problem}"),
             next_action: "correct the files that [cluster] names, then run `holdfast config reload`".to_owned(),
         });
-        [refusal.clone(), held, restart_needed(at_next_start), certificates].into_iter().flatten()
+        let of_file = [refusal.clone(), held, restart_needed(at_next_start), certificates];
+        of_file.into_iter().flatten().chain(faults.iter().cloned())
     }
 }
 

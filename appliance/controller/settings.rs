@@ -35,6 +35,10 @@ impl Controller {
         let (purpose, outcome) = match news {
             News::Read(purpose, outcome) => (purpose, outcome),
             News::File(findings) => return self.take_findings(findings),
+            News::Faults(faults) => {
+                self.file_edits.set_faults(faults);
+                return Ok(());
+            }
         };
         if let ReadingPurpose::InForce(_) = purpose {
             self.review_file();

@@ -2,6 +2,7 @@
 
 use super::http::{Answer, Policy, Request, read_head};
 use super::places::{Places, Stage};
+use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
 use crate::deadline::DeadlineStream;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use rustls_pki_types::pem::PemObject;
@@ -188,10 +189,13 @@ impl Drop for Place<'_> {
 
 fn config(chain: &Path, key: &Path) -> Result<ServerConfig, DoorError> {
     let bad = |path: &Path, what: String| DoorError::File { path: path.to_owned(), what };
-    let certificates = CertificateDer::pem_file_iter(chain)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+    let read =
+        |path: &Path, limit| files::read(path, limit).map_err(|error| bad(path, error.to_string()));
+    let certificates = CertificateDer::pem_slice_iter(&read(chain, CERTIFICATE_BYTES_MAX)?)
+        .collect::<Result<Vec<_>, _>>()
         .map_err(|error| bad(chain, error.to_string()))?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| bad(key, error.to_string()))?;
+    let private = PrivateKeyDer::from_pem_slice(&read(key, SECRET_BYTES_MAX)?)
+        .map_err(|error| bad(key, error.to_string()))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -201,7 +205,7 @@ fn config(chain: &Path, key: &Path) -> Result<ServerConfig, DoorError> {
 
 fn read_token(path: &Path) -> Result<String, DoorError> {
     let bad = |what: String| DoorError::File { path: path.to_owned(), what };
-    let text = std::fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
+    let text = files::read_text(path, SECRET_BYTES_MAX).map_err(|error| bad(error.to_string()))?;
     let token = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim();
     if token.len() < TOKEN_LEN_MIN {
         return Err(bad(format!("the token wants at least {TOKEN_LEN_MIN} characters")));

@@ -9,6 +9,7 @@
 //! ends proves nothing, and would have to be made anew by both.
 
 use super::locks::LifeLocks;
+use crate::config::files::{STATE_BYTES_MAX, read_plain};
 use crate::rewound::KernelLog;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -50,7 +51,7 @@ pub struct Proof {
 impl Charge {
     /// The charge of the daemon with this operator's socket.
     pub(super) fn read(socket: &Path) -> io::Result<Self> {
-        let text = fs::read(beside(socket, "charge"))?;
+        let text = read_plain(&beside(socket, "charge"), STATE_BYTES_MAX)?;
         serde_json::from_slice(&text).map_err(io::Error::from)
     }
 

@@ -8,6 +8,7 @@
 //! ```
 
 use super::cards::DEVICES;
+use crate::config::files::{STATE_BYTES_MAX, read_text};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -112,7 +113,8 @@ fn configured_by(root: &Path, address: &str, interfaces: &[PathBuf]) -> Option<P
     files.sort();
     let own = Names::of(address, interfaces);
     let file = files.iter().find(|file| {
-        fs::read_to_string(file).is_ok_and(|text| own.are_meant_by(&text) && !is_unmanaged(&text))
+        read_text(file, STATE_BYTES_MAX)
+            .is_ok_and(|text| own.are_meant_by(&text) && !is_unmanaged(&text))
     })?;
     file.strip_prefix(root).ok().map(Path::to_owned)
 }

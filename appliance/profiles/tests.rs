@@ -221,7 +221,8 @@ fn names_of_users_are_names_in_every_file() {
         assert_eq!(apple.matches("<key>PayloadContent</key>").count(), 2, "{}", *apple);
 
         let app: serde_json::Value = serde_json::from_str(&text(Client::StrongswanApp)).unwrap();
-        assert_eq!((&app["name"], &app["local"]["eap_id"]), (&(*name).into(), &(*name).into()));
+        // Blanks around a `remote_id` are not part of it.
+        assert_eq!((&app["name"], &app["local"]["eap_id"]), (&(*name).into(), &name.trim().into()));
 
         let script = text(Client::Windows);
         let line = script.lines().find(|line| line.starts_with("$name = ")).unwrap();

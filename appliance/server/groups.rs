@@ -90,7 +90,7 @@ pub(super) fn bind_for(path: &Path, group: u32) -> io::Result<UnixListener> {
 ///
 /// # Errors
 /// [`ErrorKind::NotFound`] when there is no such group; others when the name service does not answer.
-pub(super) fn find_group(group: &str) -> io::Result<u32> {
+pub(crate) fn find_group(group: &str) -> io::Result<u32> {
     match group_id(group, &fs::read_to_string("/etc/group").unwrap_or_default()) {
         Some(id) => Ok(id),
         None => ask_name_service(Command::new("getent"), group, LOOKUP_TIMEOUT),

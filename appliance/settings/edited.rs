@@ -7,13 +7,13 @@
 //! ```
 
 use super::{Edits, Names};
+use crate::config::files::{CONFIG_BYTES_MAX, read_text};
 use crate::config::shared::{text_of, to_hex};
 use crate::durable;
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_crypto::PrfAlgorithm;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -45,7 +45,8 @@ pub(super) struct Taken {
 impl Taken {
     pub(super) fn load(data_dir: &Path, seed: u64) -> Self {
         let path = data_dir.join(FILE);
-        let record = fs::read_to_string(&path).ok().and_then(|text| toml::from_str(&text).ok());
+        let record =
+            read_text(&path, CONFIG_BYTES_MAX).ok().and_then(|text| toml::from_str(&text).ok());
         Self { path, seed, record }
     }
 
@@ -184,6 +185,7 @@ fn options(setting: &Setting) -> BTreeSet<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     const NONE: &Names = &Names::new();
 

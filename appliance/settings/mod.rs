@@ -17,7 +17,7 @@ mod edited;
 mod translator;
 
 use crate::config::shared::Document;
-use crate::config::{Config, ConfigError, Problem};
+use crate::config::{Config, ConfigError, Problem, Warning};
 use crate::daemon::{open_store, shared_config};
 use crate::pki::Credentials;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
@@ -71,6 +71,8 @@ pub enum News {
     Read(ReadingPurpose, Result<Box<SharedConfig>, String>),
     /// The edits in the file, or the reason why the file cannot be used.
     File(Result<Findings, String>),
+    /// The faults of the configuration that is now in force, for `status`.
+    Faults(Vec<Problem>),
 }
 
 /// The edits in a valid file.
@@ -153,7 +155,7 @@ impl SettingsReader {
         let wake = Arc::new(wake);
         let translator = Translator::start(origin.seed, wake.clone())?;
         let (tasks, received) = bounded(TASKS_MAX);
-        // No more than one for each task.
+        // No more than two for each task.
         let (report, news) = unbounded();
         let thread = Builder::new().name("holdfast-settings".into());
         thread.spawn(move || work(origin, &received, &report, &*wake))?;
@@ -182,11 +184,22 @@ fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake:
     let mut taken = Taken::load(&origin.started.member.data_dir, origin.seed);
     let Config { cluster, traffic, .. } = &origin.started;
     let mut used = traffic.as_ref().map(|traffic| shared_config(cluster, traffic, Vec::new()));
+    // Without a receiver the daemon ends.
+    let send = |news| {
+        let _ended = report.send(news);
+        wake();
+    };
+    let unshared = origin.document.excess().filter(|_| origin.in_force.is_none());
+    send(News::Faults(unshared.into_iter().chain(faults(&origin.started.warnings)).collect()));
     while let Ok(task) = tasks.recv() {
         let news = match task {
             Task::Read(purpose, settings) => {
-                let mut outcome = read(&origin, used.as_ref(), &settings);
+                let config = origin.document.config(&settings);
+                let found = config.as_ref().map(|it| faults(&it.warnings)).unwrap_or_default();
+                let config = config.map_err(|problems| named(&problems));
+                let mut outcome = read(&origin, used.as_ref(), &settings, config);
                 if let ReadingPurpose::InForce(_) = purpose {
+                    send(News::Faults(found));
                     if let Ok(shared) = &mut outcome {
                         let digests =
                             connection_digests(origin.connection_seeds, &shared.connections);
@@ -206,11 +219,14 @@ fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake:
             }
         };
         if let Some(news) = news {
-            // Without a receiver the daemon ends.
-            let _ended = report.send(news);
-            wake();
+            send(news);
         }
     }
+}
+
+/// Returns the findings that `status` reports.
+fn faults(findings: &[Warning]) -> Vec<Problem> {
+    findings.iter().filter(|it| it.is_in_status).map(|it| it.problem.clone()).collect()
 }
 
 /// These settings are in force now.
@@ -262,16 +278,16 @@ fn note(outcome: io::Result<()>) {
     }
 }
 
-/// Returns the configuration that `settings` give this member. `used` is the configuration that it has used so far.
+/// Returns what this member uses of `config`, which was parsed from `settings`. `used` is what it has used so far.
 fn read(
     origin: &Origin,
     used: Option<&SharedConfig>,
     settings: &SettingMap,
+    config: Result<Config, String>,
 ) -> Result<SharedConfig, String> {
     const WITNESS: &str = "a witness has no such configuration";
     let (started, used) = origin.started.traffic.as_ref().zip(used).ok_or(WITNESS)?;
-    let Config { cluster, traffic, .. } =
-        origin.document.config(settings).map_err(|problems| named(&problems))?;
+    let Config { cluster, traffic, .. } = config?;
     let config = traffic.ok_or(WITNESS)?;
     let sections = [
         ("[addresses]", config.addresses != started.addresses),

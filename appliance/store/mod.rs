@@ -30,6 +30,7 @@ mod thread;
 
 pub use thread::{DiskFigures, StorageThread, Stored};
 
+use crate::config::files::{BULK_BYTES_MAX, STATE_BYTES_MAX, read_plain, read_text};
 use crate::durable;
 use files::Files;
 use holdfast_cluster::State;
@@ -303,7 +304,7 @@ fn remove_unfinished(folder: &Path) -> Result<(), StoreError> {
 /// Refuses a directory of somebody else; one without a name gets it.
 fn take_for(folder: &Path, member: &str) -> Result<(), StoreError> {
     let path = folder.join(MEMBER);
-    match fs::read_to_string(&path) {
+    match read_text(&path, STATE_BYTES_MAX) {
         Ok(found) if found.trim_end() == member => {}
         Ok(found) => {
             let (folder, found) = (folder.display().to_string(), found.trim_end().to_owned());
@@ -319,10 +320,10 @@ fn take_for(folder: &Path, member: &str) -> Result<(), StoreError> {
 }
 
 /// Refuses a directory that has the name of another member. Which cluster's it is its key tells.
-fn expect_member(folder: &Path, id: u64) -> Result<(), StoreError> {
+pub(crate) fn expect_member(folder: &Path, id: u64) -> Result<(), StoreError> {
     let path = folder.join(MEMBER);
     let wanted = format!("member {id}");
-    match fs::read_to_string(&path) {
+    match read_text(&path, STATE_BYTES_MAX) {
         Ok(found) if found.starts_with(&format!("{wanted} ")) => Ok(()),
         Ok(found) => {
             let (folder, found) = (folder.display().to_string(), found.trim_end().to_owned());
@@ -354,7 +355,7 @@ fn read_log(folder: &Path, key: &WalKey, names: &[String]) -> Result<Recovery, S
     let mut read: Vec<(&str, Vec<u8>)> = Vec::with_capacity(names.len());
     for name in names {
         let path = folder.join(name);
-        read.push((name, fs::read(&path).map_err(StoreError::io(&path))?));
+        read.push((name, read_plain(&path, BULK_BYTES_MAX).map_err(StoreError::io(&path))?));
     }
     let files: Vec<NamedBytes<'_>> =
         read.iter().map(|(name, bytes)| NamedBytes { name, bytes }).collect();
@@ -363,7 +364,7 @@ fn read_log(folder: &Path, key: &WalKey, names: &[String]) -> Result<Recovery, S
 
 fn read_incarnation(folder: &Path) -> Result<Option<u64>, StoreError> {
     let path = folder.join(INCARNATION);
-    let text = match fs::read_to_string(&path) {
+    let text = match read_text(&path, STATE_BYTES_MAX) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(StoreError::Io { path, source }),
@@ -390,7 +391,7 @@ fn raise_incarnation(folder: &Path, log_exists: bool) -> Result<u64, StoreError>
 
 fn seal_key(folder: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, StoreError> {
     let path = folder.join(SEAL_KEY);
-    let bytes = match fs::read(&path) {
+    let bytes = match read_plain(&path, STATE_BYTES_MAX) {
         Ok(bytes) => Zeroizing::new(bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound && !log_exists => {
             let key = random()?;

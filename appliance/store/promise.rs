@@ -5,10 +5,11 @@
 //! before anything else, once.
 
 use super::{StoreError, write_durably};
+use crate::config::files::{STATE_BYTES_MAX, read_text};
 use holdfast_replica::Timing;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
 /// Nanoseconds that a promise of this member lasts.
 const PROMISE: &str = "promise";
@@ -37,7 +38,7 @@ fn left_ns(noted: Option<u64>, incarnation: u64, timing: &Timing) -> u64 {
 
 fn noted_ns(folder: &Path) -> Result<Option<u64>, StoreError> {
     let path = folder.join(PROMISE);
-    match fs::read_to_string(&path) {
+    match read_text(&path, STATE_BYTES_MAX) {
         // What is no number was not written here: the longest promise is assumed.
         Ok(text) => Ok(Some(text.trim_end().parse().unwrap_or(u64::MAX))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

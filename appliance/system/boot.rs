@@ -3,6 +3,7 @@
 use super::SystemError;
 use super::entries::{Entry, Slot};
 use super::tools::{run, sync_folder, write_synced};
+use crate::config::files::{STATE_BYTES_MAX, read_text};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -49,7 +50,8 @@ impl Boot {
             if !name.ends_with(".conf") {
                 continue;
             }
-            let text = fs::read_to_string(&path).map_err(|e| SystemError::file(&path, e))?;
+            let text =
+                read_text(&path, STATE_BYTES_MAX).map_err(|e| SystemError::file(&path, e))?;
             entries.extend(Entry::parse(name, &text));
         }
         Ok(entries)
@@ -82,7 +84,7 @@ impl Boot {
     /// Returns the level that was recorded for a system.
     pub(super) fn level_of(&self, entry: &Entry) -> Option<u32> {
         let (path, name) = self.level_file(entry);
-        fs::read_to_string(path).ok()?.strip_prefix(&name)?.trim().parse().ok()
+        read_text(&path, STATE_BYTES_MAX).ok()?.strip_prefix(&name)?.trim().parse().ok()
     }
 
     /// Returns the file with a system's level, and the text before the number. The text names the system, because older
@@ -126,7 +128,7 @@ impl Boot {
     /// Has the loader choose among all of them: that of 0.1 knew one.
     pub(crate) fn choose_among_all(&self) -> Result<(), SystemError> {
         let path = self.folder.join("loader/loader.conf");
-        if fs::read_to_string(&path).is_ok_and(|text| text == SETTINGS) {
+        if read_text(&path, STATE_BYTES_MAX).is_ok_and(|text| text == SETTINGS) {
             return Ok(());
         }
         write_synced(&path, SETTINGS.as_bytes())

@@ -30,6 +30,7 @@ pub(crate) use entries::{Entry, next};
 pub(crate) use trial::{Trial, Verdict};
 pub(crate) use watch::TrialWatch;
 
+use crate::config::files::{BULK_BYTES_MAX, read_plain};
 use bundle::{LABEL_BYTES_MAX, Label, SUPERBLOCK_BYTES, squashfs_length};
 use entries::Slot;
 use holdfast_cluster::level;
@@ -154,7 +155,8 @@ pub(crate) fn install(
     fs::create_dir_all(&kernel).map_err(|error| SystemError::file(&kernel, error))?;
     for name in ["vmlinuz", "initrd.img"] {
         let from = new.path("boot").join(name);
-        let content = fs::read(&from).map_err(|error| SystemError::file(&from, error))?;
+        let content =
+            read_plain(&from, BULK_BYTES_MAX).map_err(|error| SystemError::file(&from, error))?;
         write_synced(&kernel.join(name), &content)?;
     }
     sync_folder(&kernel)?;
@@ -198,7 +200,7 @@ fn check(path: &Path) -> Result<Label, SystemError> {
         let total = file.metadata()?.len();
         file.seek(SeekFrom::Start(total.saturating_sub(LABEL_BYTES_MAX)))?;
         let mut tail = Vec::new();
-        file.read_to_end(&mut tail)?;
+        file.take(LABEL_BYTES_MAX).read_to_end(&mut tail)?;
         Ok((tail, total))
     };
     let (tail, total) = read().map_err(|error| SystemError::file(path, error))?;

@@ -29,7 +29,7 @@ pub(super) fn finish(command: &mut Command, input: &[u8]) -> Result<String, Syst
     if let Some(mut stdin) = child.stdin.take() {
         stdin.write_all(input).map_err(|error| failed(error.to_string()))?;
     }
-    let output = child.wait_with_output().map_err(|error| failed(error.to_string()))?;
+    let output = crate::child_output::collect(child).map_err(|error| failed(error.to_string()))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
         return Err(failed(format!("{}: {}", output.status, said.trim())));

@@ -4,6 +4,7 @@ use super::health::Health;
 use super::marks::MarkCounts;
 use super::owner::OwnerBook;
 use crate::clock;
+use crate::config::files::{STATE_BYTES_MAX, read_plain};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
@@ -124,7 +125,7 @@ impl StateFile {
     /// # Errors
     /// When there is no such file or it is of another release.
     pub fn read(path: &Path) -> io::Result<Self> {
-        serde_json::from_slice(&fs::read(path)?).map_err(io::Error::other)
+        serde_json::from_slice(&read_plain(path, STATE_BYTES_MAX)?).map_err(io::Error::other)
     }
 
     /// Whether the program that wrote this is most likely gone.

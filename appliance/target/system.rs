@@ -335,7 +335,7 @@ fn run(program: &str, arguments: &[&str], input: Option<&str>) -> io::Result<Str
     if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
         stdin.write_all(input.as_bytes()).map_err(named)?;
     }
-    let output = child.wait_with_output().map_err(named)?;
+    let output = crate::child_output::collect(child).map_err(named)?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -35,6 +35,8 @@ mod sleep;
 mod supplies;
 mod thread;
 
+pub(crate) use ports::check_memory;
+
 pub use idle::IdlePolicy;
 pub use losses::{PORT_LOSSES_LEN, port_loss_names};
 

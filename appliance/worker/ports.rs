@@ -116,27 +116,18 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     if workers == 0 || plan.inside.queues != workers {
         return Err(WorkerError::QueuesDiffer { outside: workers, inside: plan.inside.queues });
     }
-    let (rx_descriptors, tx_descriptors) = (plan.dpdk.rx_descriptors, plan.dpdk.tx_descriptors);
-    let options =
-        PortOptions { queues: workers, rx_descriptors, tx_descriptors, ..PortOptions::default() };
+    let options = port_options(workers, &plan.dpdk);
     let options_of = |mtu: Option<u16>, device: &Device| PortOptions {
         mtu: mtu.or_else(|| narrow_mtu(device)),
         ..options
     };
-    let mtu = plan.outside.mtu.max(plan.inside.mtu);
     let outside = device(&plan.outside.device)?;
     let is_shared = plan.outside.shares_device_with(&plan.inside);
     let inside = (!is_shared).then(|| device(&plan.inside.device)).transpose()?;
     let local = plan.local.as_ref().map(|local| device(&local.device)).transpose()?;
     let devices = [Some(&outside), inside.as_ref(), local.as_ref()];
-    let pool_options = pool_for(&options, devices.into_iter().flatten(), mtu);
-    let long_options = long_pool_for(&options, mtu);
-    let pool_bytes = pool_options.memory_bytes() + long_options.memory_bytes();
-    // The rest is for the drivers' own rings and tables.
-    let needed_mb = (pool_bytes / 3 * 4).div_ceil(1 << 20);
-    if needed_mb > u64::from(plan.dpdk.memory_mb) {
-        return Err(WorkerError::TooLittleMemory { needed_mb, memory_mb: plan.dpdk.memory_mb });
-    }
+    let (pool_options, long_options) =
+        check_memory([&plan.outside, &plan.inside], plan.local.as_ref(), &plan.dpdk)?;
     // First those that others are made of.
     let below = plan.dpdk.devices.iter().map(|text| text.parse());
     let mut all: Vec<Device> = below.collect::<Result<_, _>>()?;
@@ -176,6 +167,36 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let inside_queues = inside_queues.into_iter().map(Some).chain(iter::repeat_with(|| None));
     let queues = outside_queues.zip(inside_queues).collect();
     Ok(Ports { eal, pool, outside, inside: inside_open, local: way, local_queues, queues })
+}
+
+fn port_options(queues: u16, dpdk: &config::Dpdk) -> PortOptions {
+    let (rx_descriptors, tx_descriptors) = (dpdk.rx_descriptors, dpdk.tx_descriptors);
+    PortOptions { queues, rx_descriptors, tx_descriptors, ..PortOptions::default() }
+}
+
+/// Checks that the packet pools fit into `dpdk.memory_mb`, without starting DPDK. Returns the options of the pool for
+/// ordinary packets and of the pool for long ones.
+///
+/// # Errors
+/// Returns [`WorkerError::TooLittleMemory`] with the amount that is needed.
+pub(crate) fn check_memory(
+    [outside, inside]: [&config::Port; 2],
+    local: Option<&config::Local>,
+    dpdk: &config::Dpdk,
+) -> Result<(MempoolOptions, MempoolOptions), WorkerError> {
+    let second = (!outside.shares_device_with(inside)).then_some(&inside.device);
+    let names = [Some(&outside.device), second, local.map(|local| &local.device)];
+    let devices = names.into_iter().flatten().map(|name| device(name));
+    let devices = devices.collect::<Result<Vec<_>, _>>()?;
+    let (options, mtu) = (port_options(outside.queues, dpdk), outside.mtu.max(inside.mtu));
+    let pools = (pool_for(&options, devices.iter(), mtu), long_pool_for(&options, mtu));
+    let pool_bytes = pools.0.memory_bytes() + pools.1.memory_bytes();
+    // The rest is for the drivers' own rings and tables.
+    let needed_mb = (pool_bytes / 3 * 4).div_ceil(1 << 20);
+    if needed_mb > u64::from(dpdk.memory_mb) {
+        return Err(WorkerError::TooLittleMemory { needed_mb, memory_mb: dpdk.memory_mb });
+    }
+    Ok(pools)
 }
 
 /// The MTU of the kernel's interface under a device, where it is less than usual, as on most virtual networks.

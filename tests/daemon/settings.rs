@@ -169,7 +169,10 @@ fn a_change_that_nobody_confirms_goes_back_by_itself() {
     cluster.wait_for_revision(1);
     let file = cluster.path("other.toml");
     let text = fs::read_to_string(cluster.config(owner)).unwrap();
-    fs::write(&file, text.replace("10.77.0.0/16", "10.79.0.0/16")).unwrap();
+    // The peers' network is the inside network, which is a fault and not an error.
+    fs::write(&file, text.replace("10.77.0.0/16", "192.0.2.0/24")).unwrap();
+    let has_fault =
+        || cluster.tool(owner, &["status", "--json"]).1.contains("remote_ts 192.0.2.0/24");
     let words = ["config", "apply", file.to_str().unwrap(), "--confirm-within", "1s"];
     let (code, said) = cluster.tool(others(owner)[0], &words);
     assert!(code == Some(0) && said.contains("unless `holdfast config confirm`"), "{said}");
@@ -178,11 +181,13 @@ fn a_change_that_nobody_confirms_goes_back_by_itself() {
     assert!(shown.contains("10.77.0.0/16"), "{shown}");
     let (_, log) = cluster.tool(owner, &["config", "log"]);
     assert!(log.contains("revision 2 was not confirmed"), "{log}");
+    cluster.wait("a status without the fault", || (!has_fault()).then_some(()));
 
     let words = ["config", "apply", file.to_str().unwrap(), "--confirm-within", "1h"];
     assert_eq!(cluster.tool(owner, &words).0, Some(0));
     let (code, said) = cluster.tool(owner, &words[..3]);
     assert!(code == Some(0) && said.contains("Revision 4 is still on trial"), "{said}");
+    cluster.wait("the fault in the status", || has_fault().then_some(()));
 }
 
 #[test]

@@ -95,3 +95,16 @@ fn a_member_is_asked_for_keys_only_where_one_is_wished_for() {
     assert_eq!(keys(&json), ["authorities", "client", "connection", "profile", "remarks"]);
     assert!(json["profile"].as_str().unwrap().contains("<string>gateway.example.org</string>"));
 }
+
+#[test]
+fn a_profile_for_a_connection_that_nobody_can_get_says_so() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("holdfast.toml");
+    let guests = "[[connection]]\nname = \"guests\"\nauth = \"eap\"\npool = \"people\"\n";
+    fs::write(&file, configuration() + guests).unwrap();
+    for (name, is_hidden) in [("people", false), ("guests", true)] {
+        let config = file.to_str().unwrap();
+        let ran = holdfast(&["client", "profile", name, "--for", "strongswan", "--config", config]);
+        assert_eq!(ran.complaints.contains("cannot be reached"), is_hidden, "{}", ran.complaints);
+    }
+}

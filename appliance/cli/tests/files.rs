@@ -127,7 +127,7 @@ fn what_may_not_be_meant_is_told_and_fails_only_where_nobody_can_mean_it() {
     let (ran, json) = check(&|text| text);
     assert_eq!((ran.exit, &json.json()["valid"]), (Exit::Ok, &true.into()));
     let warned = "warning: every user of this machine may read the key here; chmod 600";
-    assert!(ran.out.contains(warned) && ran.out.contains(": sound."), "{}", ran.out);
+    assert!(ran.out.contains(warned) && ran.out.contains(": sound as far as"), "{}", ran.out);
     assert_eq!(keys(&json.json()["warnings"][0]), ["column", "line", "remedy", "what"]);
     mode(0o600);
     assert!(!check(&|text| text).0.out.contains("warning"));

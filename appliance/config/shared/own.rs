@@ -3,8 +3,9 @@
 //! directory has a copy of them, which is used if the file is truncated within them.
 
 use super::{Document, LISTS, SECTIONS, wipe};
+use crate::config::files::{self, CONFIG_BYTES_MAX};
 use crate::config::sections::{self, Home};
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, text};
 use crate::durable;
 use holdfast_cluster::SettingMap;
 use std::collections::BTreeSet;
@@ -19,6 +20,9 @@ const COPY: &str = "configuration-own";
 /// The number of lines of the own sections that are searched for `data_dir`: several times as many as the example file
 /// has.
 const DATA_DIR_LINES_MAX: usize = 1_000;
+
+/// The number of bytes that are searched, because the beginning is parsed again for each line.
+const DATA_DIR_BYTES_MAX: usize = 32 * 1_024;
 
 /// A placeholder for `[addresses]`, the only shared section that is needed to parse the own sections.
 const ANY_ADDRESSES: &str = "[addresses]\ncommon = \"198.51.100.1\"\ninside = \"192.0.2.1\"\n\
@@ -43,7 +47,7 @@ impl Document {
     /// sections are not valid TOML.
     #[must_use]
     pub fn load_own(path: &Path) -> Option<Self> {
-        let bytes = Zeroizing::new(std::fs::read(path).ok()?);
+        let bytes = files::read(path, CONFIG_BYTES_MAX).ok()?;
         let folder = path.parent().unwrap_or(Path::new(".")).to_owned();
         let lines = own_lines(&bytes);
         let mut own =
@@ -59,9 +63,9 @@ impl Document {
     /// # Errors
     /// The system's error if the file cannot be read or the copy cannot be written.
     pub fn keep_own(path: &Path, data_dir: &Path) -> io::Result<()> {
-        let lines = own_lines(&Zeroizing::new(std::fs::read(path)?));
+        let lines = own_lines(&files::read(path, CONFIG_BYTES_MAX)?);
         let copy = data_dir.join(COPY);
-        if std::fs::read(&copy).is_ok_and(|kept| kept == *lines) {
+        if files::read(&copy, CONFIG_BYTES_MAX).is_ok_and(|kept| kept == lines) {
             return Ok(());
         }
         durable::replace(&copy, &copy.with_extension("new"), &lines, 0o600)
@@ -92,16 +96,20 @@ impl Document {
 }
 
 fn table(bytes: &[u8]) -> Option<Table> {
-    toml::from_str(std::str::from_utf8(bytes).ok()?).ok()
+    let text = std::str::from_utf8(bytes).ok()?;
+    text::check_size(text).ok()?;
+    toml::from_str(text).ok()
 }
 
 /// Returns the saved copy of the own sections if `lines` are a prefix of that copy and include `data_dir`.
 fn completed(lines: &[u8], folder: &Path) -> Option<Table> {
-    let mut ends = (1..=lines.len()).filter(|end| lines[end - 1] == b'\n').take(DATA_DIR_LINES_MAX);
+    let searched = lines.len().min(DATA_DIR_BYTES_MAX);
+    let mut ends = (1..=searched).filter(|end| lines[end - 1] == b'\n').take(DATA_DIR_LINES_MAX);
     let data_dir = ends.find_map(|end| {
         Some(folder.join(table(&lines[..end])?.get("member")?.get("data_dir")?.as_str()?))
     })?;
-    table(&std::fs::read(data_dir.join(COPY)).ok().filter(|kept| kept.starts_with(lines))?)
+    let kept = files::read(&data_dir.join(COPY), CONFIG_BYTES_MAX).ok();
+    table(&kept.filter(|kept| kept.starts_with(lines))?)
 }
 
 /// Gives `[cluster]` the members that `later` lists. Members that both list keep their entries.

@@ -1,0 +1,305 @@
+//! Tests that `config check` finds what keeps a member from starting or a connection from working.
+
+use super::*;
+use crate::pki;
+use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY_RSA};
+use std::fs;
+use tempfile::TempDir;
+
+/// A member without connections, whose devices every machine has.
+const MEMBER: &str = r#"
+[member]
+id = 1
+data_dir = "data"
+[cluster]
+ca = "pki/ca.pem"
+certificate = "pki/member-1.pem"
+key = "pki/member-1.key"
+[[cluster.member]]
+id = 1
+address = "127.0.0.1:7000"
+[[cluster.member]]
+id = 2
+address = "10.99.0.2:7000"
+[[cluster.member]]
+id = 3
+address = "10.99.0.3:7000"
+[addresses]
+common = "198.51.100.100"
+inside = "192.0.2.100"
+service = ["10.8.0.1", "198.51.100.100"]
+outside_prefix = "198.51.100.0/24"
+outside_gateway = "198.51.100.1"
+inside_prefix = "192.0.2.0/24"
+[outside]
+device = "net_null0"
+[inside]
+device = "net_null1"
+[dpdk]
+memory_mb = 64
+[[radius]]
+name = "directory"
+address = "10.98.0.20"
+secret = "hush"
+[[target]]
+name = "web1"
+address = "192.0.2.11"
+"#;
+
+fn connection(name: &str, options: &str) -> String {
+    format!(
+        "[[connection]]\nname = \"{name}\"\nremote_id = \"{name}\"\npsk = \"key of {name}\"\n{options}\n"
+    )
+}
+
+fn site(name: &str, network: &str) -> String {
+    connection(name, &format!("remote_ts = [\"{network}\"]"))
+}
+
+fn pool(name: &str, addresses: &str, options: &str) -> String {
+    let pool = format!("[[pool]]\nname = \"{name}\"\naddresses = [\"{addresses}\"]\n{options}\n");
+    pool + &connection(name, &format!("pool = \"{name}\""))
+}
+
+fn certificates() -> String {
+    format!(
+        "[[credential]]\nname = \"gateway\"\ncertificate = '''\n{GATEWAY_RSA}'''\nkey = '''\n{GATEWAY_RSA}'''\n\
+         [[authority]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n"
+    )
+}
+
+fn described(findings: &[Warning]) -> Vec<String> {
+    let kind = |it: &Warning| if it.is_fault { "fault" } else { "warning" };
+    findings.iter().map(|it| format!("{}: {}", kind(it), it.problem.what)).collect()
+}
+
+/// Returns the findings in the member's file with `more` at its end, with which the member must still start.
+fn findings(more: &str) -> Vec<String> {
+    described(&Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap().warnings)
+}
+
+#[track_caller]
+fn assert_found(found: &[String], kind: &str, words: &str) {
+    let fits = |it: &String| it.starts_with(kind) && it.contains(words);
+    assert!(found.iter().any(fits), "no {kind} with {words:?} in {found:#?}");
+}
+
+#[test]
+fn pools_that_collide_with_our_hosts_or_with_each_other_are_reported() {
+    let fixed = |address| format!("fixed = {{ ann = \"{address}\" }}");
+    let first = pool("p", "10.9.0.0/24", "");
+    for (more, kind, words) in [
+        (pool("p", "192.0.2.0/28", ""), "fault", "192.0.2.11, which is target \"web1\""),
+        (pool("p", "198.51.100.0/28", ""), "fault", "which is the outside gateway"),
+        (pool("p", "10.99.0.0/24", ""), "fault", "which is member 2"),
+        (pool("p", "10.98.0.0/24", ""), "fault", "which is a RADIUS server"),
+        (pool("p", "10.9.0.0/24", &fixed("10.8.0.1")), "fault", "which is a service address"),
+        (pool("p", "10.9.0.0/24", "dns = [\"10.9.0.1\"]"), "fault", "its own DNS server"),
+        (pool("p", "192.0.2.128/26", ""), "warning", "of the inside network 192.0.2.0/24"),
+        (pool("p", "198.51.100.128/26", ""), "warning", "of the outside network"),
+        (first.clone() + &pool("q", "10.9.0.0/24", ""), "fault", "\"q\" overlaps pool \"p\""),
+        (
+            first.clone() + &pool("q", "10.9.0.0/24\", \"10.9.5.0/24", ""),
+            "warning",
+            "overlaps pool",
+        ),
+        (first.clone() + &pool("q", "10.9.0.254-10.9.1.9", ""), "fault", "in 10.9.0.254"),
+        (first.clone() + &pool("q", "10.9.1.0/24", &fixed("10.9.0.7")), "fault", "in 10.9.0.7"),
+        (first + "[[pool]]\nname = \"p\"\naddresses = [\"10.7.0.0/24\"]", "fault", "two [[pool]]"),
+    ] {
+        let found = findings(&more);
+        assert_found(&found, kind, words);
+        assert!(kind == "fault" || found.len() == 1, "{found:?}");
+    }
+}
+
+#[test]
+fn selectors_that_collide_with_our_hosts_or_networks_are_reported() {
+    for (network, kind, words) in [
+        ("192.0.2.0/24", "fault", "remote_ts 192.0.2.0/24 contains 192.0.2.11"),
+        ("10.8.0.1/32", "fault", "which is a service address"),
+        ("10.0.0.0/8", "warning", "which is a service address"),
+        ("10.99.0.0/24", "warning", "which is member 2"),
+        ("192.0.2.128/26", "warning", "overlaps the inside network"),
+        ("198.51.100.128/26", "warning", "overlaps the outside network"),
+    ] {
+        assert_found(&findings(&site("a", network)), kind, words);
+    }
+}
+
+#[test]
+fn usual_pools_and_selectors_raise_no_alarm() {
+    for more in [
+        site("a", "0.0.0.0/0"),
+        site("a", "198.51.100.77/32"),
+        connection("a", "local_ts = [\"0.0.0.0/0\"]\nremote_ts = [\"0.0.0.0/1\", \"128.0.0.0/1\"]"),
+        connection("a", "mode = \"transport\"\nremote_ts = [\"198.51.100.0/24\"]"),
+        pool("p", "10.9.0.0/24", "") + &connection("b", "pool = \"p\""),
+        pool("p", "10.9.0.0/24", "") + &pool("q", "10.9.1.0/24", ""),
+    ] {
+        assert_eq!(findings(&more), [""; 0], "{more}");
+    }
+}
+
+#[test]
+fn connections_that_cannot_work_are_reported() {
+    let with =
+        |options: &str| connection("a", &format!("remote_ts = [\"10.7.0.0/24\"]\n{options}"));
+    let initiated = "remote_addresses = [\"203.0.113.9\"]\nstart = \"now\"\n";
+    let unnamed = with(&format!("{initiated}auth = \"certificate\"")).replace("remote_id", "#");
+    for (more, kind, words) in [
+        (with(&format!("{initiated}auth = \"eap\"")), "fault", "only the peer can initiate"),
+        (certificates() + &unnamed, "warning", "has remote_addresses but no remote_id"),
+        (with("esp_proposals = []"), "fault", "an empty list of proposals"),
+        (with("local_ts = [\"10.6.0.0/24\"]"), "warning", "no address to which packets are"),
+        (site(&"n".repeat(256), "10.7.0.0/24"), "fault", "more than 255 bytes"),
+        (with("[targets]\nlisten = \"0.0.0.0:7000\""), "fault", "listens for other members"),
+    ] {
+        assert_found(&findings(&more), kind, words);
+    }
+}
+
+#[test]
+fn a_connection_that_nobody_can_get_is_a_fault_and_a_reassignment_is_a_warning() {
+    let people = |name: &str, options: &str| {
+        let network = "remote_ts = [\"10.7.0.0/24\"]";
+        format!("[[connection]]\nname = \"{name}\"\nauth = \"radius\"\n{network}\n{options}\n")
+    };
+    let admins = certificates() + &people("admins", "");
+    let found = findings(&format!("{admins}{}", people("guests", "")));
+    assert_found(
+        &found,
+        "fault",
+        "connection \"guests\" cannot be reached: all its peers get \"admins\"",
+    );
+    let found = findings(&format!("{admins}{}", people("guests", "remote_id = \"guest\"")));
+    assert_found(&found, "warning", "below that level they get \"admins\"");
+    assert!(!found.iter().any(|it| it.contains("cannot be reached")), "{found:?}");
+}
+
+#[test]
+fn identities_in_the_notation_of_other_products_are_understood_or_are_faults() {
+    let faults = |more: String| -> Vec<String> {
+        findings(&more).into_iter().filter(|it| it.starts_with("fault")).collect()
+    };
+    let remote = |id: &str| {
+        faults(
+            site("a", "10.7.0.0/24").replace("remote_id = \"a\"", &format!("remote_id = {id:?}")),
+        )
+    };
+    for id in ["%any", "fqdn:a.example", "email:a@example.org", "*@example.org", "a@example.org "] {
+        assert_eq!(remote(id), [""; 0], "{id}");
+    }
+    for id in ["%fromcert", "a*@example.org", "#6869", "10.0.0.0/8", "ipv4net:10.0.0.0/8", "XX=y"] {
+        assert_found(&remote(id), "fault", &format!("remote_id {id:?} is not understood"));
+    }
+    for id in ["*.example.org", "%any", "O=Example, CN=*"] {
+        let more = format!("{}[ike]\nlocal_id = {id:?}", site("a", "10.7.0.0/24"));
+        assert_found(&faults(more), "fault", "is a wildcard");
+    }
+}
+
+#[test]
+fn a_list_above_its_limit_is_refused_before_its_entries_are_read() {
+    let addresses = |count| vec!["\"10.8.0.1\""; count].join(",");
+    for (text, expected) in [
+        (MEMBER.to_owned() + &"[[connection]]\n".repeat(1_025), "1025 times [[connection]]"),
+        (MEMBER.to_owned() + &"[[user]]\n".repeat(2_049), "2049 times [[user]]"),
+        (MEMBER.replace("\"10.8.0.1\"", &addresses(32)), "33 service addresses"),
+        ("[".repeat(200_001), "more than 200000 tables and lists"),
+    ] {
+        let wish = shared::Document::parse_wish(&text, Path::new("/")).unwrap_err();
+        for problems in [Config::parse(&text, Path::new("/")).unwrap_err(), wish] {
+            assert!(
+                matches!(&problems[..], [only] if only.what.contains(expected)),
+                "{problems:?}"
+            );
+        }
+    }
+}
+
+/// Returns a directory with the certificates of two clusters.
+fn machine() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    for name in ["pki", "other"] {
+        pki::init(&folder.path().join(name), name, &[1, 2]).unwrap();
+    }
+    folder
+}
+
+/// Checks a working file after `from` in it became `to`.
+fn check_after(folder: &TempDir, from: &str, to: &str) -> (Vec<String>, Vec<String>) {
+    let file = folder.path().join("holdfast.toml");
+    let text = format!("{MEMBER}{}", site("a", "10.7.0.0/24"));
+    assert!(text.contains(from), "{from}");
+    crate::durable::replace(
+        &file,
+        &file.with_extension("new"),
+        text.replace(from, to).as_bytes(),
+        0o600,
+    )
+    .unwrap();
+    let checked = Config::check(&file).unwrap();
+    (described(&checked.findings), checked.unchecked)
+}
+
+#[test]
+fn the_check_loads_what_a_start_loads() {
+    let folder = machine();
+    assert_eq!(check_after(&folder, "", ""), (vec![], vec![]));
+    fs::write(folder.path().join("garbage"), "garbage").unwrap();
+    let large = format!("name = \"{}\"", "w".repeat(300));
+    for (from, to, words) in [
+        ("pki/ca.pem", "forgotten.pem", "forgotten.pem"),
+        ("pki/ca.pem", "/nowhere/ca.pem", "/nowhere/ca.pem"),
+        ("pki/", "forgotten/", "forgotten/ca.pem"),
+        ("pki/member-1.key", "garbage", "garbage"),
+        ("member-1.key", "member-2.key", "member-2.key"),
+        ("member-1.", "member-2.", "made for another member"),
+        ("pki/ca.pem", "other/ca.pem", "does not vouch for it"),
+        ("memory_mb = 64", "rx_descriptors = 32768", "dpdk.memory_mb is 64"),
+        ("name = \"web1\"", &large, "the members cannot share this configuration"),
+    ] {
+        assert_found(&check_after(&folder, from, to).0, "fault", words);
+    }
+}
+
+#[test]
+fn what_another_machine_may_have_is_reported_as_not_checked() {
+    let folder = machine();
+    fs::create_dir(folder.path().join("taken")).unwrap();
+    fs::write(folder.path().join("taken/member"), "member 2 of cluster 0\n").unwrap();
+    for (from, to, words) in [
+        ("pki/", "/nowhere/", "the certificate files of [cluster]: /nowhere/ca.pem"),
+        ("127.0.0.1", "203.0.113.200", "does not have its address 203.0.113.200"),
+        ("net_null0", "net_af_packet0,iface=absent0", "no interface \"absent0\""),
+        ("memory_mb = 64", "cpus = [1023]", "no CPU 1023"),
+        ("\"data\"", "\"taken\"", "member 2"),
+        ("\"data\"", "\"data\"\nread_group = \"no-such-group\"", "no-such-group"),
+    ] {
+        let (findings, unchecked) = check_after(&folder, from, to);
+        assert_eq!(findings, [""; 0]);
+        assert_found(&unchecked, "", words);
+    }
+}
+
+#[test]
+fn the_check_of_a_target_loads_its_certificate_files() {
+    let folder = machine();
+    pki::issue_target(&folder.path().join("pki"), "pki", "web1").unwrap();
+    let check = |name: &str, stem: &str| {
+        let file = folder.path().join("target.toml");
+        let text = format!(
+            "[target]\nname = \"{name}\"\n\
+             [cluster]\nca = \"pki/ca.pem\"\ncertificate = \"pki/{stem}.pem\"\nkey = \"pki/{stem}.key\"\n\
+             [[cluster.member]]\nid = 1\naddress = \"10.99.0.1:7001\"\n\
+             [network]\ninterface = \"lo\"\ninside = \"192.0.2.100\"\nservice = [\"10.8.0.1\"]\n\
+             protected = [\"10.7.0.0/16\"]\n"
+        );
+        fs::write(&file, text).unwrap();
+        described(&TargetProgram::check(&file).unwrap().findings)
+    };
+    assert_eq!(check("web1", "target-web1"), [""; 0]);
+    assert_found(&check("web1", "forgotten"), "fault", "forgotten.pem");
+    assert_found(&check("web2", "target-web1"), "fault", "does not prove target \"web2\"");
+}

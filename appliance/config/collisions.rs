@@ -1,0 +1,221 @@
+//! Finds pools and traffic selectors that collide with our own hosts and networks, or with each other.
+
+use super::overlaps::overlapping;
+use super::read::Problems;
+use super::sections::Places;
+use super::{Config, Prefix, Traffic};
+use holdfast_ike::{AddressPool, Connection};
+use holdfast_ipsec::AddressRange;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// Prefixes up to this length mean "any peer": `0.0.0.0/0`, its two halves, and `2000::/3`.
+const CATCH_ALL_LENGTH_MAX: u8 = 3;
+
+/// The hosts and networks that the configuration names, each with its description.
+struct Own {
+    hosts: BTreeMap<IpAddr, String>,
+    inside: Vec<AddressRange>,
+    outside: Vec<AddressRange>,
+}
+
+/// Checks all pools that are in use and the selectors of all connections.
+pub(super) fn check(config: &Config, traffic: &Traffic, places: &Places, problems: &Problems<'_>) {
+    let own = Own::of(config, traffic);
+    let pools = traffic.connections.iter().filter_map(|connection| connection.pool.as_deref());
+    let pools: BTreeMap<&str, &AddressPool> = pools.map(|it| (it.name.as_str(), it)).collect();
+    let placed = |(name, pool)| (pool, places.pools.get::<str>(name).copied().unwrap_or_default());
+    let pools: Vec<(&AddressPool, usize)> = pools.into_iter().map(placed).collect();
+    for (pool, offset) in &pools {
+        own.check_pool(pool, *offset, problems);
+    }
+    check_pool_overlaps(&pools, problems);
+    for (connection, offset) in traffic.connections.iter().zip(&places.connections) {
+        if connection.pool.is_none() {
+            own.check_remote_ts(connection, *offset, problems);
+        }
+        check_local_ts(traffic, connection, *offset, problems);
+    }
+}
+
+impl Own {
+    fn of(config: &Config, traffic: &Traffic) -> Self {
+        let addresses = &traffic.addresses;
+        let mut hosts = BTreeMap::new();
+        let mut add = |address: Option<IpAddr>, what: &str| {
+            if let Some(address) = address {
+                hosts.entry(address).or_insert_with(|| what.to_owned());
+            }
+        };
+        addresses.commons().for_each(|it| add(Some(it), "a common address"));
+        addresses.services().for_each(|it| add(Some(it), "a service address"));
+        add(Some(addresses.inside.into()), "the inside address");
+        add(addresses.ipv6.map(|it| it.inside.into()), "the inside address");
+        add(addresses.inside_gateway.map(IpAddr::from), "the inside gateway");
+        for target in &traffic.targets {
+            add(Some(target.address), &format!("target {:?}", target.name));
+        }
+        let mut outside = vec![range_of(addresses.outside_prefix)];
+        outside.extend(traffic.outside.network.map(range_of));
+        add(traffic.outside.gateway.map(IpAddr::from), "the outside gateway");
+        for (prefix, gateway) in addresses.outside_networks() {
+            outside.push(range_of_network(prefix));
+            add(gateway, "the outside gateway");
+        }
+        for port in [&traffic.outside, &traffic.inside] {
+            add(port.address.map(IpAddr::from), "this member's own address");
+            add(port.address_ipv6.map(IpAddr::from), "this member's own address");
+        }
+        for member in &config.cluster.members {
+            let what = format!("member {}", member.id);
+            add(Some(member.address.ip()), &what);
+            add(member.second_address.map(|it| it.ip()), &what);
+        }
+        add(traffic.notice_address.map(|it| it.ip()), "the address in targets.listen");
+        traffic.radius.iter().for_each(|it| add(Some(it.access.ip()), "a RADIUS server"));
+        let mut inside = vec![range_of(addresses.inside_prefix)];
+        inside.extend(addresses.inside_prefix_v6.map(range_of_network));
+        Self { hosts, inside, outside }
+    }
+
+    /// Returns the first of our hosts in a range, with its description.
+    fn host_in(&self, range: &AddressRange) -> Option<(&IpAddr, &String)> {
+        self.hosts.range(range.first()..).next().filter(|(host, _)| range.contains(**host))
+    }
+
+    /// Returns the name and the addresses of one of our networks that shares addresses with a range.
+    fn network_meeting(&self, range: &AddressRange) -> Option<(&'static str, AddressRange)> {
+        let inside = self.inside.iter().map(|network| ("inside", *network));
+        let mut all = inside.chain(self.outside.iter().map(|network| ("outside", *network)));
+        all.find(|(_, network)| !is_catch_all(network) && network.intersect(range).is_some())
+    }
+
+    fn check_pool(&self, pool: &AddressPool, offset: usize, problems: &Problems<'_>) {
+        let name = &pool.name;
+        let dns = pool.dns.iter().find(|dns| pool.ranges.iter().any(|it| it.contains(**dns)));
+        let remedy = "a peer could get that address: take it out of the pool";
+        if let Some((host, whose)) = addresses_of(pool).find_map(|range| self.host_in(&range)) {
+            let what = format!("pool {name:?} contains {host}, which is {whose}");
+            problems.fault(offset, what, remedy);
+        } else if let Some(dns) = dns.filter(|dns| pool.fixed.iter().all(|(_, it)| it != *dns)) {
+            let what = format!("pool {name:?} contains {dns}, which is its own DNS server");
+            problems.fault(offset, what, remedy);
+        } else if let Some((side, network)) =
+            addresses_of(pool).find_map(|range| self.network_meeting(&range))
+        {
+            // This is a usual design, but members do not answer ARP for the addresses of peers.
+            let what = format!("pool {name:?} has addresses of the {side} network {network}");
+            let remedy = "this works if no host there uses them, and a route or a router with proxy ARP leads them to the inside address";
+            problems.warn(offset, what, remedy);
+        }
+    }
+
+    fn check_remote_ts(&self, connection: &Connection, offset: usize, problems: &Problems<'_>) {
+        let name = &connection.name;
+        // In transport mode the selectors are the outer addresses of peers, which may be our neighbours.
+        let is_expected = |range: &AddressRange| {
+            is_catch_all(range)
+                || connection.transport && self.outside.iter().any(|it| it.covers(range))
+        };
+        let ranges = connection.remote_ts.iter().map(|selector| selector.addresses);
+        let mut ranges = ranges.filter(|range| !is_expected(range));
+        let with_hosts = ranges.clone().filter_map(|range| Some((range, self.host_in(&range)?)));
+        // A wide range only permits such addresses. A narrow one says that the peer has them.
+        let is_certain = |range: &AddressRange| {
+            range.span() == 0 || self.inside.iter().any(|network| network.covers(range))
+        };
+        if let Some((range, (host, whose))) = with_hosts.min_by_key(|(range, _)| !is_certain(range))
+        {
+            let what =
+                format!("connection {name:?}: remote_ts {range} contains {host}, which is {whose}");
+            if is_certain(&range) {
+                let remedy = "replies cannot reach a peer that has our own addresses: renumber one side, or correct remote_ts";
+                problems.fault(offset, what, remedy);
+            } else {
+                let remedy =
+                    "a peer could claim that address: narrow remote_ts to the peer's networks";
+                problems.warn(offset, what, remedy);
+            }
+        } else if let Some((range, (side, network))) = ranges.find_map(|range| {
+            // A single address outside is a neighbour that tunnels its own address.
+            let is_unusual = |(side, _): &(&str, _)| *side == "inside" || range.span() > 0;
+            Some((range, self.network_meeting(&range).filter(is_unusual)?))
+        }) {
+            let what = format!(
+                "connection {name:?}: remote_ts {range} overlaps the {side} network {network}"
+            );
+            let remedy = "this works if no host there uses these addresses, and a route or a router with proxy ARP leads them to the inside address";
+            problems.warn(offset, what, remedy);
+        }
+    }
+}
+
+fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>) {
+    let ranges = pools.iter().enumerate();
+    let ranges =
+        ranges.flat_map(|(index, (pool, _))| addresses_of(pool).map(move |it| (it, index)));
+    for (index, (range, (other_range, other))) in overlapping(ranges.collect()) {
+        let Some(((pool, offset), (other, _))) = pools.get(index).zip(pools.get(other)) else {
+            continue;
+        };
+        let shared = range.intersect(&other_range).unwrap_or(range);
+        let what = format!("pool {:?} overlaps pool {:?} in {shared}", pool.name, other.name);
+        let remedy = "give each pool its own addresses, or let the connections name the same pool";
+        // Pools that combine the same range with different others are deliberate, and no address is leased twice.
+        if range == other_range && pool.ranges != other.ranges {
+            problems.warn(*offset, what, "the peers of both pools share these addresses");
+        } else {
+            problems.fault(*offset, what, remedy);
+        }
+    }
+}
+
+/// Checks that packets of the connection can go anywhere.
+fn check_local_ts(traffic: &Traffic, connection: &Connection, offset: usize, to: &Problems<'_>) {
+    let Connection { name, local_ts, remote_ts, .. } = connection;
+    let has_version =
+        |is_v6| [local_ts, remote_ts].map(|it| it.iter().any(|it| it.is_v6() == is_v6));
+    let addresses = &traffic.addresses;
+    let is_delivered = |range: AddressRange| {
+        addresses.services().any(|service| range.contains(service))
+            || addresses.inside_hosts
+                && (range.first().is_ipv6()
+                    || range.intersect(&range_of(addresses.inside_prefix)).is_some())
+    };
+    if has_version(false).contains(&false) && has_version(true).contains(&false) {
+        let what = format!(
+            "connection {name:?}: local_ts and the peers' addresses have no IP version in common"
+        );
+        to.fault(offset, what, "no Child SA can be made: give both sides IPv4, or both IPv6");
+    } else if addresses.inside_gateway.is_none()
+        && !local_ts.iter().any(|selector| is_delivered(selector.addresses))
+    {
+        let what = format!(
+            "connection {name:?}: local_ts contains no address to which packets are delivered"
+        );
+        let remedy = "add a service address to local_ts, or set inside_hosts or inside_gateway in [addresses]";
+        to.warn(offset, what, remedy);
+    }
+}
+
+fn addresses_of(pool: &AddressPool) -> impl Iterator<Item = AddressRange> {
+    let fixed = pool.fixed.iter().map(|(_, address)| AddressRange::only(*address));
+    pool.ranges.iter().copied().chain(fixed)
+}
+
+fn is_catch_all(range: &AddressRange) -> bool {
+    range.prefix_length().is_some_and(|length| length <= CATCH_ALL_LENGTH_MAX)
+}
+
+fn range_of(prefix: Prefix) -> AddressRange {
+    AddressRange::V4(prefix.address(), prefix.last())
+}
+
+fn range_of_network(network: holdfast_datapath::Prefix) -> AddressRange {
+    match network.address {
+        IpAddr::V4(address) => {
+            holdfast_ipsec::TrafficSelector::prefix(address, network.length).addresses
+        }
+        IpAddr::V6(address) => AddressRange::prefix_v6(address, network.length),
+    }
+}

@@ -1,0 +1,75 @@
+//! Finds address ranges of different owners that overlap, by sorting them instead of comparing every pair.
+
+use holdfast_ipsec::AddressRange;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// A range, and the index of the connection or pool that has it.
+pub(super) type Owned = (AddressRange, usize);
+
+/// For each owner that is affected, one of its ranges and the other owner's range that it meets.
+pub(super) type Meetings = BTreeMap<usize, (AddressRange, Owned)>;
+
+/// Finds the ranges that lie within a strictly wider range of another owner.
+pub(super) fn nested(ranges: Vec<Owned>) -> Meetings {
+    sweep(ranges, |a, b| a.0 == b.0, |earlier, range| earlier.covers(range))
+}
+
+/// Finds the ranges that share addresses with a range of another owner. Each overlap is reported for one of the two.
+pub(super) fn overlapping(ranges: Vec<Owned>) -> Meetings {
+    sweep(ranges, |_, _| false, |earlier, range| earlier.intersect(range).is_some())
+}
+
+/// Visits the ranges in the order of their first addresses, and compares each with the earlier range of another owner
+/// that reaches furthest. Ranges that `are_peers` are not compared with each other.
+fn sweep(
+    mut ranges: Vec<Owned>,
+    are_peers: fn(&Owned, &Owned) -> bool,
+    meets: fn(&AddressRange, &AddressRange) -> bool,
+) -> Meetings {
+    let end = |range: &AddressRange| (range.first().is_ipv6(), range.ends().1);
+    ranges.sort_by_cached_key(|(range, owner)| (range.first(), Reverse(end(range)), *owner));
+    let mut meetings = Meetings::new();
+    // The two ranges with different owners that reach furthest, of which at least one is not the current owner's.
+    let mut furthest: Vec<Owned> = Vec::new();
+    for group in ranges.chunk_by(are_peers) {
+        for (range, owner) in group {
+            let other = furthest.iter().find(|(_, other)| other != owner);
+            if let Some(other) = other.filter(|(earlier, _)| meets(earlier, range)) {
+                meetings.entry(*owner).or_insert((*range, *other));
+            }
+        }
+        for entry in group {
+            furthest.push(*entry);
+            furthest.sort_by_key(|(range, _)| Reverse(end(range)));
+            furthest.dedup_by_key(|(_, owner)| *owner);
+            furthest.truncate(2);
+        }
+    }
+    meetings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
+    #[test]
+    fn the_sweep_agrees_with_comparing_every_pair() {
+        let v4 = |(a, b)| AddressRange::V4(Ipv4Addr::from_bits(a), Ipv4Addr::from_bits(b));
+        let mut shapes = [(0, 0), (0, 1), (0, 2), (1, 1), (1, 2), (2, 2)].map(v4).to_vec();
+        shapes.push(AddressRange::V6(Ipv6Addr::UNSPECIFIED, Ipv6Addr::LOCALHOST));
+        for number in 0..shapes.len().pow(4) {
+            let shape = |digit| shapes[number / shapes.len().pow(digit) % shapes.len()];
+            let ranges = vec![(shape(0), 0), (shape(1), 0), (shape(2), 1), (shape(3), 2)];
+            let pairs = ranges.iter().flat_map(|a| ranges.iter().map(move |b| (a, b)));
+            let mut pairs = pairs.filter(|(a, b)| a.1 != b.1);
+            let inner = pairs.clone().filter(|(a, b)| b.0.covers(&a.0) && a.0 != b.0);
+            let mut inner: Vec<usize> = inner.map(|(a, _)| a.1).collect();
+            inner.dedup();
+            assert_eq!(Vec::from_iter(nested(ranges.clone()).into_keys()), inner, "{ranges:?}");
+            let overlap = pairs.any(|(a, b)| a.0.intersect(&b.0).is_some());
+            assert_eq!(!overlapping(ranges.clone()).is_empty(), overlap, "{ranges:?}");
+        }
+    }
+}
