@@ -14,7 +14,7 @@
 //! or from a former one there, which proves nothing to anybody.
 
 mod credentials;
-mod files;
+pub(crate) mod files;
 mod renewal;
 
 pub use credentials::{Credentials, days_left};

@@ -42,7 +42,8 @@ fn look(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problems<'_>) 
     match value {
         DeValue::String(text) => {
             // No message has the text: it may be a key.
-            if text.trim().chars().any(char::is_control) {
+            let is_pem = text.contains("-----BEGIN ");
+            if !is_pem && text.trim().chars().any(char::is_control) {
                 let what = format!("{key}: has a line end or another control character in it");
                 let remedy = "for a backslash write two, or put the text in single quotes";
                 problems.fault(offset, what, remedy);

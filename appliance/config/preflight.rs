@@ -4,8 +4,6 @@
 //! A file is often checked on another machine than its member's. Whatever is missing there is not a fault, but is
 //! reported as not checked.
 
-use super::files::{CERTIFICATE_BYTES_MAX, read_bounded};
-use super::key::as_saved_elsewhere;
 use super::read::Problems;
 use super::shared::Document;
 use super::{Config, ConfigError, TargetProgram, Traffic, Warning, text};
@@ -13,6 +11,7 @@ use crate::pki::{self, Credentials, PkiError};
 use crate::server::groups::find_group;
 use crate::{os, store, worker};
 use holdfast_dpdk_wrap::Device;
+use holdfast_pki::Wanted;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -291,14 +290,12 @@ fn verify(
     is_own: impl Fn(&CertificateDer<'_>) -> bool,
 ) -> Result<(), String> {
     let read = |path| {
-        let pem = as_saved_elsewhere(read_bounded(path, CERTIFICATE_BYTES_MAX)?);
-        Ok::<Vec<_>, String>(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok).collect())
+        let pem = pki::files::read(path, Wanted::Certificates).map_err(|it| it.to_string())?;
+        Ok::<Vec<_>, String>(
+            CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect(),
+        )
     };
     let (anchors, certificates) = (read(ca)?, read(certificate)?);
-    if anchors.is_empty() || certificates.is_empty() {
-        // The files were loaded, so they are in another form than PEM.
-        return Ok(());
-    }
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(anchors);
     let provider = Arc::new(rustls::crypto::ring::default_provider());

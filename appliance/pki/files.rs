@@ -8,7 +8,7 @@ use std::path::Path;
 use zeroize::Zeroizing;
 
 /// Returns the certificates or the keys of a file as plain PEM.
-pub(super) fn read(path: &Path, wanted: Wanted) -> Result<Zeroizing<String>, PkiError> {
+pub(crate) fn read(path: &Path, wanted: Wanted) -> Result<Zeroizing<String>, PkiError> {
     let max_bytes = if wanted == Wanted::Keys { SECRET_BYTES_MAX } else { CERTIFICATE_BYTES_MAX };
     let bytes = files::read(path, max_bytes);
     let bytes = bytes.map_err(|source| PkiError::File { path: path.to_owned(), source })?;
