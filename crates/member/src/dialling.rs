@@ -140,6 +140,7 @@ impl Member {
             let wanted = line.look(now, seen);
             if wanted && begun < limits::DIALS_PER_ROUND {
                 begun += 1;
+                line.doubles.note_initiation();
                 self.begin_connection(now, name, line);
             }
             self.settle_double(now, name, line);

@@ -70,6 +70,12 @@ impl Doubles {
         }
     }
 
+    /// Notes that this side initiates. The next pair then comes from both sides initiating at once, as at every
+    /// break-before-make reauthentication, and is not the peer's answer to our Delete.
+    pub(super) const fn note_initiation(&mut self) {
+        self.closed_at_count = None;
+    }
+
     /// Returns the number of IKE SAs that are kept because closing one is of no use.
     pub(super) fn kept(&self) -> Option<usize> {
         self.seen.filter(|_| self.is_kept).map(|(double, _)| double.count)
@@ -101,6 +107,15 @@ mod tests {
         assert_eq!(closed, [true, true, false, false]);
         assert!(closes(&mut doubles, 910, 2, false), "an IKE SA that does not answer is not kept");
         assert!(closes(&mut doubles, 2_000, 2, true), "old rounds are forgotten");
+    }
+
+    #[test]
+    fn pairs_that_follow_our_own_initiation_are_always_reduced() {
+        let mut doubles = Doubles::default();
+        for at_s in [30, 60, 90, 120] {
+            doubles.note_initiation();
+            assert!(closes(&mut doubles, at_s, 2, true), "{at_s}");
+        }
     }
 
     #[test]
