@@ -15,7 +15,7 @@ use crate::config::Connection;
 use crate::intermediate::accept_with;
 use crate::keys::{ChildKeys, Nonces};
 use crate::per_worker::PerWorker;
-use crate::sa::{Child, IkeSa, Phase, Task};
+use crate::sa::{Child, IkeSa, Task};
 use crate::transport::{Coverage, use_transport};
 use crate::{Ike, IkeSpi, Refusal};
 
@@ -281,7 +281,7 @@ impl Ike {
         (parameters, suite, replaces): (ChildSaParameters, ChildSuite, Option<Spi>),
     ) {
         // An exchange that was under way must not give a peer that was cut off a new Child SA.
-        if sa.phase == Phase::Closing && sa.children.is_empty() {
+        if sa.is_cut_off() {
             return;
         }
         let moments = self.lifetime(now, connection.child_lifetime_s);

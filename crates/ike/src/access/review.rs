@@ -169,6 +169,13 @@ impl Connection {
     }
 }
 
+impl IkeSa {
+    /// Returns whether the SA is being deleted and has no Child SA left.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.phase == Phase::Closing && self.children.is_empty()
+    }
+}
+
 impl Ike {
     /// Judges an IKE SA by the configuration in force. Whether a local user was removed is not known here, because
     /// `--keep-connected` is part of the replicated log.
@@ -182,7 +189,9 @@ impl Ike {
 
     /// Carries out a verdict. Child SAs that end are removed at once, whatever the peer answers.
     pub fn enforce(&mut self, now: Nanos, spi: IkeSpi, verdict: Verdict) {
-        if verdict == Verdict::Stays {
+        // Each record of a withdrawn user's SA brings the verdict again, so cutting it off twice must write no record.
+        let is_cut_off = self.sas.get(&spi).is_some_and(|sa| sa.is_cut_off());
+        if verdict == Verdict::Stays || is_cut_off {
             return;
         }
         let Some(mut sa) = self.sas.remove(&spi) else { return };

@@ -144,6 +144,19 @@ fn a_user_who_may_log_in_no_more_is_cut_off_and_others_are_not() {
     assert_lawful(&mut world);
 }
 
+#[test]
+fn a_removed_user_who_ignores_the_delete_causes_no_stream_of_commits() {
+    let mut world = configured(Setup { users: true, ..Setup::default() });
+    let at = owner(&world);
+    world.peers_mut()[0].set_deaf(true);
+    change(&mut world, at, edit("user.user0", None));
+    world.run_for_ms(100);
+    let applied = |world: &World| world.node(at).unwrap().member().state().applied();
+    let before = applied(&world);
+    world.run_for_ms(300);
+    assert_eq!((connected_peers(&world), applied(&world)), (1, before));
+}
+
 /// Returns the IKE SAs in a member's records.
 fn ike_sas(world: &World, member: MemberId) -> Vec<IkeSpi> {
     let node = world.node(member).expect("it runs");
