@@ -284,6 +284,10 @@ fn line(key: String, value: Value) -> Zeroizing<String> {
             let quoted = Zeroizing::new(quoted.replace('\u{7f}', "\\u007f"));
             Zeroizing::new(written(Value::from("")).replace("\"\"", &quoted))
         }
+        // A table header would capture the options that follow it.
+        table @ Value::Table(_) => {
+            Zeroizing::new(written(Value::from("")).replace("\"\"", &table.to_string()))
+        }
         value => written(value),
     }
 }
@@ -404,6 +408,17 @@ mod tests {
         let problems = Document::parse_wish(&broken, folder.path()).unwrap_err();
         let line = broken.lines().position(|line| line == "weight = 0").unwrap() + 1;
         assert_eq!(problems.iter().map(|problem| problem.line).collect::<Vec<_>>(), [line]);
+    }
+
+    #[test]
+    fn a_pool_with_fixed_addresses_can_be_shared() {
+        let folder = tempfile::tempdir().unwrap();
+        write_key(folder.path(), b"abc\n");
+        let pool = "[[pool]]\nname = \"p\"\naddresses = [\"10.9.0.0/24\"]\n";
+        let text = format!("{EXAMPLE}\n{pool}[pool.fixed]\n\"ann@example.org\" = \"10.9.0.5\"\n");
+        let document = Document::parse(&text, folder.path()).unwrap();
+        assert_eq!(text_of(&document.settings()["pool.p"]).lines().count(), 3);
+        assert_eq!(document.config(document.settings()).err(), None);
     }
 
     #[test]
