@@ -255,12 +255,6 @@ fn authority(
     let problems = s.problems();
     s.finish();
     let (name, certificate) = (new_name(name, names, problems)?, certificate?);
-    if crl.is_none() && certificate.pem.contains("\n-----BEGIN X509 CRL") {
-        let what = format!(
-            "authority {name:?}: the revocation list (CRL) among its certificates is not used"
-        );
-        problems.fault(certificate.offset, what, "name the same file as crl_file too");
-    }
     let crl_offset = crl.as_ref().map_or(certificate.offset, |crl| crl.offset);
     let crls: Vec<&[u8]> = crl.iter().map(|crl| crl.pem.as_bytes()).collect();
     let error = match CaEntry::new(&[certificate.pem.as_bytes()], &crls, allow_missing_crl) {
@@ -298,8 +292,11 @@ impl Authority {
             problems.fault(self.crl, what, "its peers are refused until there is a new one");
         }
         for problem in store.problems(index) {
-            let offset =
-                if matches!(problem, CrlProblem::Revoked(_)) { self.certificate } else { self.crl };
+            let offset = if matches!(problem, CrlProblem::Revoked(_) | CrlProblem::Unusable(_)) {
+                self.certificate
+            } else {
+                self.crl
+            };
             problems.fault(offset, format!("{whose}: {problem}"), problem.remedy());
         }
     }

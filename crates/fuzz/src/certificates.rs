@@ -22,7 +22,7 @@ pub fn certificates(octets: &[u8]) {
     let name = &Name::Email("client@example.org".to_owned());
     let presented =
         Presented { certificates: &certificates, name, method, data: &data, octets: OCTETS };
-    let outcome = trust.authenticate(UNIX_S, &presented);
+    let outcome = trust.verify_peer(UNIX_S, &presented);
     let is_honest = is_own && is_signed && method == good.method;
     assert_eq!(outcome.is_ok(), is_honest, "{outcome:?}");
     let named = trust.identify(UNIX_S, &certificates, "client@example.org");

@@ -20,6 +20,8 @@ pub struct Credential {
     others: Vec<Certificate>,
     /// As they are sent: the own one first, then its issuers in order, and none that names itself as its authority.
     chain: Vec<Vec<u8>>,
+    /// The digests of the same certificates: the own one first, then the others in the order of the file.
+    digests: Vec<String>,
     key: PKey<Private>,
     kind: Kind,
 }
@@ -60,6 +62,9 @@ impl Credential {
         }
         // TLS clients, and some IKE clients, need each certificate to be followed by its issuer.
         let mut others: Vec<_> = all.into_iter().filter(|it| it.der != own.der).collect();
+        let in_file = others.iter().filter(|it| !it.is_self_issued());
+        let digests =
+            std::iter::once(&own).chain(in_file).map(|it| trust::digest(&it.der)).collect();
         let mut issuers: Vec<Certificate> = Vec::new();
         while let Some(at) =
             others.iter().position(|it| issuers.last().unwrap_or(&own).is_issued_by(it))
@@ -68,7 +73,7 @@ impl Credential {
         }
         let sent = issuers.iter().chain(&others).filter(|it| !it.is_self_issued());
         let chain = std::iter::once(&own).chain(sent).map(|it| it.der.clone()).collect();
-        Ok(Self { own, issuers, others, chain, key, kind })
+        Ok(Self { own, issuers, others, chain, digests, key, kind })
     }
 
     /// Returns the sign, if there is one, that an intermediate CA is missing from the chain. A missing root is not a problem,
@@ -158,17 +163,16 @@ impl Credential {
 /// Equal where the certificates are: each has one private key.
 impl PartialEq for Credential {
     fn eq(&self, other: &Self) -> bool {
-        self.chain == other.chain
+        self.digests == other.digests
     }
 }
 
 impl Eq for Credential {}
 
-/// Tells the certificates apart, and nothing of the key.
+/// Tells the certificates apart, and nothing of the key. Members of different releases compare a digest of this text.
 impl fmt::Debug for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let chain: Vec<String> = self.chain.iter().map(|der| trust::digest(der)).collect();
-        f.debug_struct("Credential").field("chain", &chain).finish_non_exhaustive()
+        f.debug_struct("Credential").field("chain", &self.digests).finish_non_exhaustive()
     }
 }
 

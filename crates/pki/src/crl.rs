@@ -19,7 +19,7 @@ use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 /// The number of CRLs in one file. Each is verified against the configured CAs when it is loaded.
-const CRLS_MAX: usize = 256;
+const CRLS_MAX: usize = 4_096;
 
 /// A complete CRL of the CA that signed it.
 #[derive(Debug)]
@@ -35,6 +35,9 @@ pub(crate) struct Crl {
     pub(crate) next_update: Option<u64>,
     scope: Scope,
     revoked: BTreeSet<Vec<u8>>,
+    /// Whether it was found among CA certificates. Nobody may be keeping it up to date, so it revokes what it lists and
+    /// has no other effect.
+    pub(crate) only_revokes: bool,
 }
 
 /// The part of its CA's certificates that a CRL covers (RFC 5280 section 5.2.5).
@@ -49,6 +52,19 @@ impl Crl {
     /// Reads the CRLs of a PEM text, or one in DER.
     pub(crate) fn read_all(bytes: &[u8]) -> Result<Vec<Arc<Self>>, PkiError> {
         ders(bytes)?.into_iter().map(|der| Self::parse(der).map(Arc::new)).collect()
+    }
+
+    /// Reads the CRLs among the certificates of a PEM text, each with its own result.
+    pub(crate) fn read_embedded(pem: &[u8]) -> impl Iterator<Item = Result<Arc<Self>, PkiError>> {
+        CertificateRevocationListDer::pem_slice_iter(pem).take(CRLS_MAX + 1).enumerate().map(
+            |(at, der)| {
+                if at == CRLS_MAX {
+                    return Err(PkiError::TooManyCrls);
+                }
+                let crl = Self::parse(der.map_err(|_| PkiError::Crl)?.to_vec())?;
+                Ok(Arc::new(Self { only_revokes: true, ..crl }))
+            },
+        )
     }
 
     fn parse(der: Vec<u8>) -> Result<Self, PkiError> {
@@ -93,6 +109,7 @@ impl Crl {
             next_update: crl.next_update().map(|at| u64::try_from(at.timestamp()).unwrap_or(0)),
             scope,
             revoked,
+            only_revokes: false,
             der: der.clone(),
         })
     }
@@ -118,7 +135,8 @@ impl Crl {
         let Scope { points, only_peers, only_cas } = &self.scope;
         let is_other_kind = if certificate.is_authority { *only_peers } else { *only_cas };
         let named = &certificate.crl_points;
-        !is_other_kind
+        !self.only_revokes
+            && !is_other_kind
             && (points.is_empty() || named.is_empty() || named.iter().any(|it| points.contains(it)))
     }
 
@@ -128,6 +146,7 @@ impl Crl {
         let by_number = numbers.map_or(Ordering::Equal, |(own, other)| own.cmp(other));
         let order = [self.this_update.cmp(&other.this_update), by_number];
         self.scope == other.scope
+            && (other.only_revokes || !self.only_revokes)
             && order.contains(&Ordering::Greater)
             && !order.contains(&Ordering::Less)
     }

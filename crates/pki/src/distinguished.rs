@@ -102,7 +102,7 @@ impl DistinguishedName {
         let fold = |Attribute { oid, is_text, value }: &Attribute| {
             // Other values start with four bytes of tag. Without its zeros, ASCII in a BMPString is plain ASCII.
             let value = value.iter().skip(if *is_text { 0 } else { 4 });
-            let value = value.filter(|byte| byte.is_ascii_graphic()).map(u8::to_ascii_lowercase);
+            let value = value.filter(|byte| **byte > b' ').map(u8::to_ascii_lowercase);
             oid.iter().copied().chain(value).chain([0]).collect()
         };
         let mut all: Vec<Vec<u8>> = self.parts.iter().flatten().map(fold).collect();

@@ -68,7 +68,7 @@ pub enum PkiError {
     #[error("the TRUSTED CERTIFICATE is marked as rejected")]
     Rejected,
     /// One file has more items than are read.
-    #[error("more than 1024 certificates, keys or CRLs in one file")]
+    #[error("more than 4096 certificates, keys or CRLs in one file")]
     TooManyItems,
     /// None of the certificates is for the private key.
     #[error("no certificate is for this private key")]
@@ -92,7 +92,7 @@ pub enum PkiError {
     #[error("a CRL with a critical extension that is not supported")]
     CrlExtension,
     /// One file has more CRLs than are read.
-    #[error("more than 256 CRLs in one file")]
+    #[error("more than 4096 CRLs in one file")]
     TooManyCrls,
 }
 

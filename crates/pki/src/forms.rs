@@ -4,6 +4,7 @@
 //! CERTIFICATE. The output is what every release reads, and it needs no passphrase.
 
 use crate::PkiError;
+use crate::certificate::Certificate;
 use crate::trust::is_der;
 use openssl::base64::{decode_block, encode_block};
 use openssl::error::ErrorStack;
@@ -14,7 +15,7 @@ use openssl::x509::X509Ref;
 use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::{PemObject, SectionKind};
 use x509_parser::der_parser::asn1_rs::{Any, Class, Tag};
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 use zeroize::Zeroizing;
 
 const BEGIN: &str = "-----BEGIN ";
@@ -24,13 +25,13 @@ const CRL: &str = "X509 CRL";
 const KEY: &str = "PRIVATE KEY";
 /// A word of this length is Base64 and not prose.
 const BASE64_WORD_LEN: usize = 40;
-/// The number of items that are taken from one file: several times the bundle of all public CAs.
-const ITEMS_MAX: usize = 1_024;
+/// The number of items that are taken from one file: as many small CRLs as fit into an `[[authority]]`.
+const ITEMS_MAX: usize = 4_096;
 
 /// The kind of item that is taken from a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// Certificates.
+    /// Certificates, and the CRLs that are among them.
     Certificates,
     /// Private keys.
     Keys,
@@ -47,6 +48,11 @@ impl Wanted {
         })
     }
 
+    /// Returns whether an item that was not asked for is kept too, because dropping it would admit revoked peers.
+    fn keeps(self, label: &str) -> bool {
+        self == Self::Certificates && Self::Crls.takes(label)
+    }
+
     const fn malformed(self) -> PkiError {
         match self {
             Self::Certificates => PkiError::Malformed,
@@ -60,6 +66,9 @@ impl Wanted {
 /// still equals what earlier releases have stored, unless that would put a private key among certificates or CRLs. A file
 /// without any wanted item is returned unchanged too, and its parser reports that.
 ///
+/// If a file has a CA certificate in plain PEM, only its plain certificates are taken. Earlier releases read no others, so
+/// operators have disabled CAs by indenting them or by putting anything before the BEGIN line.
+///
 /// # Errors
 /// The file is damaged, needs another passphrase, or is encrypted with an obsolete cipher.
 pub fn plain_pem(
@@ -72,13 +81,20 @@ pub fn plain_pem(
         return Err(PkiError::WrongPassphrase);
     }
     let text = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
-    let mut found = Found { wanted, passphrase, items: Vec::new(), has_rejected: false };
+    let plain = strict(&text, Wanted::Certificates).unwrap_or_default();
+    let has_plain_ca = wanted == Wanted::Certificates
+        && plain.iter().any(|der| Certificate::parse(der).is_ok_and(|it| it.is_authority));
+    let (items, crls) = (Vec::new(), Vec::new());
+    let mut found = Found { wanted, passphrase, items, crls, has_plain_ca, has_rejected: false };
     if text.contains(BEGIN) {
-        found.add_pem(&text)?;
+        found.add_mixed(bytes)?;
     } else if is_der(bytes) {
         found.add_der(bytes)?;
     } else if let Some(der) = decoded(&text).filter(|der| is_der(der)) {
         found.add_der(&der)?;
+    }
+    if has_plain_ca {
+        found.items = plain.into_iter().map(|der| (CERTIFICATE.to_owned(), der)).collect();
     }
     if found.items.is_empty() && found.has_rejected {
         return Err(PkiError::Rejected);
@@ -86,11 +102,31 @@ pub fn plain_pem(
     if found.items.is_empty() || found.is_plain(&text) {
         return Ok(text);
     }
+    found.items.extend(found.crls.into_iter().map(|der| (CRL.to_owned(), der)));
     // A string that grows would leave copies of a key behind.
     let size = found.items.iter().map(|(label, der)| 2 * (label.len() + der.len()) + 64).sum();
     let mut pem = Zeroizing::new(String::with_capacity(size));
     found.items.iter().for_each(|(label, der)| write_pem(&mut pem, label, "", der));
     Ok(pem)
+}
+
+/// Returns the items of this kind that a strict PEM parser finds, or `None` if it refuses the text.
+fn strict(text: &str, wanted: Wanted) -> Option<Vec<Zeroizing<Vec<u8>>>> {
+    let mut items = Vec::new();
+    for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()) {
+        let (kind, der) = section.ok()?;
+        let der = Zeroizing::new(der);
+        let kind = match kind {
+            SectionKind::Certificate => Wanted::Certificates,
+            SectionKind::Crl => Wanted::Crls,
+            SectionKind::PrivateKey | SectionKind::RsaPrivateKey | SectionKind::EcPrivateKey => {
+                Wanted::Keys
+            }
+            _ => continue,
+        };
+        items.extend((kind == wanted).then_some(der));
+    }
+    Some(items)
 }
 
 /// Appends one PEM section.
@@ -107,6 +143,10 @@ struct Found<'a> {
     wanted: Wanted,
     passphrase: Option<&'a str>,
     items: Vec<(String, Zeroizing<Vec<u8>>)>,
+    /// The CRLs among wanted certificates.
+    crls: Vec<Zeroizing<Vec<u8>>>,
+    /// Whether only the plain certificates count. The rest is then searched for CRLs, and its errors are ignored.
+    has_plain_ca: bool,
     /// Whether a TRUSTED CERTIFICATE was left out because it is marked as rejected.
     has_rejected: bool,
 }
@@ -115,28 +155,40 @@ impl Found<'_> {
     fn add(&mut self, label: &str, der: &[u8]) -> Result<(), PkiError> {
         if self.wanted.takes(label) {
             self.items.push((label.to_owned(), Zeroizing::new(der.to_vec())));
+        } else if self.wanted.keeps(label) {
+            self.crls.push(Zeroizing::new(der.to_vec()));
         }
         if self.items.len() > ITEMS_MAX { Err(PkiError::TooManyItems) } else { Ok(()) }
     }
 
     /// Returns whether a strict parser finds the same items in `text`, and no private key that does not belong there.
     fn is_plain(&self, text: &str) -> bool {
-        let strict = <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes());
-        let Ok(strict) = strict.collect::<Result<Vec<_>, _>>() else { return false };
-        let kind_of = |kind| match kind {
-            SectionKind::Certificate => Some(Wanted::Certificates),
-            SectionKind::Crl => Some(Wanted::Crls),
-            SectionKind::PrivateKey | SectionKind::RsaPrivateKey | SectionKind::EcPrivateKey => {
-                Some(Wanted::Keys)
-            }
-            _ => None,
-        };
-        let strict = strict.into_iter().map(|(kind, der)| (kind_of(kind), Zeroizing::new(der)));
-        let strict: Vec<_> = strict.filter(|(kind, _)| *kind == Some(self.wanted)).collect();
+        let items = self.items.iter().map(|(_, der)| der);
         let forbidden = if self.wanted == Wanted::Keys { "ENCRYPTED" } else { "PRIVATE KEY-----" };
-        strict.iter().map(|(_, der)| der).eq(self.items.iter().map(|(_, der)| der))
+        strict(text, self.wanted).is_some_and(|strict| strict.iter().eq(items))
+            && (self.crls.is_empty() || strict(text, Wanted::Crls).as_ref() == Some(&self.crls))
             && !text.contains(forbidden)
             && !is_der(text.as_bytes())
+    }
+
+    /// Adds PEM sections, and the DER values that `cat` has put before, between or behind them.
+    fn add_mixed(&mut self, mut bytes: &[u8]) -> Result<(), PkiError> {
+        while !bytes.is_empty() {
+            let start = find_der(bytes).filter(|_| self.wanted != Wanted::Keys);
+            let (text, rest) = bytes.split_at(start.unwrap_or(bytes.len()));
+            self.add_pem(&Zeroizing::new(String::from_utf8_lossy(text).into_owned()))?;
+            let (value, rest) = first_value(rest);
+            if !value.is_empty() {
+                let result = self.add_value(value);
+                self.unless_ignored(result)?;
+            }
+            bytes = rest;
+        }
+        Ok(())
+    }
+
+    fn unless_ignored(&self, result: Result<(), PkiError>) -> Result<(), PkiError> {
+        if self.has_plain_ca { Ok(()) } else { result }
     }
 
     fn add_pem(&mut self, text: &str) -> Result<(), PkiError> {
@@ -149,8 +201,9 @@ impl Found<'_> {
             let (body, end) = rest.split_once(DASHES).unwrap_or((rest, ""));
             let is_prose = !indent.is_empty()
                 && body.split_whitespace().all(|word| word.len() < BASE64_WORD_LEN);
-            if !is_prose && !indent.starts_with(['#', ';']) {
-                self.add_section(label, body, end.starts_with("END "))?;
+            if !is_prose && !indent.starts_with(['#', ';']) && !indent.starts_with("//") {
+                let result = self.add_section(label, body, end.starts_with("END "));
+                self.unless_ignored(result)?;
             }
         }
         Ok(())
@@ -158,7 +211,7 @@ impl Found<'_> {
 
     fn add_section(&mut self, label: &str, body: &str, is_whole: bool) -> Result<(), PkiError> {
         let is_container = matches!(label, "PKCS7" | "CMS" | "PKCS #7 SIGNED DATA" | "PKCS12");
-        if !is_container && !self.wanted.takes(label) {
+        if !is_container && !self.wanted.takes(label) && !self.wanted.keeps(label) {
             return Ok(());
         }
         // JSON and environment files write line ends like this.
@@ -215,6 +268,9 @@ impl Found<'_> {
     fn add_value(&mut self, der: &[u8]) -> Result<(), PkiError> {
         if X509Certificate::from_der(der).is_ok() {
             return self.add(CERTIFICATE, der);
+        }
+        if CertificateRevocationList::from_der(der).is_ok() {
+            return self.add(CRL, der);
         }
         if let Ok(bundle) = Pkcs12::from_der(der) {
             return self.add_pkcs12(&bundle);
@@ -275,6 +331,16 @@ fn decoded(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     let mut base64 = Zeroizing::new(String::with_capacity(text.len()));
     base64.extend(text.split_whitespace());
     decode_block(&base64).ok().map(Zeroizing::new)
+}
+
+/// Returns where the first DER certificate or CRL starts. Its first two bytes never occur in UTF-8.
+fn find_der(bytes: &[u8]) -> Option<usize> {
+    bytes.windows(6).position(|start| {
+        matches!(
+            start,
+            [0x30, 0x81, _, 0x30, ..] | [0x30, 0x82, _, _, 0x30, _] | [0x30, 0x83, _, _, _, 0x30]
+        ) || matches!(start, [0x30, 0x84, 0..=4, ..])
+    })
 }
 
 /// Splits off the first DER value. Anything else, such as a PKCS#12 bundle in BER, is taken as one value.

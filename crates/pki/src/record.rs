@@ -55,6 +55,11 @@ impl IssuerHint {
         }
     }
 
+    /// Returns whether both have a key identifier, and the same one.
+    pub(crate) fn has_key_id_of(&self, other: &Self) -> bool {
+        self.key_id != [0; 8] && self.key_id == other.key_id
+    }
+
     pub(crate) fn has_name_of(&self, other: &Self) -> bool {
         self.name == other.name
     }

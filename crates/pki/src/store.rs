@@ -22,13 +22,18 @@ const LEARNED_MAX: usize = 256;
 pub struct CaEntry {
     pub(crate) certificates: Vec<Certificate>,
     pub(crate) crls: Vec<Arc<Crl>>,
+    /// The CRLs that were found among the certificates. They only revoke.
+    pub(crate) embedded_crls: Vec<Arc<Crl>>,
+    /// The reason why a CRL among the certificates cannot be applied.
+    embedded_error: Option<PkiError>,
     /// Whether a peer is refused if no CRL covers its certificate.
     pub(crate) requires_crl: bool,
 }
 
 impl CaEntry {
     /// Parses CA certificates and CRLs, each text in PEM or DER. If there is a CRL, every CA that issues peers'
-    /// certificates needs one, unless `allow_missing_crl` is set.
+    /// certificates needs one, unless `allow_missing_crl` is set. A CRL among the certificates revokes what it lists, and
+    /// never refuses another peer or causes an error.
     ///
     /// # Errors
     /// Says which kind of thing cannot be used.
@@ -37,6 +42,13 @@ impl CaEntry {
         crls: &[&[u8]],
         allow_missing_crl: bool,
     ) -> Result<Self, PkiError> {
+        let (mut embedded_crls, mut embedded_error) = (Vec::new(), None);
+        for crl in certificates.iter().flat_map(|text| Crl::read_embedded(text)) {
+            match crl {
+                Ok(crl) => embedded_crls.push(crl),
+                Err(error) => embedded_error = Some(error),
+            }
+        }
         let certificates = certificates.iter().map(|text| read_certificates(text));
         let certificates = certificates.collect::<Result<Vec<_>, _>>()?.concat();
         if certificates.is_empty() {
@@ -47,11 +59,12 @@ impl CaEntry {
         }
         let crls = crls.iter().map(|text| Crl::read_all(text));
         let crls = crls.collect::<Result<Vec<_>, _>>()?.concat();
-        Ok(Self { certificates, requires_crl: !crls.is_empty() && !allow_missing_crl, crls })
+        let requires_crl = !crls.is_empty() && !allow_missing_crl;
+        Ok(Self { certificates, crls, embedded_crls, embedded_error, requires_crl })
     }
 }
 
-/// A problem with the revocation of a configured CA's certificates. Each variant holds the CA's name.
+/// A problem with the revocation of a configured CA's certificates. All variants but the last hold the CA's name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CrlProblem {
     /// No configured CA has signed a CRL with this issuer.
@@ -60,6 +73,8 @@ pub enum CrlProblem {
     Missing(String),
     /// The CA, or one above it, has been revoked, so its peers are refused.
     Revoked(String),
+    /// A CRL among the CA certificates cannot be applied, for this reason.
+    Unusable(String),
 }
 
 impl fmt::Display for CrlProblem {
@@ -73,6 +88,9 @@ impl fmt::Display for CrlProblem {
                 write!(f, "the CA \"{ca}\" has no revocation list (CRL), so its peers are refused")
             }
             Self::Revoked(ca) => write!(f, "the CA \"{ca}\" is revoked, so its peers are refused"),
+            Self::Unusable(reason) => {
+                write!(f, "a CRL among the CA certificates is not applied: {reason}")
+            }
         }
     }
 }
@@ -90,6 +108,9 @@ impl CrlProblem {
                 "add its CRL to crl_file, or set allow_missing_crl = true in the [[authority]]"
             }
             Self::Revoked(_) => "replace or remove its certificate in the [[authority]]",
+            Self::Unusable(_) => {
+                "remove it from certificate_file, and put the CA's complete CRL into crl_file"
+            }
         }
     }
 }
@@ -102,7 +123,7 @@ pub(crate) struct Ca {
     pub(crate) entry: usize,
     /// Its place in a CRL; `None` for a root.
     pub(crate) link: Option<Link>,
-    /// Whether a CRL lists it, or a configured CA above it.
+    /// Whether a CRL lists it, a configured CA above it, or a certificate for the same key that is valid at least as long.
     pub(crate) is_revoked: bool,
 }
 
@@ -113,8 +134,10 @@ pub struct CaStore {
     pub(crate) cas: Vec<Ca>,
     /// The current CRLs of each configured key. Every configured key has an item.
     bound: BTreeMap<KeyHash, Vec<Arc<Crl>>>,
+    /// For each configured key, the other keys that have the same subject in the same entry.
+    other_keys: BTreeMap<KeyHash, BTreeSet<KeyHash>>,
     unbound: Vec<Arc<Crl>>,
-    /// The unbound CRLs that no other with the same issuer supersedes.
+    /// The unbound CRLs that no other with the same key identifier supersedes. A name may be that of several CAs.
     current_unbound: Vec<Arc<Crl>>,
     /// The current CRLs of the intermediate CAs that peers have sent. It is only a cache and decides nothing.
     learned: Mutex<BTreeMap<KeyHash, Vec<Arc<Crl>>>>,
@@ -129,7 +152,10 @@ impl CaStore {
         let names: Vec<_> =
             all.iter().map(|it| (IssuerHint::new(&it.subject, None), *it)).collect();
         let (mut unbound, mut seen) = (Vec::new(), BTreeSet::new());
-        for crl in entries.iter().flat_map(|it| &it.crls).filter(|it| seen.insert(&it.digest)) {
+        // The embedded CRLs come last, so that a CRL which is given both ways has its full effect.
+        let embedded = entries.iter().flat_map(|it| &it.embedded_crls);
+        let crls = entries.iter().flat_map(|it| &it.crls).chain(embedded);
+        for crl in crls.filter(|it| seen.insert(&it.digest)) {
             // The name only saves work: some tools reorder or drop attributes when they write a CRL.
             let mut cas: Vec<_> = names.iter().collect();
             cas.sort_by_key(|(name, _)| !name.has_name_of(&crl.hint));
@@ -147,9 +173,10 @@ impl CaStore {
                 cas.push(Ca { certificate: certificate.clone(), entry, link, is_revoked: false });
             }
         }
-        let current_unbound = current(&unbound, IssuerHint::agrees_with);
+        let current_unbound = current(&unbound, IssuerHint::has_key_id_of);
+        let other_keys = other_keys(&entries);
         let learned = Mutex::default();
-        let mut store = Self { entries, cas, bound, unbound, current_unbound, learned };
+        let mut store = Self { entries, cas, bound, other_keys, unbound, current_unbound, learned };
         store.mark_revoked();
         store
     }
@@ -163,7 +190,18 @@ impl CaStore {
                 self.lists(link)
                     || (self.bound.contains_key(&link.issuer) && !good.contains(&link.issuer))
             };
-            let marks = self.cas.iter().map(|ca| ca.link.as_ref().is_some_and(is_revoked));
+            // An established SA is judged without a clock, so an older certificate for the key of a revoked CA would
+            // keep its peers connected even after it has expired.
+            let mut revoked_until = BTreeMap::new();
+            for Ca { certificate, .. } in self.cas.iter().filter(|ca| ca.is_revoked) {
+                let until = revoked_until.entry(certificate.key_hash).or_insert(0);
+                *until = certificate.validity.1.max(*until);
+            }
+            let marks = self.cas.iter().map(|Ca { certificate, link, .. }| {
+                let until = revoked_until.get(&certificate.key_hash);
+                let has_revoked_twin = until.is_some_and(|until| certificate.validity.1 <= *until);
+                link.as_ref().is_some_and(|link| has_revoked_twin || is_revoked(link))
+            });
             let marks: Vec<bool> = marks.collect();
             self.cas.iter_mut().zip(marks).for_each(|(ca, mark)| ca.is_revoked = mark);
         }
@@ -174,7 +212,12 @@ impl CaStore {
     pub(crate) fn lists(&self, link: &Link) -> bool {
         let lists = |crl: &Arc<Crl>| crl.lists(&link.serial);
         match self.bound.get(&link.issuer) {
-            Some(crls) => crls.iter().any(lists),
+            Some(crls) => {
+                // After a re-key, some CAs list the certificates of all their keys in the CRL of the newest key. Those
+                // that keep a CRL for each key do not repeat serial numbers.
+                let others = self.other_keys.get(&link.issuer).into_iter().flatten();
+                crls.iter().chain(others.filter_map(|key| self.bound.get(key)).flatten()).any(lists)
+            }
             None => {
                 self.current_unbound.iter().filter(|it| it.hint.agrees_with(&link.hint)).any(lists)
             }
@@ -224,7 +267,7 @@ impl CaStore {
     pub fn ends(&self, entry: usize) -> (u64, Option<u64>) {
         let certificates = self.cas_of(entry).map(|ca| ca.certificate.validity.1).min();
         let bound = self.cas_of(entry).filter_map(|ca| self.bound.get(&ca.certificate.key_hash));
-        let crls = bound.flatten().chain(self.unbound_of(entry));
+        let crls = bound.flatten().filter(|crl| !crl.only_revokes).chain(self.unbound_of(entry));
         (certificates.unwrap_or(0), crls.filter_map(|crl| crl.next_update).min())
     }
 
@@ -238,7 +281,8 @@ impl CaStore {
             problems.is_empty() && self.entries.get(entry).is_some_and(|it| it.requires_crl);
         for ca in self.cas_of(entry) {
             let key = ca.certificate.key_hash;
-            let has_crl = self.bound.get(&key).is_some_and(|crls| !crls.is_empty());
+            let has_crl =
+                self.bound.get(&key).is_some_and(|crls| crls.iter().any(|it| !it.only_revokes));
             // A CA above another one usually issues no certificates to peers.
             let is_parent = || self.cas.iter().flat_map(|it| &it.link).any(|it| it.issuer == key);
             let name = || text_of(&ca.certificate.subject);
@@ -248,8 +292,26 @@ impl CaStore {
                 problems.insert(CrlProblem::Missing(name()));
             }
         }
+        let error = self.entries.get(entry).and_then(|it| it.embedded_error);
+        problems.extend(error.map(|error| CrlProblem::Unusable(error.to_string())));
         problems
     }
+}
+
+/// Returns, for each key of a re-keyed CA, the other keys that have the same subject in the same entry.
+fn other_keys(entries: &[CaEntry]) -> BTreeMap<KeyHash, BTreeSet<KeyHash>> {
+    let mut all: BTreeMap<KeyHash, BTreeSet<KeyHash>> = BTreeMap::new();
+    for entry in entries {
+        let cas =
+            entry.certificates.iter().map(|it| (IssuerHint::new(&it.subject, None), it.key_hash));
+        let cas: Vec<_> = cas.collect();
+        for (name, key) in &cas {
+            let others =
+                cas.iter().filter(|(other, its_key)| other.has_name_of(name) && its_key != key);
+            all.entry(*key).or_default().extend(others.map(|(_, key)| *key));
+        }
+    }
+    all
 }
 
 /// Returns how a CRL would list the configured CA `certificate`, or `None` if it is self-signed.

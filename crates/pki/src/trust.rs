@@ -102,14 +102,6 @@ impl Trust {
         self.entries.iter().flat_map(|at| self.store.problems(*at)).collect()
     }
 
-    /// Checks that a peer is who it says it is, at a moment in seconds since 1970.
-    ///
-    /// # Errors
-    /// Why it is not believed.
-    pub fn authenticate(&self, unix_s: u64, presented: &Presented<'_>) -> Result<(), PkiError> {
-        self.verify_peer(unix_s, presented).map(drop)
-    }
-
     /// Checks that a peer is who it says it is, at a moment in seconds since 1970, and returns the verified path.
     ///
     /// # Errors
@@ -272,11 +264,16 @@ impl Trust {
     }
 
     /// Returns everything that decides about a peer: for each entry of the store, whether it is trusted and what it holds.
-    fn contents(&self) -> impl Iterator<Item = (bool, bool, Vec<&[u8]>)> {
+    fn contents(&self) -> impl Iterator<Item = (bool, bool, usize, Vec<&[u8]>)> {
         self.store.entries.iter().enumerate().map(|(at, entry)| {
             let certificates = entry.certificates.iter().map(|it| it.der.as_slice());
-            let crls = entry.crls.iter().map(|it| it.digest.as_bytes());
-            (self.entries.contains(&at), entry.requires_crl, certificates.chain(crls).collect())
+            let crls = entry.crls.iter().chain(&entry.embedded_crls).map(|it| it.digest.as_bytes());
+            (
+                self.entries.contains(&at),
+                entry.requires_crl,
+                entry.crls.len(),
+                certificates.chain(crls).collect(),
+            )
         })
     }
 }
@@ -308,7 +305,7 @@ fn find_path<'a>(
     Ok((chain, *anchor.ok_or(PkiError::Untrusted)?.0))
 }
 
-/// Lists the digests of the trusted entries.
+/// Lists the digests of the trusted entries. Members of different releases compare a digest of this text.
 impl fmt::Debug for Trust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let authorities: Vec<String> = self.cas().map(|ca| digest(&ca.certificate.der)).collect();

@@ -146,3 +146,36 @@ fn no_crl_of_a_file_is_dropped() {
     let truncated = [first.as_str(), &second[..100]].concat();
     assert_eq!(plain_pem(truncated.as_bytes(), Wanted::Crls, None), Err(PkiError::Crl));
 }
+
+#[test]
+fn crls_in_der_and_pem_can_share_a_file_and_there_can_be_many() {
+    let (root, issuing) = root_and_issuing();
+    let (text, other) = (crl(&root, &[1]), crl(&issuing, &[2]));
+    let der = openssl::base64::decode_block(other.lines().nth(1).unwrap()).unwrap();
+    let (text, der) = (text.as_bytes(), der.as_slice());
+    let count = |parts: &[&[u8]]| {
+        let read = plain_pem(&parts.concat(), Wanted::Crls, None)?;
+        crate::crl::Crl::read_all(read.as_bytes()).map(|all| all.len())
+    };
+    assert_eq!(count(&[der, text]), Ok(2));
+    assert_eq!(count(&[text, der, text, der]), Ok(4));
+    assert_eq!(count(&[text, &der[..100]]), Err(PkiError::Crl));
+    assert_eq!(count(&[&text.repeat(1_100)]), Ok(1_100));
+}
+
+#[test]
+fn next_to_a_plain_ca_only_plain_certificates_count() {
+    let (root, issuing) = root_and_issuing();
+    let leaf = alice().signed_by(&KeyPair::generate().unwrap(), &root.issuer).unwrap();
+    for other in [
+        format!("//{}", issuing.pem).into_bytes(),
+        format!("old: #{}", issuing.pem).into_bytes(),
+        format!("  {}", leaf.pem()).into_bytes(),
+        format!("  {}", &issuing.pem[..100]).into_bytes(),
+        pem("TRUSTED CERTIFICATE", leaf.der()),
+    ] {
+        let file = [root.pem.as_bytes(), &other].concat();
+        let read = plain_pem(&file, Wanted::Certificates, None).unwrap();
+        assert_eq!(Trust::new(&[read.as_bytes()], &[]), Ok(root.trust()));
+    }
+}

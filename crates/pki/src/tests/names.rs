@@ -65,3 +65,9 @@ fn a_wildcard_matches_any_value_of_its_attribute_and_nothing_else() {
     }
     assert!(!name("CN=ab").matches(&name("CN=a*")));
 }
+
+#[test]
+fn folding_keeps_characters_outside_ascii() {
+    assert_ne!(name("CN=北京").folded(), name("CN=上海").folded());
+    assert_eq!(name("CN=北京 CA").folded(), name("CN=北京ca").folded());
+}

@@ -35,9 +35,9 @@ fn every_kind_of_key_signs_for_every_kind_of_peer() {
                 data: &auth.data,
                 octets: OCTETS,
             };
-            assert_eq!(trust.authenticate(NOW, &presented), Ok(()));
+            assert_eq!(trust.verify_peer(NOW, &presented).map(drop), Ok(()));
             presented.octets = b"something else";
-            assert_eq!(trust.authenticate(NOW, &presented), Err(PkiError::Signature));
+            assert_eq!(trust.verify_peer(NOW, &presented).map(drop), Err(PkiError::Signature));
         }
     }
 }
@@ -128,6 +128,8 @@ fn a_chain_is_sent_in_order_and_its_gaps_are_found() {
     let reversed = having(&alice(), &[&root, &policy, &issuing]);
     assert_eq!(reversed.chain()[1..], having(&alice(), &[&issuing, &policy]).chain()[1..]);
     assert_eq!(reversed.chain_problem(None), None);
+    let in_file = [0, 2, 1].map(|at| crate::trust::digest(&reversed.chain()[at]));
+    assert_eq!(format!("{reversed:?}"), format!("Credential {{ chain: {in_file:?}, .. }}"));
     assert_eq!(
         having(&alice(), &[&issuing, &policy]).chain_problem(Some(root.trust().store())),
         None

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::trust::read_certificates;
+use crate::{CaEntry, CaStore, CrlProblem, Wanted, plain_pem};
 use rcgen::{CrlDistributionPoint, SerialNumber, SigningKey};
+use std::sync::Arc;
 
 fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
@@ -150,9 +152,16 @@ fn the_newest_crl_of_a_ca_counts_in_either_order() {
     let (root, issuing) = root_and_issuing();
     for ca in [&root, &issuing] {
         // Number 8 was on hold and has been released.
-        let old = List::of(ca, &[8]).signed(ca);
-        let later = List { month: 2, ..List::of(ca, &[7]) };
-        let higher = List { extensions: vec![extension(20, false, &[2, 1, 2])], ..later.clone() };
+        let mut old = List::of(ca, &[8]);
+        if ca.pem != root.pem {
+            // Only a key identifier shows that two CRLs are of the same unconfigured CA.
+            let id = read_certificates(ca.pem.as_bytes()).unwrap()[0].key_id.clone().unwrap();
+            old.extensions.push(extension(35, false, &der(0x30, &[&der(0x80, &[&id])])));
+        }
+        let later = List { month: 2, revoked: vec![7], ..old.clone() };
+        let mut higher = later.clone();
+        higher.extensions[0] = extension(20, false, &[2, 1, 2]);
+        let old = old.signed(ca);
         for new in [later.signed(ca), List { month: 1, ..higher }.signed(ca)] {
             for file in [[old.as_str(), &new].concat(), [new.as_str(), &old].concat()] {
                 assert_eq!(verdicts(&trust(&[&root], &[&file]), ca), ONLY_7_REVOKED);
@@ -167,7 +176,10 @@ fn the_newest_crl_of_a_ca_counts_in_either_order() {
 #[test]
 fn cas_with_the_same_name_each_have_their_own_crl() {
     let [old, new] = [(); 2].map(|()| Authority::root(authority_parameters("root")));
-    let trust = trust(&[&old, &new], &[&crl(&old, &[7]), &crl(&new, &[8])]);
+    let entry = |ca: &Authority, serial| {
+        CaEntry::new(&[ca.pem.as_bytes()], &[crl(ca, &[serial]).as_bytes()], false).unwrap()
+    };
+    let trust = Trust::of(&Arc::new(CaStore::new(vec![entry(&old, 7), entry(&new, 8)])), &[0, 1]);
     assert_eq!(verdicts(&trust, &old), ONLY_7_REVOKED);
     assert_eq!(verdicts(&trust, &new), [None, Some(PkiError::Revoked)]);
 }
@@ -235,4 +247,73 @@ fn crls_that_cannot_be_applied_are_refused_with_the_reason() {
     }
     let harmless = having(extension(99, false, &[5, 0])).signed(&root);
     assert_eq!(verdicts(&trust(&[&root], &[&harmless]), &root), ONLY_7_REVOKED);
+}
+
+#[test]
+fn the_crl_of_a_new_key_revokes_certificates_of_the_old_key_but_does_not_cover_them() {
+    let [old, new] = [(); 2].map(|()| Authority::root(authority_parameters("root")));
+    let both = trust(&[&old, &new], &[&crl(&old, &[]), &crl(&new, &[7])]);
+    assert_eq!(verdicts(&both, &old), ONLY_7_REVOKED);
+    let only_new = trust(&[&old, &new], &[&crl(&new, &[7])]);
+    assert_eq!(verdicts(&only_new, &old), [Some(PkiError::Revoked), Some(PkiError::NotInCrl)]);
+}
+
+#[test]
+fn the_crl_of_an_unconfigured_namesake_supersedes_nothing() {
+    let (root, issuing) = root_and_issuing();
+    let namesake = root.below(authority_parameters("issuing"));
+    let path = verified_at(NOW, &root.trust(), &peer(&issuing, 7), &alice_name()).unwrap();
+    let newer = List { month: 2, ..List::of(&namesake, &[]) }.signed(&namesake);
+    assert!(!trust(&[&root], &[&crl(&issuing, &[7]), &newer]).vouches_for(&path));
+}
+
+#[test]
+fn an_expired_twin_of_a_revoked_ca_vouches_for_nobody() {
+    let (root, issuing) = root_and_issuing();
+    let path = verified_at(NOW, &issuing.trust(), &peer(&issuing, 7), &alice_name()).unwrap();
+    for (year, expected) in [(2021, false), (2121, true)] {
+        let mut twin = numbered(authority_parameters("issuing"), 10);
+        twin.not_after = date_time_ymd(year, 1, 1);
+        let twin = twin.signed_by(issuing.issuer.key(), &root.issuer).unwrap().pem();
+        let store = CaStore::new(vec![
+            CaEntry::new(&[root.pem.as_bytes()], &[crl(&root, &[9]).as_bytes()], false).unwrap(),
+            CaEntry::new(&[issuing.pem.as_bytes(), twin.as_bytes()], &[], false).unwrap(),
+        ]);
+        let trust = Trust::of(&Arc::new(store), &[1]);
+        assert_eq!(trust.vouches_for(&path), expected);
+        assert_eq!(tried(&trust, &peer(&issuing, 7), &alice_name()).is_ok(), expected);
+    }
+}
+
+#[test]
+fn a_crl_among_the_certificates_revokes_and_refuses_nobody_else() {
+    let (root, issuing) = root_and_issuing();
+    let stale = List { month: 2, until: 26, ..List::of(&root, &[7]) }.signed(&root);
+    let binary = |pem: &str| openssl::base64::decode_block(pem.lines().nth(1).unwrap()).unwrap();
+    let delta = List { extensions: vec![extension(27, true, &[2, 1, 1])], ..List::of(&root, &[]) };
+    let (ca, key) = (root.pem.as_bytes(), root.issuer.key().serialize_pem());
+    let read = |file: &[u8], crls: &[&[u8]]| {
+        Trust::new(&[plain_pem(file, Wanted::Certificates, None).unwrap().as_bytes()], crls)
+            .unwrap()
+    };
+    for file in [
+        [stale.as_bytes(), ca].concat(),
+        [ca, key.as_bytes(), stale.as_bytes()].concat(),
+        [ca, b"  ", stale.as_bytes()].concat(),
+        [ca, &binary(&stale)].concat(),
+        [read_certificates(ca).unwrap().remove(0).der, binary(&stale)].concat(),
+        [ca, delta.signed(&root).as_bytes(), stale.as_bytes()].concat(),
+    ] {
+        let trust = read(&file, &[]);
+        assert_eq!(verdicts(&trust, &root), ONLY_7_REVOKED);
+        assert_eq!(verdicts(&trust, &issuing), [None; 2]);
+        assert_eq!(trust.ends().1, None);
+        assert_ne!(trust, root.trust());
+        assert_eq!(format!("{trust:?}"), format!("{:?}", root.trust()));
+        assert_eq!(verdicts(&read(&file, &[crl(&root, &[]).as_bytes()]), &root), ONLY_7_REVOKED);
+    }
+    let problems = read(&[ca, delta.signed(&root).as_bytes()].concat(), &[]).problems();
+    assert_eq!(problems, [CrlProblem::Unusable(PkiError::DeltaCrl.to_string())].into());
+    let file = [ca, crl(&root, &[7]).as_bytes()].concat();
+    assert_eq!(verdicts(&read(&file, &[&file]), &root), ONLY_7_REVOKED);
 }
