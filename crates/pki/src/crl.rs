@@ -182,11 +182,3 @@ fn ders(bytes: &[u8]) -> Result<Vec<Vec<u8>>, PkiError> {
         _ => Err(PkiError::TooManyCrls),
     }
 }
-
-/// Returns whether members below cluster level 15 can read these CRLs. They reject a configuration that has a version 1
-/// CRL, or one without extensions or without a next update.
-#[must_use]
-pub fn older_members_read_crls(pem: &[u8]) -> bool {
-    let is_read = |der: &Vec<u8>| webpki::OwnedCertRevocationList::from_der(der).is_ok();
-    ders(pem).is_ok_and(|all| all.iter().all(is_read))
-}

@@ -38,7 +38,6 @@ mod tests;
 mod trust;
 
 pub use credential::{ChainProblem, Credential};
-pub use crl::older_members_read_crls;
 pub use distinguished::DistinguishedName;
 pub use error::PkiError;
 pub use forms::{Wanted, plain_pem};
