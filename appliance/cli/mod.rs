@@ -27,6 +27,7 @@ mod capture;
 mod client;
 mod completion;
 mod console;
+mod crls;
 mod events;
 mod exporter;
 mod files;

@@ -158,12 +158,16 @@ pub(super) fn run(socket: &Path, command: SharedCommand, width: Width) -> Result
         SharedCommand::Log => log(socket, width),
         SharedCommand::Export { file } => export(socket, &file),
         SharedCommand::Diff { file } => {
-            let plan = planned(socket, whole(&read_wish(&file)?))?;
+            let wished = read_wish(&file)?;
+            let plan = planned(socket, whole(&wished))?;
+            let notes = crl_warnings(socket, &wished);
             let exit = if plan.changes.is_empty() { Exit::Ok } else { Exit::Different };
-            Ok(Answer::new(told(&plan), &plan)?.ending(exit))
+            Ok(Answer { notes, exit, ..Answer::new(told(&plan), &plan)? })
         }
         SharedCommand::Apply(ApplyArguments { file, trial }) => {
-            change(socket, whole(&read_wish(&file)?), &trial, "apply")
+            let wished = read_wish(&file)?;
+            let notes = crl_warnings(socket, &wished);
+            Ok(Answer { notes, ..change(socket, whole(&wished), &trial, "apply")? })
         }
         SharedCommand::Reload => super::reload::run(socket),
         SharedCommand::Confirm => {
@@ -176,6 +180,14 @@ pub(super) fn run(socket: &Path, command: SharedCommand, width: Width) -> Result
             let wish = ChangeSettings { back_to: Some(revision), ..ChangeSettings::default() };
             change(socket, wish, &trial, &format!("back to revision {revision}"))
         }
+    }
+}
+
+/// Compares the CRLs in force with the wished ones. A failure is only a warning, because it must not stop the change.
+fn crl_warnings(socket: &Path, wished: &SettingMap) -> Vec<String> {
+    match fetch(socket, false) {
+        Ok(in_force) => super::crls::warnings(&as_map(&in_force), wished),
+        Err(fault) => vec![format!("warning: the CRLs were not compared: {}", fault.message)],
     }
 }
 

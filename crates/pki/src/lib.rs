@@ -23,6 +23,7 @@
 mod certificate;
 mod credential;
 mod crl;
+mod crl_change;
 mod distinguished;
 mod error;
 mod forms;
@@ -38,6 +39,7 @@ mod tests;
 mod trust;
 
 pub use credential::{ChainProblem, Credential};
+pub use crl_change::{CrlLoss, NewCrls};
 pub use distinguished::DistinguishedName;
 pub use error::PkiError;
 pub use forms::{Wanted, plain_pem};

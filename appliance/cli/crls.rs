@@ -1,0 +1,84 @@
+//! The warnings of `config diff` and `config apply` about a change that takes back revocations.
+
+use super::render::clean;
+use crate::config::shared::text_of;
+use holdfast_cluster::SettingMap;
+use holdfast_pki::{CrlLoss, NewCrls};
+use toml::Table;
+
+/// Returns a warning for each `[[authority]]` whose CRL `wished` removes or replaces by an older one.
+pub(super) fn warnings(in_force: &SettingMap, wished: &SettingMap) -> Vec<String> {
+    let texts: Vec<String> = crls(wished).map(|(_, text)| text).collect();
+    let new = NewCrls::new(&texts);
+    let found = crls(in_force).filter_map(|(name, text)| {
+        let what = match new.loss(&text)? {
+            CrlLoss::Older => {
+                "the new CRL is older than the one in force, so certificates that it does not list are no longer revoked"
+            }
+            CrlLoss::Removed if wished.contains_key(&format!("authority.{name}")) => {
+                "the CRL in force is removed, so the certificates that it lists are no longer revoked"
+            }
+            // The CA is removed together with its CRL.
+            CrlLoss::Removed => return None,
+        };
+        Some(format!("warning: authority \"{}\": {what}", clean(name)))
+    });
+    found.collect()
+}
+
+/// Returns the name and the `crl` text of each `[[authority]]` that has one.
+fn crls(settings: &SettingMap) -> impl Iterator<Item = (&str, String)> {
+    settings.iter().filter_map(|(name, setting)| {
+        let name = name.strip_prefix("authority.")?;
+        let entry: Table = toml::from_str(text_of(setting)).ok()?;
+        Some((name, entry.get("crl")?.as_str()?.to_owned()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::shared::Document;
+    use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
+    use std::path::Path;
+
+    #[test]
+    fn an_older_or_removed_crl_causes_a_warning() {
+        let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
+        let [first, fourth] = [1_u64, 4].map(|number| {
+            let crl = rcgen::CertificateRevocationListParams {
+                this_update: date_time_ymd(2026, 1, 1),
+                next_update: date_time_ymd(2120, 1, 1),
+                crl_number: number.into(),
+                issuing_distribution_point: None,
+                revoked_certs: Vec::new(),
+                key_identifier_method: rcgen::KeyIdMethod::Sha256,
+            };
+            crl.signed_by(&issuer).unwrap().pem().unwrap()
+        });
+        let settings = |line: &str| {
+            let text = format!("[[authority]]\nname = \"company\"\n{line}\n");
+            Document::parse(&text, Path::new("/")).unwrap().settings().clone()
+        };
+        let both = format!("{first}{fourth}");
+        let [first, fourth, both] =
+            [first, fourth, both].map(|pem| settings(&format!("crl = {pem:?}")));
+        let (without_crl, without_ca) = (settings(""), SettingMap::new());
+        for (wished, expected) in
+            [(&first, "the new CRL is older"), (&without_crl, "the CRL in force is removed")]
+        {
+            let said = warnings(&fourth, wished).join("\n");
+            let expected = format!("warning: authority \"company\": {expected}");
+            assert!(said.starts_with(&expected), "{said}");
+        }
+        for (in_force, wished) in [
+            (&first, &fourth),
+            (&fourth, &fourth),
+            (&fourth, &both),
+            (&without_crl, &first),
+            (&fourth, &without_ca),
+        ] {
+            assert_eq!(warnings(in_force, wished).join("\n"), "");
+        }
+    }
+}
