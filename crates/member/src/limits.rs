@@ -565,6 +565,10 @@ pub const SHARED_FAULT_MS: u64 = 1_250;
 /// ownership.
 pub const FAULT_FOLLOWS_MS: u64 = 5_000;
 
+/// Like [`FAULT_FOLLOWS_MS`], for faults that take long to detect. Health checks that time out need up to 14 s, and a BGP
+/// session with data centre timers ends after 9 s.
+pub const SLOW_FAULT_FOLLOWS_MS: u64 = 20_000;
+
 /// The time for which the ownership does not return to a member, if a fault that stops all traffic follows the
 /// ownership.
 pub const STAY_DEAD_MS: u64 = 30_000;

@@ -39,6 +39,8 @@ pub(crate) struct Fellows {
     worked: BTreeMap<MemberId, [[bool; 3]; 2]>,
     /// The time at which each member last reported each fault.
     faults_seen: BTreeMap<(MemberId, Fault), Nanos>,
+    /// When each member last began to report each fault.
+    faults_began: BTreeMap<(MemberId, Fault), Nanos>,
     /// How many Child SAs each has yet to make ready.
     unready_sas: BTreeMap<MemberId, u64>,
     /// Those whose bulletins ask for an echo.
@@ -56,6 +58,10 @@ impl Fellows {
             .is_fit()
             .then(|| unbroken.and_then(|fellow| fellow.fit_since).unwrap_or(now));
         self.faults_seen.extend(bulletin.fitness.faults.iter().map(|fault| ((from, fault), now)));
+        let is_new =
+            |fault: &Fault| before.is_none_or(|it| !it.bulletin.fitness.faults.contains(*fault));
+        let began = bulletin.fitness.faults.iter().filter(is_new);
+        self.faults_began.extend(began.map(|fault| ((from, fault), now)));
         self.known.insert(from, Fellow { bulletin, heard: now, fit_since });
         before.is_none_or(|fellow| fellow.bulletin.stations != bulletin.stations)
     }
@@ -74,6 +80,11 @@ impl Fellows {
     /// Returns when a member last reported a fault.
     pub(crate) fn last_had(&self, member: MemberId, fault: Fault) -> Option<Nanos> {
         self.faults_seen.get(&(member, fault)).copied()
+    }
+
+    /// Returns when a member last began to report a fault.
+    pub(crate) fn last_began(&self, member: MemberId, fault: Fault) -> Option<Nanos> {
+        self.faults_began.get(&(member, fault)).copied()
     }
 
     /// Whether a member is heard in another boot than before.

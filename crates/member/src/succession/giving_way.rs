@@ -100,10 +100,21 @@ impl Member {
         let stay_ms =
             if fault.is_partial() { limits::STAY_DEGRADED_MS } else { limits::STAY_DEAD_MS };
         let had = self.succession.fellows.last_had(member, fault);
+        // A fault that `member` got after the takeover, as in an outage that all members shared, did not come from there.
+        let began = self.succession.fellows.last_began(member, fault);
+        let follows_ms = match fault {
+            Fault::Checks | Fault::Bgp if began.is_some_and(|began| began <= taken) => {
+                limits::SLOW_FAULT_FOLLOWS_MS
+            }
+            _ => limits::FAULT_FOLLOWS_MS,
+        };
+        // The fault may have visited every other member since `member` had it.
+        let others = self.replica.configuration().members().len().saturating_sub(1);
+        let round_ms = follows_ms.saturating_mul(others.max(2) as u64);
         found >= taken
-            && found.ms_since(taken) < limits::FAULT_FOLLOWS_MS
+            && found.ms_since(taken) < follows_ms
             && now.ms_since(found) < stay_ms
-            && had.is_some_and(|had| taken.ms_since(had) < 2 * limits::FAULT_FOLLOWS_MS)
+            && had.is_some_and(|had| taken.ms_since(had) < round_ms)
     }
 
     /// Steps down if this leader's disk or replication link keeps it from serving and the others would do better.

@@ -386,6 +386,27 @@ fn an_owner_is_replaced_when_health_checks_fail_there_and_pass_elsewhere() {
     assert_eq!(said(&mut world, TWO), [format!("member 1 is unhealthy: {}", Fault::Checks)]);
 }
 
+/// Reports the same check result to a member for each of these targets.
+fn report_checks(world: &mut World, member: MemberId, targets: &[u64], serves: bool) {
+    for id in targets {
+        world.target_says(member, TargetId(*id), TargetEvent::Checked { serves });
+    }
+}
+
+#[test]
+fn checks_that_time_out_at_every_owner_do_not_move_the_ownership_back_and_forth() {
+    let mut world = settled();
+    let start = world.now();
+    for _ in 0..3 {
+        ALL.into_iter().for_each(|member| report_checks(&mut world, member, &[1, 2, 3], true));
+        world.run_for_ms(5_000);
+        let sick = owner(&world);
+        report_checks(&mut world, sick, &[1, 2, 3], false);
+        world.run_for_ms(3_500);
+    }
+    assert_eq!((owner(&world), moves(&world, start)), (THREE, 2), "each member is tried once");
+}
+
 #[test]
 fn a_member_that_keeps_crashing_is_a_problem_and_planned_restarts_are_not() {
     for is_planned in [true, false] {
