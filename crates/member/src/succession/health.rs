@@ -20,7 +20,7 @@ pub(crate) mod reach;
 pub(crate) mod report;
 mod track;
 
-use crate::config::MemberConfig;
+use crate::config::{MemberConfig, TargetConfig};
 use crate::event::{HandoverCause, MemberEvent};
 use crate::limits;
 use crate::member::Member;
@@ -330,13 +330,19 @@ impl Member {
         }
     }
 
-    /// Returns what this member's health checks say of each target; `None` where there is no check or no result.
+    /// Returns the targets that may get new connections. A drained target's health does not help a member to serve.
+    fn undrained_targets(&self) -> impl Iterator<Item = &TargetConfig> {
+        self.config.targets().iter().filter(move |it| !self.replica.state().is_draining(it.id))
+    }
+
+    /// Returns what this member's health checks say of each undrained target; `None` where there is no check or no
+    /// result.
     fn check_results(&self, now: Nanos) -> impl Iterator<Item = Option<bool>> {
-        self.config.targets().iter().map(move |it| self.targets.news(now, it.id)?.serves)
+        self.undrained_targets().map(move |it| self.targets.news(now, it.id)?.serves)
     }
 
     fn review_checks(&mut self, now: Nanos) {
-        let all_fail = !self.config.targets().is_empty()
+        let all_fail = self.undrained_targets().next().is_some()
             && self.check_results(now).all(|serves| serves == Some(false));
         let pass_elsewhere = self.succession.fellows.reports(now).any(|(_, it)| it.checks_pass);
         let differ = &mut self.succession.health.checks_differ;

@@ -408,6 +408,20 @@ fn checks_that_time_out_at_every_owner_do_not_move_the_ownership_back_and_forth(
 }
 
 #[test]
+fn the_check_of_a_drained_target_neither_causes_nor_prevents_a_failover() {
+    let mut world = settled();
+    ask(&mut world, ONE, OperatorRequest::TargetDrain { name: "t3".to_owned(), deadline_s: 600 });
+    for member in ALL {
+        report_checks(&mut world, member, &[1, 2], false);
+        report_checks(&mut world, member, &[3], member != ONE);
+    }
+    assert_stays(&mut world, 3_500);
+    report_checks(&mut world, ONE, &[3], true);
+    report_checks(&mut world, TWO, &[1, 2], true);
+    world.run_until(3_500, |world| world.owner() == Some(TWO)).expect("it moves");
+}
+
+#[test]
 fn a_member_that_keeps_crashing_is_a_problem_and_planned_restarts_are_not() {
     for is_planned in [true, false] {
         let mut world = settled();
