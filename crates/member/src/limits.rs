@@ -554,6 +554,10 @@ pub const HEALTH_LAPSE_MS: u64 = 25;
 /// Reviews for which health checks must fail here and pass elsewhere: members notice a dead service up to 2 s apart.
 pub const HEALTH_CHECKS_DIFFER_REVIEWS: u32 = 10;
 
+/// The longest time after its start for which a standby waits for its first health check results. Three checks that
+/// time out take up to 11 s.
+pub const FIRST_CHECKS_MS: u64 = 12_000;
+
 /// The maximum number of times that the pause between failed handovers doubles, for an owner that still carries
 /// traffic.
 pub const UNFIT_DOUBLINGS_MAX: u32 = 5;

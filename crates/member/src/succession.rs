@@ -51,6 +51,9 @@ pub(crate) struct Succession {
     /// Its tables were built and its neighbours known, once in this boot. Whether its SAs are ready is asked anew each
     /// time.
     warm: bool,
+    /// The time until which this member may wait for its first health check results, and whether it does.
+    first_checks_until: Nanos,
+    awaits_checks: bool,
     /// Whether an owner has told where the neighbours are.
     owner_has_told: bool,
     /// What the others were told last, and when they are told again.
@@ -85,6 +88,8 @@ impl Succession {
             passing_on: None,
             quarantine_until: now.plus_ns(config.timing.promise_ns()),
             warm: false,
+            first_checks_until: now.plus_ms(limits::FIRST_CHECKS_MS),
+            awaits_checks: false,
             owner_has_told: false,
             fitness_told: None,
             next_bulletin: now,
@@ -208,6 +213,7 @@ impl Member {
             stalled_workers: u32::try_from(self.succession.health.stalled().count())
                 .unwrap_or(u32::MAX),
             warm: self.succession.warm
+                && !self.succession.awaits_checks
                 && self.sas.are_warm()
                 && self.tables.is_whole()
                 && self.settings.is_usable()
@@ -232,6 +238,7 @@ impl Member {
                 && self.tables.is_published()
                 && (told || self.replica.leader().is_none());
         }
+        self.review_first_checks(now);
         let fitness = self.own_fitness();
         if now < self.succession.next_bulletin && self.succession.fitness_told == Some(fitness) {
             return;

@@ -20,6 +20,7 @@ pub(crate) mod reach;
 pub(crate) mod report;
 mod track;
 
+use super::Succession;
 use crate::config::{MemberConfig, TargetConfig};
 use crate::event::{HandoverCause, MemberEvent};
 use crate::limits;
@@ -339,6 +340,31 @@ impl Member {
     /// result.
     fn check_results(&self, now: Nanos) -> impl Iterator<Item = Option<bool>> {
         self.undrained_targets().map(move |it| self.targets.news(now, it.id)?.serves)
+    }
+
+    /// Decides whether this member still warms up because a target has no check result yet. Such a target counts as
+    /// healthy, so this member would send connections to a target that the owner knows to be down.
+    pub(super) fn review_first_checks(&mut self, now: Nanos) {
+        let Succession { health, fellows, first_checks_until, .. } = &self.succession;
+        let has_no_result = |target: &TargetConfig| {
+            target.check.is_some()
+                && self.targets.news(now, target.id).is_some_and(|it| it.serves.is_none())
+        };
+        let awaits = now < *first_checks_until
+            && !health.cannot_run_checks()
+            && self.undrained_targets().any(has_no_result);
+        // Serving without results is better than not serving. The wait then ends for good, or two waiting members
+        // would keep yielding to each other.
+        let is_needed = awaits
+            && self.replica.leader().is_some_and(|leader| {
+                leader == self.config.id
+                    || (fellows.fitness(now, leader).is_some()
+                        && !fellows.all_fitness(now).any(|(_, it)| it.is_fit()))
+            });
+        if is_needed {
+            self.succession.first_checks_until = now;
+        }
+        self.succession.awaits_checks = awaits && !is_needed;
     }
 
     fn review_checks(&mut self, now: Nanos) {

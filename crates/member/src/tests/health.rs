@@ -421,6 +421,52 @@ fn the_check_of_a_drained_target_neither_causes_nor_prevents_a_failover() {
     world.run_until(3_500, |world| world.owner() == Some(TWO)).expect("it moves");
 }
 
+/// Returns a cluster whose member 2 was restarted a second ago and has no result of its health checks yet.
+fn with_unchecked_standby(setup: Setup) -> World {
+    let mut world = settled_after(setup, 1_000);
+    world.edit(TWO, |config| {
+        for target in &mut config.traffic.as_mut().unwrap().targets {
+            target.check = Some(crate::Check::Tcp { port: 80 });
+        }
+    });
+    world.restart(TWO, false).unwrap();
+    world.run_for_ms(1_000);
+    world
+}
+
+#[test]
+fn a_restarted_standby_waits_a_limited_time_for_its_first_check_results() {
+    let ready = |world: &mut World| status(world, ONE).cluster.successors_ready;
+    for has_result in [true, false] {
+        let mut world = with_unchecked_standby(Setup::default());
+        report_checks(&mut world, TWO, &[2, 3], true);
+        world.run_for_ms(300);
+        assert_eq!(ready(&mut world), Some(1));
+        if has_result {
+            report_checks(&mut world, TWO, &[1], false);
+        }
+        world.run_for_ms(if has_result { 300 } else { crate::limits::FIRST_CHECKS_MS });
+        assert_eq!(ready(&mut world), Some(2));
+    }
+}
+
+#[test]
+fn a_standby_without_check_results_takes_over_only_if_no_other_can() {
+    for (witnesses, successor) in [(0, THREE), (1, TWO)] {
+        for crashes in [true, false] {
+            let mut world = with_unchecked_standby(Setup { witnesses, ..Setup::default() });
+            if crashes {
+                world.kill(ONE);
+            } else {
+                world.set_port(ONE, Side::Inside, false);
+            }
+            let took = takeover_ms(&mut world, ONE);
+            assert!(took <= 300, "{took} ms");
+            assert_eq!(owner(&world), successor, "crashes: {crashes}");
+        }
+    }
+}
+
 #[test]
 fn a_member_that_keeps_crashing_is_a_problem_and_planned_restarts_are_not() {
     for is_planned in [true, false] {
