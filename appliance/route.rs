@@ -17,6 +17,9 @@
 //! Another thread repeats the notification of the interface's own address during its first minute. FRR before 9.0 reads link and
 //! address notifications in different threads, and drops an address that overtakes its new interface (FRRouting/frr#13288). Without a
 //! repetition, FRR would never open the member's BGP session.
+//!
+//! That thread also restores the address if somebody removes it, as network managers do when they restart. The kernel drops an
+//! interface's routes with its last address, so those are restored too.
 
 use holdfast_cluster::Epoch;
 use rustix::net::netdevice::name_to_index;
@@ -39,12 +42,16 @@ const SETTLING_TIME: Duration = Duration::from_secs(600);
 /// The times after the interface's creation at which its address notification is repeated.
 const REPEATS_MS: [u64; 8] = [500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000];
 
+/// The longest time between two checks that the interface still has its address.
+const ADDRESS_PAUSE: Duration = Duration::from_secs(2);
+
 /// Message types and constants of `linux/netlink.h`, `linux/rtnetlink.h` and `linux/if_addr.h`.
 const NEW_ADDRESS: u16 = 20;
 const NEW_ROUTE: u16 = 24;
 const DELETE_ROUTE: u16 = 25;
 const REQUEST_ACK: u16 = 0x1 | 0x4;
 const CREATE_OR_REPLACE: u16 = 0x100 | 0x400;
+const CREATE_IF_MISSING: u16 = 0x200 | 0x400;
 const HEADER_LEN: usize = 16;
 const MAIN_TABLE: u8 = 254;
 const BY_BOOT: u8 = 3;
@@ -58,7 +65,18 @@ const LOCAL_ADDRESS: u16 = 2;
 /// Announces addresses that move with the ownership to this host's kernel.
 #[derive(Debug)]
 pub(crate) struct RouteKeeper {
-    orders: Sender<Option<Epoch>>,
+    orders: Sender<Order>,
+    /// The address thread ends when this is dropped, and the route thread after it.
+    _alive: Sender<()>,
+}
+
+/// A request to the route thread.
+#[derive(Debug, Clone, Copy)]
+enum Order {
+    /// This member owns the addresses in this epoch, or does not own them.
+    Own(Option<Epoch>),
+    /// The kernel may have dropped the routes.
+    Restore,
 }
 
 impl RouteKeeper {
@@ -72,10 +90,11 @@ impl RouteKeeper {
         own: (Ipv4Addr, u8),
     ) -> io::Result<Self> {
         let (orders, taken) = channel();
-        let name = interface.clone();
+        let (alive, keeper) = channel();
+        let (name, routes) = (interface.clone(), orders.clone());
         thread::Builder::new()
             .name("holdfast-address".into())
-            .spawn(move || repeat_address(&name, own))?;
+            .spawn(move || keep_address(&name, own, &keeper, &routes))?;
         let body = move || {
             keep(&taken, SETTLING_TIME, |order, metric| {
                 for to in &moving {
@@ -88,37 +107,69 @@ impl RouteKeeper {
             });
         };
         thread::Builder::new().name("holdfast-route".into()).spawn(body)?;
-        Ok(Self { orders })
+        Ok(Self { orders, _alive: alive })
     }
 
     /// This member owns the addresses in this epoch, or not any more. Never waits.
     pub(crate) fn set(&self, epoch: Option<Epoch>) {
         // Without the thread there is nobody to tell.
-        let _told = self.orders.send(epoch);
+        let _told = self.orders.send(Order::Own(epoch));
     }
 }
 
-/// Repeats the notification of the interface's address for a minute, and ends.
-fn repeat_address(interface: &str, own: (Ipv4Addr, u8)) {
-    let created = Instant::now();
-    for at in REPEATS_MS.map(Duration::from_millis) {
-        thread::sleep(at.saturating_sub(created.elapsed()));
-        if let Err(error) = change(interface, |index| address_request(own, index)) {
-            tracing::warn!(event = "route", interface, %error, "cannot repeat the interface's address for routing daemons");
+/// Restores the interface's address whenever it is missing, and repeats its notification during the first minute.
+fn keep_address(
+    interface: &str,
+    own: (Ipv4Addr, u8),
+    keeper: &Receiver<()>,
+    routes: &Sender<Order>,
+) {
+    let add = |flags| change(interface, |index| address_request(own, index, flags));
+    let mut has_failed = false;
+    run_periodically(keeper, ADDRESS_PAUSE, |is_repeat_due| {
+        // Binding a socket would not show a missing address on hosts with `ip_nonlocal_bind`.
+        let outcome = match add(CREATE_IF_MISSING) {
+            Ok(()) => {
+                tracing::warn!(
+                    event = "route",
+                    interface,
+                    "the interface's address was removed and has been restored"
+                );
+                // Without the route thread there are no routes to restore.
+                let _sent = routes.send(Order::Restore);
+                Ok(())
+            }
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            Err(_) if is_repeat_due => add(CREATE_OR_REPLACE),
+            Err(_) => Ok(()),
+        };
+        let had_failed = std::mem::replace(&mut has_failed, outcome.is_err());
+        if !had_failed && let Err(error) = outcome {
+            tracing::warn!(event = "route", interface, %error, "cannot check or repeat the interface's address");
         }
+    });
+}
+
+/// Calls `act` after each `pause`, and with `true` at the times of [`REPEATS_MS`], until the keeper is dropped.
+fn run_periodically(keeper: &Receiver<()>, pause: Duration, mut act: impl FnMut(bool)) {
+    let created = Instant::now();
+    let mut repeats = REPEATS_MS.into_iter().map(Duration::from_millis).peekable();
+    loop {
+        let wait = repeats.peek().map_or(pause, |at| at.saturating_sub(created.elapsed()));
+        if keeper.recv_timeout(wait.min(pause)) == Err(RecvTimeoutError::Disconnected) {
+            return;
+        }
+        act(repeats.next_if(|at| *at <= created.elapsed()).is_some());
     }
 }
 
 /// Follows the ownership until the controller ends. `apply` adds or deletes the routes with a metric.
-fn keep(
-    orders: &Receiver<Option<Epoch>>,
-    settling_time: Duration,
-    mut apply: impl FnMut(u16, u32),
-) {
+fn keep(orders: &Receiver<Order>, settling_time: Duration, mut apply: impl FnMut(u16, u32)) {
     let mut standing = None;
     loop {
         let wanted = match orders.recv_timeout(settling_time) {
-            Ok(epoch) => epoch.map(metric),
+            Ok(Order::Own(epoch)) => epoch.map(metric),
+            Ok(Order::Restore) => standing,
             Err(RecvTimeoutError::Timeout) if standing.is_some_and(|it| it != METRIC_MAX) => {
                 Some(METRIC_MAX)
             }
@@ -168,18 +219,19 @@ fn request(order: u16, to: Ipv4Addr, index: u32, metric: u32) -> Vec<u8> {
     let route = [family, 32, 0, 0, MAIN_TABLE, BY_BOOT, SCOPE_LINK, UNICAST, 0, 0, 0, 0];
     let attributes =
         [(TO, to.octets()), (THROUGH, index.to_ne_bytes()), (METRIC, metric.to_ne_bytes())];
-    message(order, route.to_vec(), &attributes)
+    let flags = if order == DELETE_ROUTE { 0 } else { CREATE_OR_REPLACE };
+    message(order, flags, route.to_vec(), &attributes)
 }
 
-/// Builds a message that replaces an address by itself. The kernel changes nothing, but notifies its listeners.
-fn address_request((address, prefix_length): (Ipv4Addr, u8), index: u32) -> Vec<u8> {
+/// Builds a message that adds an address. If it replaces the address by itself, the kernel only notifies its listeners.
+fn address_request((address, prefix_length): (Ipv4Addr, u8), index: u32, flags: u16) -> Vec<u8> {
     let head = [[AddressFamily::INET.as_raw() as u8, prefix_length, 0, 0], index.to_ne_bytes()];
-    message(NEW_ADDRESS, head.concat(), &[(LOCAL_ADDRESS, address.octets())])
+    message(NEW_ADDRESS, flags, head.concat(), &[(LOCAL_ADDRESS, address.octets())])
 }
 
 /// Puts the netlink header before `body` and the attributes after it.
-fn message(order: u16, mut body: Vec<u8>, attributes: &[(u16, [u8; 4])]) -> Vec<u8> {
-    let flags = REQUEST_ACK | if order == DELETE_ROUTE { 0 } else { CREATE_OR_REPLACE };
+fn message(order: u16, flags: u16, mut body: Vec<u8>, attributes: &[(u16, [u8; 4])]) -> Vec<u8> {
+    let flags = REQUEST_ACK | flags;
     for (kind, value) in attributes {
         body.extend(8_u16.to_ne_bytes());
         body.extend(kind.to_ne_bytes());
@@ -210,7 +262,7 @@ mod tests {
         let wrap = 107 << 24;
         let (orders, taken) = channel();
         let (applied, changes) = channel();
-        orders.send(Some(Epoch(wrap - 6))).unwrap();
+        orders.send(Order::Own(Some(Epoch(wrap - 6)))).unwrap();
         let apply = move |order, metric| applied.send((order, metric)).unwrap();
         let keeper = thread::spawn(move || keep(&taken, Duration::from_millis(1), apply));
         let next = || changes.recv_timeout(Duration::from_secs(20)).unwrap();
@@ -220,11 +272,28 @@ mod tests {
         for later in [wrap - 5, wrap - 1, wrap, wrap + 1, wrap + 86_400, 2 * wrap] {
             assert!(metric(Epoch(later)) < settled, "{later}");
         }
-        orders.send(None).unwrap();
+        orders.send(Order::Restore).unwrap();
+        assert_eq!(next(), (NEW_ROUTE, settled));
+        orders.send(Order::Own(None)).unwrap();
+        // A standby has no route to restore.
+        orders.send(Order::Restore).unwrap();
         assert_eq!(next(), (DELETE_ROUTE, settled));
         drop(orders);
         keeper.join().unwrap();
         assert!(changes.try_recv().is_err());
+    }
+
+    #[test]
+    fn the_address_is_checked_until_the_keeper_is_dropped() {
+        let (alive, keeper) = channel();
+        let (mut alive, mut checks) = (Some(alive), 0);
+        run_periodically(&keeper, Duration::ZERO, |_| {
+            checks += 1;
+            if checks == 2 * REPEATS_MS.len() {
+                drop(alive.take());
+            }
+        });
+        assert_eq!(checks, 2 * REPEATS_MS.len());
     }
 
     #[test]
