@@ -9,10 +9,12 @@ use holdfast_dpdk_wrap::{
     PortStatistics, QueuePair, SocketDrops, Started, Steering, Stopped, packet_sockets,
 };
 use holdfast_packet::{BURST, MacAddr, Port as _};
+use rustix::net::netdevice::name_to_index;
 use std::fs;
 use std::io;
 use std::iter;
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
 /// Names the folder DPDK makes under its run directory; members on one host share it, it is empty.
@@ -45,9 +47,33 @@ pub(super) struct OpenPort {
     pub(super) mac: MacAddr,
     /// The kernel's interface underneath.
     interface: Option<String>,
+    /// Which interface had that name when the port was started.
+    identity: Option<InterfaceIdentity>,
     /// The ports that it is made of, if it is a bond.
     links: Vec<String>,
     socket_drops: SocketDrops,
+}
+
+/// The index of a kernel interface. A driver stays bound to it, so it cannot use a new interface of the same name.
+#[derive(Debug)]
+struct InterfaceIdentity {
+    name: String,
+    index: u32,
+    /// A socket sees this process's network namespace, whereas sysfs may show another one.
+    socket: UnixDatagram,
+}
+
+impl InterfaceIdentity {
+    fn of(name: &str) -> Option<Self> {
+        let socket = UnixDatagram::unbound().ok()?;
+        let index = name_to_index(&socket, name).ok()?;
+        Some(Self { name: name.to_owned(), index, socket })
+    }
+
+    /// Returns whether another interface has the name now. While none has it, a restart would not help.
+    fn is_replaced(&self) -> bool {
+        name_to_index(&self.socket, &self.name).is_ok_and(|index| index != self.index)
+    }
 }
 
 impl OpenPort {
@@ -71,7 +97,7 @@ impl OpenPort {
 
 impl Ask for OpenPort {
     fn is_lost(&self) -> bool {
-        self.handle.is_lost()
+        self.handle.is_lost() || self.identity.as_ref().is_some_and(InterfaceIdentity::is_replaced)
     }
 
     /// Drivers on an interface of the kernel always say yes; there the kernel is asked, too.
@@ -247,6 +273,7 @@ fn start(
     }
     let mac = queues.first().map_or(MacAddr::ZERO, |queue| queue.mac());
     let interface = device.interface().map(str::to_owned);
+    let identity = device.interface().and_then(InterfaceIdentity::of);
     let links: Vec<String> = device.links().collect();
     let queues = if links.is_empty() {
         queues
@@ -254,7 +281,7 @@ fn start(
         queues.into_iter().map(QueuePair::of_bond).collect()
     };
     let socket_drops = SocketDrops::of(&handle, &links);
-    Ok((OpenPort { handle, mac, interface, links, socket_drops }, queues))
+    Ok((OpenPort { handle, mac, interface, identity, links, socket_drops }, queues))
 }
 
 /// The station address of an interface of the kernel.
@@ -357,6 +384,16 @@ mod tests {
         assert_eq!(default.buffers, 256);
         assert!(default.memory_bytes() < 3 << 20);
         assert_eq!(long_pool_for(&port, Some(9_000)).buffers, 256 + 2 * 512);
+    }
+
+    #[test]
+    fn an_interface_is_replaced_when_its_name_has_another_index() {
+        let mut identity = InterfaceIdentity::of("lo").unwrap();
+        assert!(!identity.is_replaced());
+        identity.index += 1;
+        assert!(identity.is_replaced());
+        identity.name = "hf-missing".to_owned();
+        assert!(!identity.is_replaced());
     }
 
     #[test]
