@@ -23,7 +23,7 @@ use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, Signa
 use socket2::{Domain, Socket, Type};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
@@ -42,6 +42,8 @@ const FAILURES: u8 = 3;
 const SUCCESSES: u8 = 2;
 /// Octets of an answer that tell its status.
 const STATUS_LEN: usize = 12;
+/// The maximum number of bytes that are read to find the final status behind interim responses.
+const RESPONSE_BYTES_MAX: u64 = 64 * 1_024;
 
 /// Whether a target serves, as its thread found.
 type Finding = (TargetId, bool);
@@ -338,16 +340,41 @@ fn ask_for_page(mut stream: DeadlineStream<'_>, host: Ipv4Addr, path: &str) -> i
         "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: holdfast\r\nConnection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes())?;
-    let mut answer = [0; STATUS_LEN];
-    stream.read_exact(&mut answer)?;
-    let status = str::from_utf8(&answer).ok().and_then(|line| line.strip_prefix("HTTP/1."));
-    // The version's last digit and a blank stand before it.
-    let status = status.and_then(|rest| rest.get(2..)?.parse::<u16>().ok());
-    match status {
-        Some(200..400) => Ok(()),
-        Some(status) => Err(io::Error::other(format!("it answers with status {status}"))),
-        None => Err(io::Error::other("its answer is no HTTP")),
+    match final_status(stream)? {
+        200..400 => Ok(()),
+        status => Err(io::Error::other(format!("it answers with status {status}"))),
     }
+}
+
+/// Reads the status of the final response. Interim responses such as 103 may precede it (RFC 9110 section 15.2).
+fn final_status(stream: impl Read) -> io::Result<u16> {
+    let mut reader = BufReader::new(stream.take(RESPONSE_BYTES_MAX));
+    loop {
+        let mut answer = [0; STATUS_LEN];
+        reader.read_exact(&mut answer)?;
+        let status = str::from_utf8(&answer).ok().and_then(|line| line.strip_prefix("HTTP/1."));
+        // The version's last digit and a blank stand before it.
+        let status = status.and_then(|rest| rest.get(2..)?.parse::<u16>().ok());
+        match status {
+            // After 101 the connection no longer speaks HTTP.
+            Some(100 | 102..200) => skip_headers(&mut reader)?,
+            Some(status) => return Ok(status),
+            None => return Err(io::Error::other("its answer is no HTTP")),
+        }
+    }
+}
+
+/// Skips the rest of a status line and the headers after it.
+fn skip_headers(reader: &mut impl BufRead) -> io::Result<()> {
+    reader.skip_until(b'\n')?;
+    let mut line = Vec::new();
+    while reader.read_until(b'\n', &mut line)? > 0 {
+        if line.trim_ascii().is_empty() {
+            return Ok(());
+        }
+        line.clear();
+    }
+    Err(io::Error::other("its interim response is incomplete or too long"))
 }
 
 /// A whole handshake, in which the server shows a certificate with this name. Who has signed that is for clients to know.
@@ -491,6 +518,11 @@ mod tests {
             ("HTTP/1.1 200 OK\r\n\r\n", true),
             ("HTTP/1.0 302 Found\r\n\r\n", true),
             ("HTTP/1.1 503 Service Unavailable\r\n\r\n", false),
+            ("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", true),
+            ("HTTP/1.1 100\r\n\r\nHTTP/1.1 102\nA: b\n\nHTTP/1.1 200 OK\r\n\r\n", true),
+            ("HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 503 No\r\n\r\n", false),
+            ("HTTP/1.1 103 Early Hints\r\n\r\n", false),
+            ("HTTP/1.1 101 Switching Protocols\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", false),
             ("SSH-2.0-OpenSSH_9.2p1\r\n", false),
             ("", false),
         ] {
@@ -506,6 +538,14 @@ mod tests {
             ask(HERE, HERE, &Check::Tls { port: serve("no TLS"), name: "a.example".into() })
                 .is_err()
         );
+    }
+
+    #[test]
+    fn interim_responses_are_skipped_only_up_to_a_limit() {
+        for (count, status) in [(10, Some(200)), (10_000, None)] {
+            let answer = "HTTP/1.1 103 Early Hints\r\n\r\n".repeat(count) + "HTTP/1.1 200 OK";
+            assert_eq!(final_status(answer.as_bytes()).ok(), status);
+        }
     }
 
     #[test]
