@@ -102,6 +102,10 @@ impl Estate {
         }
         if (source.local.way, source.remote.way) == (Way::EapTls, Way::EapTls) {
             source.local.way = Way::Certificate;
+            source.remark(
+                "the gateway authenticated with EAP-TLS alone; clients need auth = pubkey for the gateway \
+                 if an eap or radius connection exists",
+            );
         }
         let mut own = None;
         if source.local.way.is_eap() {

@@ -9,8 +9,8 @@ use super::ranges::{self, Selector};
 use super::sections::{Resolved, Settings};
 use super::sides::{Dialect, Gateway, LEFT, Sides};
 use super::source::{
-    DROP_POLICY, End, IKEV1_TOO, Limits, NO_NETWORK, Obstacle, Source, Way, is_name, is_off, is_on,
-    items,
+    DROP_POLICY, End, IKEV1_TOO, Limits, NO_NETWORK, Obstacle, Source, Uniqueness, Way, is_name,
+    is_off, is_on, items,
 };
 use holdfast_ike::Start;
 use std::net::IpAddr;
@@ -38,6 +38,11 @@ pub(super) fn is_loaded(settings: &Settings) -> bool {
 
 /// Reads `config setup` into `all`, which stands for every connection.
 pub(super) fn setup(settings: &Settings, dialect: Dialect, all: &mut Source, estate: &mut Estate) {
+    all.uniqueness = match settings.get("uniqueids") {
+        None => Some(Uniqueness::Implied),
+        Some(value) if is_off(value) => None,
+        Some(value) => Some(Uniqueness::Written(format!("uniqueids = {value}"))),
+    };
     for (key, value) in settings {
         let label = format!("config setup: {key}");
         Setting { label: &label, ..Setting::new(Place::Setup, key, value) }.report(all);
@@ -102,7 +107,7 @@ impl Reader<'_> {
             let auto = settings.get("auto").map_or("ignore by default", String::as_str);
             files.left_out.push(format!("{name}: its auto is {auto}, so it is not loaded"));
         }
-        let gateway = Gateway::new(
+        let mut gateway = Gateway::new(
             dialect,
             local,
             listen,
@@ -419,16 +424,19 @@ impl Conn<'_> {
     }
 
     fn algorithms(&self, source: &mut Source) {
-        // Libreswan's lists are complete, while strongSwan appends its defaults.
-        let adds_defaults = !self.is_libreswan();
+        let read = |list: &str, protocol: Protocol| match self.dialect {
+            // strongSwan appends its defaults to a list.
+            Dialect::StrongSwan => proposals::read(list, protocol, true),
+            Dialect::Libreswan => proposals::read_libreswan(list, protocol),
+        };
         if let Some(list) = self.get("ike") {
-            let proposals = proposals::read(list, Protocol::Ike, adds_defaults);
+            let proposals = read(list, Protocol::Ike);
             source.propose("ike", list, &proposals);
             source.options.ike = proposals.taken;
         }
         for key in ["esp", "phase2alg"] {
             if let Some(list) = self.get(key) {
-                let proposals = proposals::read(list, Protocol::Esp, adds_defaults);
+                let proposals = read(list, Protocol::Esp);
                 source.propose(key, list, &proposals);
                 (source.options.esp, source.options.esn) = (proposals.taken, proposals.esn);
             }

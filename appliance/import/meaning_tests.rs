@@ -112,6 +112,67 @@ fn sides_are_decided_as_the_programs_do_and_a_guess_is_reported() {
 }
 
 #[test]
+fn mirrored_connections_have_the_same_gateway() {
+    let import = ipsec(&format!(
+        "{SITE}; left=203.0.113.1; right=203.0.113.9; conn b; also=a; left=203.0.113.9; right=203.0.113.1; \
+         leftsubnet=10.2.0.0/16; rightsubnet=10.1.0.0/16"
+    ));
+    expect(
+        &import,
+        &[
+            AS_WRITTEN,
+            "remote_addresses = [\"203.0.113.9\"]",
+            "!remote_addresses = [\"203.0.113.1\"]",
+            "# this includes b",
+        ],
+    );
+}
+
+#[test]
+fn a_tie_between_the_dialects_is_reported_as_a_guess() {
+    for (line, expected) in [
+        ("right=%any", "# The file is read as strongSwan reads it, which is a guess"),
+        ("esp=aes128gcm16!", "# The file is read as strongSwan reads it;"),
+        ("dpdaction=restart_by_peer", "# The file is read as libreswan reads it;"),
+    ] {
+        expect(&ipsec(&format!("{SITE}; {line}")), &[expected]);
+    }
+}
+
+#[test]
+fn one_device_for_each_identity_is_reported_where_there_is_a_pool() {
+    let implied = "# uniqueids is yes by default: an identity could";
+    expect(&ipsec(PEOPLE), &[implied, "!WIDER "]);
+    for value in ["yes", "replace", "keep"] {
+        let import = ipsec(&format!("{PEOPLE}; config setup; uniqueids={value}"));
+        expect(&import, &[&format!("WIDER uniqueids = {value}: an identity could")]);
+    }
+    for lines in [
+        format!("{PEOPLE}; config setup; uniqueids=no"),
+        format!("{SITE}; config setup; uniqueids=yes"),
+    ] {
+        assert!(!ipsec(&lines).text.contains("devices_per_user"), "{lines}");
+    }
+    for (value, is_reported) in [("replace", true), ("keep", true), ("no", false)] {
+        let connection = format!(
+            "a {{ version = 2; pools = p; unique = {value}; local {{ certs = gateway.pem }}; \
+             children {{ a {{ local_ts = 10.1.0.0/16 }} }} }}"
+        );
+        let import = swanctl(&connection, "");
+        let is_marked =
+            import.connections[0].wider.iter().any(|it| it.contains("devices_per_user"));
+        assert_eq!(is_marked, is_reported, "{value}");
+    }
+}
+
+#[test]
+fn a_gateway_that_used_only_eap_tls_gets_a_remark() {
+    let remark = "# the gateway authenticated with EAP-TLS alone; clients need auth = pubkey";
+    expect(&ipsec(&format!("{PEOPLE}; leftauth=eap-tls; rightauth=eap-tls")), &[remark]);
+    expect(&ipsec(&format!("{PEOPLE}; rightauth=eap-tls")), &[&format!("!{remark}")]);
+}
+
+#[test]
 fn the_operator_can_choose_the_side_and_the_dialect() {
     let text = conf(&format!("{SITE}; left=%any; right=203.0.113.9"));
     for (local, dialect, side) in [

@@ -210,6 +210,7 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
             source.turn();
         } else {
             source.wider.extend(all.wider.iter().take(REPEATED_MAX).cloned());
+            source.report_devices(all.uniqueness.as_ref());
         }
         source.options.is_never_unique |= all.options.is_never_unique;
         source.strict_revocation =
@@ -348,13 +349,19 @@ impl Reading<'_> {
         if sections.count(Kind::Conn) > SOURCES_MAX {
             return Err(too_large(path, SOURCES_MAX, "connections"));
         }
-        let dialect = choices.dialect.unwrap_or_else(|| Dialect::of(&sections));
+        let known = choices.dialect.or_else(|| Dialect::of(&sections));
+        let dialect = known.unwrap_or(Dialect::StrongSwan);
         all.dialect = Some(dialect);
         if choices.dialect.is_none() {
             let (own, other) = (dialect.name(), dialect.other().name());
             let option = other.to_lowercase();
+            let doubt = if known.is_none() {
+                ", which is a guess because its options fit both programs equally"
+            } else {
+                ""
+            };
             all.remark(format!(
-                "The file is read as {own} reads it; for {other}, import with --dialect {option}."
+                "The file is read as {own} reads it{doubt}; for {other}, import with --dialect {option}."
             ));
         }
         let resolved = |kind| {

@@ -103,12 +103,17 @@ impl Section {
         )
     }
 
+    /// Returns the dropped conditions without their side, which differs between mirrored connections.
+    fn conditions(&self) -> impl Iterator<Item = &str> {
+        self.dropped.iter().map(|it| it.trim_start_matches("left").trim_start_matches("right"))
+    }
+
     /// Returns whether every peer of one of two sections with the same audience could also use the other.
     fn served_same_peers(&self, other: &Self) -> bool {
         let is_same_gateway =
             (&self.local_ids, &self.local_addresses) == (&other.local_ids, &other.local_addresses);
-        (&self.dropped, &self.pool, &self.psk, self.ways)
-            == (&other.dropped, &other.pool, &other.psk, other.ways)
+        (&self.pool, &self.psk, self.ways) == (&other.pool, &other.psk, other.ways)
+            && self.conditions().eq(other.conditions())
             && self.options.remote_addresses == other.options.remote_addresses
             && (is_same_gateway || self.tunnels.first() == other.tunnels.first())
     }

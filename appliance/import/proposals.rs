@@ -138,8 +138,13 @@ const KNOWN: &[(Kind, &str, &[&str])] = &[
 ];
 
 /// Libreswan's ciphers without a length: all it has.
-const FAMILIES: &[(&str, &[&str])] =
-    &[("aes_gcm", &["aes256gcm16", "aes128gcm16"]), ("aes_gcm_c", &["aes256gcm16", "aes128gcm16"])];
+const FAMILIES: &[(Kind, &str, &[&str])] = &[
+    (Kind::Aead, "aes_gcm", &["aes256gcm16", "aes128gcm16"]),
+    (Kind::Aead, "aes_gcm_c", &["aes256gcm16", "aes128gcm16"]),
+    (Kind::Aead, "aes_gcm_16", &["aes256gcm16", "aes128gcm16"]),
+    (Kind::Cipher, "aes_cbc", &["aes256", "aes128"]),
+    (Kind::Cipher, "aes_ctr", &["aes256ctr", "aes128ctr"]),
+];
 
 /// Kinds of algorithms that are not here, by how their names begin; others are ciphers.
 const OTHERS: &[(Kind, &[&str])] = &[
@@ -148,7 +153,8 @@ const OTHERS: &[(Kind, &[&str])] = &[
         &["md5", "sha", "hmac", "aesxcbc", "aescmac", "aes_xcbc", "aes_cmac", "camelliaxcbc"],
     ),
     (Kind::Prf, &["prf"]),
-    (Kind::Group, &["modp", "ecp", "dh", "x448", "curve", "mlkem", "gost"]),
+    (Kind::Group, &["modp", "ecp", "dh", "x448", "curve", "gost"]),
+    (Kind::Group, &["mlkem", "ml_kem", "newhope", "ntru", "kyber", "frodo", "bike", "hqc"]),
 ];
 
 /// The algorithms of one proposal that there are, by kind, and which kinds it had at all.
@@ -187,9 +193,10 @@ impl Sorted {
         if let Some((kind, ours, _)) = KNOWN.iter().find(by_name) {
             self.had.push(*kind);
             self.known.push((*kind, ours));
-        } else if let Some((_, ciphers)) = FAMILIES.iter().find(|(name, _)| *name == word) {
-            self.had.push(Kind::Aead);
-            self.known.extend(ciphers.iter().map(|cipher| (Kind::Aead, *cipher)));
+        } else if let Some((kind, _, ciphers)) = FAMILIES.iter().find(|(_, name, _)| *name == word)
+        {
+            self.had.push(*kind);
+            self.known.extend(ciphers.iter().map(|cipher| (*kind, *cipher)));
         } else {
             let begins = |names: &[&str]| names.iter().any(|name| word.starts_with(name));
             let kind = OTHERS.iter().find(|(_, names)| begins(names)).map(|(kind, _)| *kind);
@@ -299,6 +306,22 @@ pub(super) fn read(list: &str, protocol: Protocol, adds_defaults: bool) -> Propo
     proposals
 }
 
+/// Reads a list of libreswan, which adds no defaults. Its `aes` has 256 or 128 bits, while strongSwan's has 128.
+pub(super) fn read_libreswan(list: &str, protocol: Protocol) -> Proposals {
+    const SEPARATORS: [char; 5] = [',', '-', '+', ';', '!'];
+    let mut spelled = String::new();
+    for part in list.split_inclusive(SEPARATORS) {
+        let is_aes = part.trim_end_matches(SEPARATORS).trim().eq_ignore_ascii_case("aes");
+        if is_aes {
+            spelled.push_str("aes_cbc");
+            spelled.extend(part.matches(SEPARATORS));
+        } else {
+            spelled.push_str(part);
+        }
+    }
+    read(&spelled, protocol, false)
+}
+
 /// Returns whether every one of these ESP proposals names a group, so that rekeys need a key exchange.
 pub(super) fn require_pfs(proposals: &[String]) -> bool {
     let has_group = |proposal: &String| !Sorted::of(proposal).of_kind(Kind::Group).is_empty();
@@ -371,6 +394,9 @@ mod tests {
             (Esp, "aes_gcm256-null,aes256-sha2", &["aes256gcm16", "aes256-sha256"]),
             (Esp, "aes128gcm16-modp3072-none", &["aes128gcm16"]),
             (Esp, "3des-sha1", &[]),
+            (Esp, "aes256gcm16-newhope128!", &[]),
+            (Esp, "aes256gcm16-ntru256-ecp384", &["aes256gcm16-ecp384"]),
+            (Esp, "aes256gcm16-ntru256", &[]),
             (Esp, "aes256-sha1-modp4096", &["aes256-sha1-modp4096"]),
             (Esp, "aes128-sha256_96", &[]),
         ] {
@@ -378,6 +404,16 @@ mod tests {
             assert_eq!(proposals.taken, expected, "{list}");
             assert_eq!(proposals.is_hopeless, expected.is_empty(), "{list}");
         }
+    }
+
+    #[test]
+    fn aes_without_a_length_has_two_lengths_only_for_libreswan() {
+        for list in ["aes-sha2;dh14", "aes_cbc-sha2;dh14", "3des-sha1, AES-sha2;dh14"] {
+            let taken = read_libreswan(list, Protocol::Ike).taken;
+            assert_eq!(taken, ["aes256-aes128-sha256-modp2048"], "{list}");
+        }
+        assert_eq!(read_libreswan("aes128-sha2", Protocol::Esp).taken, ["aes128-sha256"]);
+        assert_eq!(read("aes-sha256", Protocol::Esp, false).taken, ["aes128-sha256"]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::identity;
 use super::options::{self, Place, Program};
 use super::sections::{Kind, Sections, Settings};
 use super::source::{is_name, items};
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -44,8 +45,8 @@ impl Dialect {
         )
     }
 
-    /// Returns the program for which more options and values of the file speak, or strongSwan in a tie.
-    pub(super) fn of(sections: &Sections) -> Self {
+    /// Returns the program for which more options and values of the file speak, or `None` in a tie.
+    pub(super) fn of(sections: &Sections) -> Option<Self> {
         let signs: BTreeSet<(&str, bool)> = sections
             .lines()
             .filter_map(|(kind, key, value)| {
@@ -61,7 +62,11 @@ impl Dialect {
             })
             .collect();
         let for_libreswan = signs.iter().filter(|(_, is_libreswan)| *is_libreswan).count();
-        if for_libreswan > signs.len() / 2 { Self::Libreswan } else { Self::StrongSwan }
+        match for_libreswan.saturating_mul(2).cmp(&signs.len()) {
+            Ordering::Greater => Some(Self::Libreswan),
+            Ordering::Less => Some(Self::StrongSwan),
+            Ordering::Equal => None,
+        }
     }
 }
 
@@ -83,6 +88,7 @@ fn is_libreswan_value(key: &str, name: &str, value: &str) -> Option<bool> {
         {
             Some(true)
         }
+        "dpdaction" if value == "restart_by_peer" => Some(true),
         "auto" if matches!(value, "up" | "ondemand" | "keep") => Some(true),
         "subnet" if value.starts_with("vhost:") || value.starts_with("vnet:") => Some(true),
         "subnet" if value.contains(['[', '%']) => Some(false),
@@ -115,6 +121,8 @@ pub(super) struct Gateway<'a> {
     certain: BTreeSet<&'a str>,
     /// Hosts that are an end of every connection, if there are several connections.
     everywhere: BTreeSet<&'a str>,
+    /// Hosts that earlier guesses took as the gateway. Later guesses agree, or the gateway would be its own peer.
+    guessed: BTreeSet<String>,
 }
 
 impl<'a> Gateway<'a> {
@@ -135,13 +143,19 @@ impl<'a> Gateway<'a> {
             }
         }
         counts.retain(|_, count| *count > 1 && *count == connections.len());
-        Self { dialect, given, certain, everywhere: counts.into_keys().collect() }
+        Self {
+            dialect,
+            given,
+            certain,
+            everywhere: counts.into_keys().collect(),
+            guessed: BTreeSet::new(),
+        }
     }
 
     /// Returns the sides of a connection and, if they are a guess, a sentence that says so. `has_key` returns whether
     /// the private key of a certificate is in the files.
     pub(super) fn sides(
-        &self,
+        &mut self,
         settings: &Settings,
         has_key: &mut dyn FnMut(&str) -> bool,
     ) -> (Sides, Option<String>) {
@@ -159,6 +173,7 @@ impl<'a> Gateway<'a> {
         }
         let (sides, why) = self.guess(settings, has_key);
         let Sides { local, remote } = sides;
+        self.guessed.extend(host(settings, local).map(str::to_owned));
         let end = settings.get(local).map_or("%any", String::as_str);
         let note = format!(
             "{local} = {end} is taken as this gateway, because {why}; if {remote} is, import with --local {remote}"
@@ -194,6 +209,10 @@ impl<'a> Gateway<'a> {
             (
                 only(|side| get(side, "cert").is_some_and(|list| items(list).any(&mut *has_key))),
                 "the private key of its certificate is here",
+            ),
+            (
+                only(|side| host(settings, side).is_some_and(|it| self.guessed.contains(it))),
+                "it was taken as the gateway in an earlier connection",
             ),
             (
                 of_two_hosts(only(|side| is_in(&self.everywhere, side))),

@@ -225,6 +225,15 @@ impl End {
     }
 }
 
+/// The origin of a policy by which the other program kept one IKE SA for each identity.
+#[derive(Debug, Clone)]
+pub(super) enum Uniqueness {
+    /// The default of `uniqueids` in an `ipsec.conf`.
+    Implied,
+    /// An option of the file, with its value.
+    Written(String),
+}
+
 /// A connection of the file.
 #[derive(Debug, Clone)]
 pub(super) struct Source {
@@ -253,6 +262,8 @@ pub(super) struct Source {
     pub(super) is_side_guessed: bool,
     /// The option by which peers without a known revocation status were refused.
     pub(super) strict_revocation: Option<String>,
+    /// The policy by which an identity could have only one device connected.
+    pub(super) uniqueness: Option<Uniqueness>,
 }
 
 impl Source {
@@ -274,6 +285,7 @@ impl Source {
             dialect: None,
             is_side_guessed: false,
             strict_revocation: None,
+            uniqueness: None,
         }
     }
 
@@ -317,6 +329,19 @@ impl Source {
     pub(super) fn keep_is_replace(&mut self, key: &str) {
         self.wider
             .push(format!("{key} = keep: a second IKE SA with the same identity is accepted"));
+    }
+
+    /// Reports that a pool serves several devices of one identity. `global` is the policy of all connections.
+    pub(super) fn report_devices(&mut self, global: Option<&Uniqueness>) {
+        const CHANGE: &str = "an identity could connect one device, and now any number stay connected; \
+                              set devices_per_user in the [[pool]] to limit them";
+        match self.uniqueness.as_ref().or(global).filter(|_| self.pools.is_some()) {
+            Some(Uniqueness::Written(option)) => self.wider.push(format!("{option}: {CHANGE}")),
+            Some(Uniqueness::Implied) => {
+                self.remarks.push(format!("uniqueids is yes by default: {CHANGE}"))
+            }
+            None => {}
+        }
     }
 
     /// Returns the single addresses in a list of hosts. With `is_restriction`, peers had to come from one of the hosts.

@@ -9,7 +9,8 @@ use super::proposals::{self, Protocol};
 use super::ranges::{self, Selector};
 use super::settings::Section;
 use super::source::{
-    DROP_POLICY, End, IKEV1_TOO, Limits, NO_NETWORK, Obstacle, Options, Source, Way, is_on, items,
+    DROP_POLICY, End, IKEV1_TOO, Limits, NO_NETWORK, Obstacle, Options, Source, Uniqueness, Way,
+    is_on, items,
 };
 use holdfast_ike::Start;
 
@@ -202,7 +203,11 @@ fn ike(source: &mut Source, section: &Section) {
     let get = |key: &str| section.get(key);
     source.options.ike_lifetime_s = source.lifetime(&get, &["rekey_time", "reauth_time"]);
     source.options.liveness_s = source.liveness(&get, "dpd_delay");
-    match section.get("unique") {
+    let unique = section.get("unique").map(str::to_ascii_lowercase);
+    if let Some(policy @ ("replace" | "keep")) = unique.as_deref() {
+        source.uniqueness = Some(Uniqueness::Written(format!("unique = {policy}")));
+    }
+    match unique.as_deref() {
         Some("never") => source.options.is_never_unique = true,
         Some("keep") => source.keep_is_replace("unique"),
         _ => {}
