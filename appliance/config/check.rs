@@ -265,6 +265,15 @@ fn usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
         );
         fault(&what, "remove start, or set auth to \"psk\" or \"certificate\"");
     }
+    // An initiator leases only the single addresses among the selectors that it asks for.
+    let has_single_address = || connection.remote_ts.iter().any(|it| it.addresses.span() == 0);
+    if *start != Start::Never && connection.pool.is_some() && !has_single_address() {
+        let what = format!(
+            "has start = \"{}\", but only a peer that initiates gets an address from a pool",
+            start.name()
+        );
+        fault(&what, "remove start, or replace pool with remote_ts");
+    }
     if matches!(remote_auth, RemoteAuth::Certificate(_))
         && !connection.remote_addresses.is_empty()
         && connection.remote_identity.is_none()

@@ -97,14 +97,30 @@ fn pools_that_collide_with_our_hosts_or_with_each_other_are_reported() {
         (pool("p", "10.9.0.0/24", "dns = [\"10.9.0.1\"]"), "fault", "its own DNS server"),
         (pool("p", "192.0.2.128/26", ""), "warning", "of the inside network 192.0.2.0/24"),
         (pool("p", "198.51.100.128/26", ""), "warning", "of the outside network"),
-        (first.clone() + &pool("q", "10.9.0.0/24", ""), "fault", "\"q\" overlaps pool \"p\""),
+        (first.clone() + &pool("q", "10.9.0.0/24", ""), "warning", "\"q\" overlaps pool \"p\""),
         (
             first.clone() + &pool("q", "10.9.0.0/24\", \"10.9.5.0/24", ""),
             "warning",
             "overlaps pool",
         ),
-        (first.clone() + &pool("q", "10.9.0.254-10.9.1.9", ""), "fault", "in 10.9.0.254"),
+        (first.clone() + &pool("q", "10.9.0.254-10.9.1.9", ""), "warning", "in 10.9.0.254"),
         (first.clone() + &pool("q", "10.9.1.0/24", &fixed("10.9.0.7")), "fault", "in 10.9.0.7"),
+        (first.clone() + &pool("q", "10.9.0.0/25", &fixed("10.9.0.7")), "fault", "in 10.9.0.7,"),
+        (
+            pool("q", "10.9.0.0/16", "reserved = [\"10.9.0.9/32\"]") + &first,
+            "fault",
+            "in 10.9.0.9,",
+        ),
+        (pool("p", "10.99.0.0/24", "reserved = [\"10.99.0.2/32\"]"), "fault", "which is member 3"),
+        (
+            pool(
+                "p",
+                "10.98.0.0/24",
+                &format!("reserved = [\"10.98.0.0/27\"]\n{}", fixed("10.98.0.20")),
+            ),
+            "fault",
+            "a RADIUS server",
+        ),
         (first + "[[pool]]\nname = \"p\"\naddresses = [\"10.7.0.0/24\"]", "fault", "two [[pool]]"),
     ] {
         let found = findings(&more);
@@ -118,6 +134,8 @@ fn selectors_that_collide_with_our_hosts_or_networks_are_reported() {
     for (network, kind, words) in [
         ("192.0.2.0/24", "fault", "remote_ts 192.0.2.0/24 contains 192.0.2.11"),
         ("10.8.0.1/32", "fault", "which is a service address"),
+        ("198.51.100.1/32", "warning", "which is the outside gateway"),
+        ("10.98.0.20/32", "warning", "which is a RADIUS server"),
         ("10.0.0.0/8", "warning", "which is a service address"),
         ("10.99.0.0/24", "warning", "which is member 2"),
         ("192.0.2.128/26", "warning", "overlaps the inside network"),
@@ -131,6 +149,8 @@ fn selectors_that_collide_with_our_hosts_or_networks_are_reported() {
 fn usual_pools_and_selectors_raise_no_alarm() {
     for more in [
         site("a", "0.0.0.0/0"),
+        pool("p", "10.98.0.0/24", "dns = [\"10.98.0.1\"]\nreserved = [\"10.98.0.0/27\"]"),
+        pool("p", "10.9.0.7/32", "") + "remote_addresses = [\"203.0.113.9\"]\nstart = \"now\"",
         site("a", "198.51.100.77/32"),
         connection("a", "local_ts = [\"0.0.0.0/0\"]\nremote_ts = [\"0.0.0.0/1\", \"128.0.0.0/1\"]"),
         connection("a", "mode = \"transport\"\nremote_ts = [\"198.51.100.0/24\"]"),
@@ -149,6 +169,7 @@ fn connections_that_cannot_work_are_reported() {
     let unnamed = with(&format!("{initiated}auth = \"certificate\"")).replace("remote_id", "#");
     for (more, kind, words) in [
         (with(&format!("{initiated}auth = \"eap\"")), "fault", "only the peer can initiate"),
+        (pool("p", "10.9.0.0/24", "") + initiated, "fault", "gets an address from a pool"),
         (certificates() + &unnamed, "warning", "has remote_addresses but no remote_id"),
         (with("esp_proposals = []"), "fault", "an empty list of proposals"),
         (with("local_ts = [\"10.6.0.0/24\"]"), "warning", "no address to which packets are"),
@@ -196,6 +217,33 @@ fn identities_in_the_notation_of_other_products_are_understood_or_are_faults() {
     for id in ["*.example.org", "%any", "O=Example, CN=*"] {
         let more = format!("{}[ike]\nlocal_id = {id:?}", site("a", "10.7.0.0/24"));
         assert_found(&faults(more), "fault", "is a wildcard");
+    }
+}
+
+#[test]
+fn a_remote_id_that_admits_every_peer_gets_a_warning() {
+    for id in ["%any", "*"] {
+        let more = site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}"));
+        assert_found(&findings(&more), "warning", "in earlier releases it admitted nobody");
+    }
+}
+
+#[test]
+fn a_login_for_a_user_who_does_not_exist_gets_a_warning() {
+    let server = "[[radius]]\nname = \"directory\"\naddress = \"10.98.0.20\"\nsecret = \"hush\"\n";
+    for (id, radius, is_reported) in [
+        ("bob", "", true),
+        ("ANN", "", false),
+        ("*@example.org", "", false),
+        ("bob", server, false),
+    ] {
+        let login =
+            connection(id, "auth = \"eap\"\nlocal_auth = \"psk\"\nremote_ts = [\"10.7.0.0/24\"]");
+        let user = "[[user]]\nname = \"ann\"\npassword = \"hush\"\n";
+        let text = MEMBER.replace(server, radius) + user + &login;
+        let found = described(&Config::parse(&text, Path::new("/")).unwrap().warnings);
+        let fits = |it: &String| it.starts_with("warning") && it.contains("is not a user");
+        assert_eq!(found.iter().any(fits), is_reported, "{id}: {found:?}");
     }
 }
 

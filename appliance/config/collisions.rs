@@ -1,6 +1,6 @@
 //! Finds pools and traffic selectors that collide with our own hosts and networks, or with each other.
 
-use super::overlaps::overlapping;
+use super::overlaps::{Index, overlapping};
 use super::read::Problems;
 use super::sections::Places;
 use super::{Config, Prefix, Traffic};
@@ -11,6 +11,10 @@ use std::net::IpAddr;
 
 /// Prefixes up to this length mean "any peer": `0.0.0.0/0`, its two halves, and `2000::/3`.
 const CATCH_ALL_LENGTH_MAX: u8 = 3;
+
+/// The descriptions of hosts that are not ours, and that may therefore be peers themselves.
+const OUTSIDE_GATEWAY: &str = "the outside gateway";
+const RADIUS_SERVER: &str = "a RADIUS server";
 
 /// The hosts and networks that the configuration names, each with its description.
 struct Own {
@@ -57,10 +61,10 @@ impl Own {
         }
         let mut outside = vec![range_of(addresses.outside_prefix)];
         outside.extend(traffic.outside.network.map(range_of));
-        add(traffic.outside.gateway.map(IpAddr::from), "the outside gateway");
+        add(traffic.outside.gateway.map(IpAddr::from), OUTSIDE_GATEWAY);
         for (prefix, gateway) in addresses.outside_networks() {
             outside.push(range_of_network(prefix));
-            add(gateway, "the outside gateway");
+            add(gateway, OUTSIDE_GATEWAY);
         }
         for port in [&traffic.outside, &traffic.inside] {
             add(port.address.map(IpAddr::from), "this member's own address");
@@ -72,7 +76,7 @@ impl Own {
             add(member.second_address.map(|it| it.ip()), &what);
         }
         add(traffic.notice_address.map(|it| it.ip()), "the address in targets.listen");
-        traffic.radius.iter().for_each(|it| add(Some(it.access.ip()), "a RADIUS server"));
+        traffic.radius.iter().for_each(|it| add(Some(it.access.ip()), RADIUS_SERVER));
         let mut inside = vec![range_of(addresses.inside_prefix)];
         inside.extend(addresses.inside_prefix_v6.map(range_of_network));
         Self { hosts, inside, outside }
@@ -92,9 +96,19 @@ impl Own {
 
     fn check_pool(&self, pool: &AddressPool, offset: usize, problems: &Problems<'_>) {
         let name = &pool.name;
-        let dns = pool.dns.iter().find(|dns| pool.ranges.iter().any(|it| it.contains(**dns)));
+        let is_unreserved = |address: IpAddr| !pool.reserved.iter().any(|it| it.contains(address));
+        let mut dns = pool.dns.iter().filter(|dns| is_unreserved(**dns));
+        let dns = dns.find(|dns| pool.ranges.iter().any(|it| it.contains(**dns)));
+        let exposed: BTreeMap<IpAddr, &String> =
+            self.hosts.iter().filter(|it| is_unreserved(*it.0)).map(|it| (*it.0, it.1)).collect();
+        let leased = pool.ranges.iter().find_map(|range| {
+            let (host, whose) = exposed.range(range.first()..).next()?;
+            range.contains(*host).then_some((host, *whose))
+        });
+        // A fixed address is given out even if it is reserved.
+        let fixed = || pool.fixed.iter().find_map(|(_, it)| self.hosts.get_key_value(it));
         let remedy = "a peer could get that address: take it out of the pool";
-        if let Some((host, whose)) = addresses_of(pool).find_map(|range| self.host_in(&range)) {
+        if let Some((host, whose)) = leased.or_else(fixed) {
             let what = format!("pool {name:?} contains {host}, which is {whose}");
             problems.fault(offset, what, remedy);
         } else if let Some(dns) = dns.filter(|dns| pool.fixed.iter().all(|(_, it)| it != *dns)) {
@@ -121,16 +135,24 @@ impl Own {
         let mut ranges = ranges.filter(|range| !is_expected(range));
         let with_hosts = ranges.clone().filter_map(|range| Some((range, self.host_in(&range)?)));
         // A wide range only permits such addresses. A narrow one says that the peer has them.
-        let is_certain = |range: &AddressRange| {
-            range.span() == 0 || self.inside.iter().any(|network| network.covers(range))
+        let is_certain = |range: &AddressRange, whose: &str| match range.span() {
+            0 => ![OUTSIDE_GATEWAY, RADIUS_SERVER].contains(&whose),
+            _ => self.inside.iter().any(|network| network.covers(range)),
         };
-        if let Some((range, (host, whose))) = with_hosts.min_by_key(|(range, _)| !is_certain(range))
+        if let Some((range, (host, whose))) =
+            with_hosts.min_by_key(|(range, (_, whose))| !is_certain(range, whose))
         {
             let what =
                 format!("connection {name:?}: remote_ts {range} contains {host}, which is {whose}");
-            if is_certain(&range) {
+            if is_certain(&range, whose) {
                 let remedy = "replies cannot reach a peer that has our own addresses: renumber one side, or correct remote_ts";
                 problems.fault(offset, what, remedy);
+            } else if range.span() == 0 {
+                problems.warn(
+                    offset,
+                    what,
+                    "this is right only if that host is the peer or is behind it",
+                );
             } else {
                 let remedy =
                     "a peer could claim that address: narrow remote_ts to the peer's networks";
@@ -154,18 +176,31 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
     let ranges = pools.iter().enumerate();
     let ranges =
         ranges.flat_map(|(index, (pool, _))| addresses_of(pool).map(move |it| (it, index)));
-    for (index, (range, (other_range, other))) in overlapping(ranges.collect()) {
-        let Some(((pool, offset), (other, _))) = pools.get(index).zip(pools.get(other)) else {
-            continue;
+    let ranges: Vec<_> = ranges.collect();
+    let overlaps = overlapping(ranges.clone());
+    if overlaps.is_empty() {
+        return;
+    }
+    let all = Index::new(ranges);
+    for (index, (pool, offset)) in pools.iter().enumerate() {
+        let describe = |shared: AddressRange, other: usize| {
+            let other = pools.get(other).map_or("", |(other, _)| other.name.as_str());
+            format!("pool {:?} overlaps pool {other:?} in {shared}", pool.name)
         };
-        let shared = range.intersect(&other_range).unwrap_or(range);
-        let what = format!("pool {:?} overlaps pool {:?} in {shared}", pool.name, other.name);
-        let remedy = "give each pool its own addresses, or let the connections name the same pool";
-        // Pools that combine the same range with different others are deliberate, and no address is leased twice.
-        if range == other_range && pool.ranges != other.ranges {
-            problems.warn(*offset, what, "the peers of both pools share these addresses");
-        } else {
+        let fixed = pool.fixed.iter().map(|(_, address)| AddressRange::only(*address));
+        // A reserved range may reach beyond its pool, where it has no effect.
+        let reserved = pool.reserved.iter().filter(|it| all.shared((**it, index)).is_some());
+        let reserved =
+            reserved.flat_map(|part| pool.ranges.iter().filter_map(move |it| it.intersect(part)));
+        if let Some((shared, other)) = fixed.chain(reserved).find_map(|it| all.shared((it, index)))
+        {
+            let what = format!("{}, which it has as fixed or reserved", describe(shared, other));
+            let remedy = "take these addresses out of the other pool, or let the connections name the same pool";
             problems.fault(*offset, what, remedy);
+        } else if let Some((range, (other_range, other))) = overlaps.get(&index) {
+            // All pools have one table of leases, so no address is leased twice.
+            let what = describe(range.intersect(other_range).unwrap_or(*range), *other);
+            problems.warn(*offset, what, "the peers of both pools share these addresses");
         }
     }
 }

@@ -3,6 +3,7 @@
 use holdfast_ipsec::AddressRange;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// A range, and the index of the connection or pool that has it.
 pub(super) type Owned = (AddressRange, usize);
@@ -20,6 +21,42 @@ pub(super) fn overlapping(ranges: Vec<Owned>) -> Meetings {
     sweep(ranges, |_, _| false, |earlier, range| earlier.intersect(range).is_some())
 }
 
+/// Ranges in the order of their first addresses, each with the ranges up to it that reach furthest.
+pub(super) struct Index(Vec<(IpAddr, Vec<Owned>)>);
+
+impl Index {
+    pub(super) fn new(mut ranges: Vec<Owned>) -> Self {
+        ranges.sort_by_key(|(range, _)| range.first());
+        let mut furthest = Vec::new();
+        let entry = |entry: Owned| {
+            keep_furthest(&mut furthest, entry);
+            (entry.0.first(), furthest.clone())
+        };
+        Self(ranges.into_iter().map(entry).collect())
+    }
+
+    /// Returns addresses of a range that another owner has too, and that owner.
+    pub(super) fn shared(&self, (range, owner): Owned) -> Option<Owned> {
+        let before =
+            self.0.partition_point(|(first, _)| *first < range.first() || range.contains(*first));
+        let (_, furthest) = self.0.get(before.checked_sub(1)?)?;
+        let (other_range, other) = furthest.iter().find(|(_, other)| *other != owner)?;
+        Some((range.intersect(other_range)?, *other))
+    }
+}
+
+fn end(range: &AddressRange) -> (bool, u128) {
+    (range.first().is_ipv6(), range.ends().1)
+}
+
+/// Adds a range, and keeps the two ranges with different owners that reach furthest.
+fn keep_furthest(furthest: &mut Vec<Owned>, entry: Owned) {
+    furthest.push(entry);
+    furthest.sort_by_key(|(range, _)| Reverse(end(range)));
+    furthest.dedup_by_key(|(_, owner)| *owner);
+    furthest.truncate(2);
+}
+
 /// Visits the ranges in the order of their first addresses, and compares each with the earlier range of another owner
 /// that reaches furthest. Ranges that `are_peers` are not compared with each other.
 fn sweep(
@@ -27,7 +64,6 @@ fn sweep(
     are_peers: fn(&Owned, &Owned) -> bool,
     meets: fn(&AddressRange, &AddressRange) -> bool,
 ) -> Meetings {
-    let end = |range: &AddressRange| (range.first().is_ipv6(), range.ends().1);
     ranges.sort_by_cached_key(|(range, owner)| (range.first(), Reverse(end(range)), *owner));
     let mut meetings = Meetings::new();
     // The two ranges with different owners that reach furthest, of which at least one is not the current owner's.
@@ -40,10 +76,7 @@ fn sweep(
             }
         }
         for entry in group {
-            furthest.push(*entry);
-            furthest.sort_by_key(|(range, _)| Reverse(end(range)));
-            furthest.dedup_by_key(|(_, owner)| *owner);
-            furthest.truncate(2);
+            keep_furthest(&mut furthest, *entry);
         }
     }
     meetings
@@ -68,6 +101,11 @@ mod tests {
             let mut inner: Vec<usize> = inner.map(|(a, _)| a.1).collect();
             inner.dedup();
             assert_eq!(Vec::from_iter(nested(ranges.clone()).into_keys()), inner, "{ranges:?}");
+            let index = Index::new(ranges.clone());
+            for own in &ranges {
+                let meets = pairs.clone().any(|(a, b)| a == own && a.0.intersect(&b.0).is_some());
+                assert_eq!(index.shared(*own).is_some(), meets, "{ranges:?}");
+            }
             let overlap = pairs.any(|(a, b)| a.0.intersect(&b.0).is_some());
             assert_eq!(!overlapping(ranges.clone()).is_empty(), overlap, "{ranges:?}");
         }

@@ -3,10 +3,11 @@
 use super::Traffic;
 use super::overlaps::nested;
 use super::read::Problems;
+use holdfast_eap::normal_name;
 use holdfast_ike::{
     Connection, Identity, LocalAuth, Reassignment, RemoteAuth, changed_by_level, hidden_connections,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// strongSwan's type prefixes. A name that still has one after parsing was not understood.
@@ -28,6 +29,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
     reachability(config, places, problems);
     shared_keys(&config.connections, places, problems);
     nested_networks(&config.connections, places, problems);
+    let users: BTreeSet<String> = config.users.keys().map(|name| normal_name(name)).collect();
     for (connection, offset) in config.connections.iter().zip(places) {
         let warn = |what: String, remedy: &str| problems.warn(*offset, what, remedy);
         let name = &connection.name;
@@ -45,6 +47,16 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         if is_for_users && config.users.is_empty() && config.radius.is_empty() {
             let what = format!("connection {name:?}: nobody can log in, for there are no users");
             warn(what, "add a [[user]]: `holdfast user add`");
+        } else if is_for_users
+            && config.radius.is_empty()
+            && let Some(id) = &connection.remote_identity
+            && !matches!(id, Identity::Pattern(_))
+            && !users.contains(&normal_name(&id.to_string()))
+        {
+            let what = format!(
+                "connection {name:?}: nobody can log in, because remote_id {id} is not a user"
+            );
+            warn(what, "add that user with `holdfast user add`, or correct remote_id");
         }
         if is_for_users && connection.local_auth == LocalAuth::Psk {
             let what =

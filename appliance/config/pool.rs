@@ -18,12 +18,14 @@ const TOLD_MAX: usize = 16;
 const DEVICES_MAX: u64 = 256;
 /// The number of entries in `reserved`, each of which every login looks at.
 const RESERVED_MAX: usize = 64;
+/// The number of entries in `addresses`, each of which is compared with every fixed address.
+const RANGES_MAX: usize = 4_096;
 const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-10.9.0.99";
 
 /// Reads one pool.
 pub(super) fn pool(s: Section<'_, '_>) -> Option<Arc<AddressPool>> {
     let name = s.required("name", text);
-    let ranges = s.required("addresses", |value| match list(leased)(value)? {
+    let ranges = s.required("addresses", |value| match few(RANGES_MAX, leased)(value)? {
         none if none.is_empty() => Err("is an empty list: there is nothing to give".to_owned()),
         ranges => Ok(ranges),
     });
@@ -87,11 +89,9 @@ fn few<'i, T>(
     most: usize,
     item: impl Fn(&DeValue<'i>) -> Result<T, String>,
 ) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {
-    move |value| match list(&item)(value)? {
-        items if items.len() > most => {
-            Err(format!("{} entries; at most {most} are allowed", items.len()))
-        }
-        items => Ok(items),
+    move |value| match value.as_array().map_or(0, |items| items.len()) {
+        count if count > most => Err(format!("{count} entries; at most {most} are allowed")),
+        _ => list(&item)(value),
     }
 }
 
@@ -167,6 +167,13 @@ mod tests {
         let pool = config.carrying().connections[0].pool.as_ref().unwrap();
         assert_eq!(pool.reserved[0].ends(), (0x0a09_0010, 0x0a09_001f));
         assert_eq!(pool.devices_per_user, 3);
+    }
+
+    #[test]
+    fn too_many_ranges_are_refused_before_they_are_read() {
+        let pool = |count| format!("name = \"p\"\naddresses = [{}]", "0,".repeat(count));
+        assert!(problems(&pool(4_097), "pool = \"p\"").contains("4097 entries; at most 4096"));
+        assert!(problems(&pool(4_096), "pool = \"p\"").contains("must be a text"));
     }
 
     #[test]

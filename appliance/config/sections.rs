@@ -592,6 +592,10 @@ fn connection(
     let name = s.required("name", text);
     let remote_identity =
         s.optional("remote_id", |value| Ok(Identity::parse_remote(&text(value)?)));
+    if let Some(At { value: None, offset }) = remote_identity {
+        let what = "this remote_id admits every peer that authenticates; in earlier releases it admitted nobody";
+        s.problems().warn(offset, what, "leave remote_id out if that is meant, or name the peer");
+    }
     let auth = certificates.of_connection(&s, has_radius);
     let is_keyed = !matches!(
         &auth,

@@ -83,7 +83,10 @@ fn subject(text: &str) -> Who {
 
 /// Returns whether `remote_id` understands a pattern: `*` before a suffix, or as a value in a subject.
 pub(super) fn is_supported(pattern: &str) -> bool {
-    pattern.strip_prefix('*').is_some_and(|suffix| !suffix.contains('*'))
+    // A bare `*` stands for one type of identity there, and would admit every type here.
+    pattern
+        .strip_prefix('*')
+        .is_some_and(|suffix| !suffix.trim().is_empty() && !suffix.contains('*'))
         || matches!(pattern.parse(), Ok(Identity::Distinguished(_)))
 }
 
@@ -192,7 +195,8 @@ pub(super) fn written(identity: &Identity) -> Option<String> {
         Identity::Other(..) | Identity::Pattern(_) => return None,
     };
     let is_plain = !text.is_empty() && !text.chars().any(char::is_control);
-    (is_plain && text.parse() == Ok(identity.clone())).then_some(text)
+    let is_one_peer = Identity::parse_remote(&text).is_some();
+    (is_plain && is_one_peer && text.parse() == Ok(identity.clone())).then_some(text)
 }
 
 #[cfg(test)]

@@ -385,6 +385,18 @@ impl Conn<'_> {
                 source.stop(Obstacle::VirtualAddresses, format!("{side}{name} = {value}"));
             }
         }
+        if let Some(value) = self.of(local, "sourceip").filter(|value| !is_off(value)) {
+            if self.is_libreswan() {
+                source.remark(format!(
+                    "{local}sourceip = {value}: ignored, because it only sets the source of the host's own packets"
+                ));
+            } else if list.is_some() {
+                source.remark(format!(
+                    "{local}sourceip = {value}: ignored, because strongSwan reads {remote}sourceip as a pool; \
+                     if the file is libreswan's, import with --dialect libreswan"
+                ));
+            }
+        }
         let Some(list) = list else { return };
         let lists = [
             self.of(remote, "dns"),

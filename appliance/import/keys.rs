@@ -15,6 +15,17 @@ pub(super) struct Key {
     pub(super) psk: SecretBytes,
 }
 
+/// The key that the other program uses for a peer.
+#[derive(Clone, Copy)]
+pub(super) struct Chosen<'a> {
+    pub(super) psk: &'a SecretBytes,
+    /// Whether a different key fits the peer equally well.
+    pub(super) has_rival: bool,
+}
+
+/// The number of keys that are compared of those that do not name the peer, in each group of such keys.
+const UNNAMED_COMPARED: usize = 8;
+
 /// What is said of a key that is none.
 pub(super) const BROKEN: &str =
     "its secret is missing, or not the hexadecimal (0x) or base64 (0s) that it says it is";
@@ -51,17 +62,26 @@ fn fit(owners: &[Who], identity: Option<&Identity>) -> u8 {
     owners.iter().map(one).max().unwrap_or(1)
 }
 
+/// Returns the first few places of keys, or the last few.
+fn preferred(places: &[usize], prefers_first: bool) -> &[usize] {
+    let (first, last) =
+        (places.chunks(UNNAMED_COMPARED).next(), places.rchunks(UNNAMED_COMPARED).next());
+    let part = if prefers_first { first } else { last };
+    part.unwrap_or_default()
+}
+
 /// The keys of a configuration, indexed by their owners.
 pub(super) struct Keys<'a> {
     keys: &'a [Key],
     /// Whether a key with several owners must fit both ends, as in libreswan. For strongSwan one end is enough.
+    /// Of keys that fit equally well, libreswan takes the first and strongSwan the last.
     is_strict: bool,
     /// The identities that keys name, in the order of the files.
     named: Vec<&'a Identity>,
     of_owner: HashMap<&'a Identity, Vec<usize>>,
-    /// For each identity, the first key that it shares with every peer.
-    shared_by: HashMap<&'a Identity, usize>,
-    /// The first key that is for every peer, and all keys with patterns.
+    /// For each identity, the keys that it shares with every peer.
+    shared_by: HashMap<&'a Identity, Vec<usize>>,
+    /// The preferred keys that are for every peer, and all keys with patterns.
     general: Vec<usize>,
 }
 
@@ -74,8 +94,10 @@ impl<'a> Keys<'a> {
         if general.len() > PATTERNS_MAX {
             return None;
         }
-        general.extend(keys.iter().position(|key| fit(&key.owners, None) > 0));
-        let (mut named, mut of_owner, mut shared_by) = (Vec::new(), HashMap::new(), HashMap::new());
+        let for_all = (0..).zip(keys).filter(|(_, key)| fit(&key.owners, None) > 0);
+        general.extend(preferred(&Vec::from_iter(for_all.map(|(at, _)| at)), is_strict));
+        let (mut named, mut of_owner) = (Vec::new(), HashMap::new());
+        let mut shared_by: HashMap<_, Vec<usize>> = HashMap::new();
         for (place, key) in keys.iter().enumerate() {
             let is_shared = fit(&key.owners, None) > 0 || (is_strict && key.owners.len() == 1);
             for owner in key.owners.iter().filter_map(Who::exactly) {
@@ -83,7 +105,7 @@ impl<'a> Keys<'a> {
                 named.extend(places.is_empty().then_some(owner));
                 places.push(place);
                 if is_shared {
-                    shared_by.entry(owner).or_insert(place);
+                    shared_by.entry(owner).or_default().push(place);
                 }
             }
         }
@@ -91,21 +113,26 @@ impl<'a> Keys<'a> {
     }
 
     /// Returns the key that the other programs use between `own` and a peer. `None` is a peer that no key names.
-    fn between(&self, own: Option<&Identity>, peer: Option<&Identity>) -> Option<&'a Key> {
-        let of = |who: Option<&Identity>| {
-            who.and_then(|who| self.of_owner.get(who)).into_iter().flatten()
-        };
-        let shared = own.and_then(|own| self.shared_by.get(own));
-        let candidates = of(peer).chain(of(own).take(1)).chain(shared).chain(&self.general);
+    fn between(&self, own: Option<&Identity>, peer: Option<&Identity>) -> Option<Chosen<'a>> {
+        let of_peer = peer.and_then(|peer| self.of_owner.get(peer));
+        let of_own = [&self.of_owner, &self.shared_by].into_iter().filter_map(|it| it.get(own?));
+        let of_own = of_own.flat_map(|places| preferred(places, self.is_strict));
+        let candidates = of_peer.into_iter().flatten().chain(of_own).chain(&self.general);
         let graded = candidates.filter_map(|place| {
             let key = self.keys.get(*place)?;
             let grade = (fit(&key.owners, peer), fit(&key.owners, own));
             let is_for_others = grade.0 == 0 || (grade.1 == 0 && own.is_some());
             let is_refused =
                 grade == (0, 0) || (self.is_strict && key.owners.len() > 1 && is_for_others);
-            (!is_refused).then_some(((grade, std::cmp::Reverse(*place)), key))
+            let order = if self.is_strict { usize::MAX.saturating_sub(*place) } else { *place };
+            (!is_refused).then_some((grade, order, &key.psk))
         });
-        graded.max_by_key(|(rank, _)| *rank).map(|(_, key)| key)
+        let graded: Vec<_> = graded.collect();
+        let (best, _, psk) = *graded.iter().max_by_key(|(grade, order, _)| (*grade, *order))?;
+        let has_rival = graded
+            .iter()
+            .any(|(grade, _, other)| *grade == best && other.as_bytes() != psk.as_bytes());
+        Some(Chosen { psk, has_rival })
     }
 
     /// Returns every peer that can use a connection, with its key: those that keys name, then all others.
@@ -114,7 +141,7 @@ impl<'a> Keys<'a> {
         own: &Who,
         remote: &Who,
         addresses: &[IpAddr],
-    ) -> Vec<(Option<Identity>, &'a Key)> {
+    ) -> Vec<(Option<Identity>, Chosen<'a>)> {
         let own = own.exactly();
         let with_key = |peer: &Identity| Some((Some(peer.clone()), self.between(own, Some(peer))?));
         if let Some(peer) = remote.exactly() {
@@ -164,7 +191,7 @@ mod tests {
     fn found(keys: &[Key], own: &str, remote: &str, addresses: &[IpAddr]) -> Vec<String> {
         let peers =
             Keys::new(keys, false).unwrap().peers(&Who::of(own), &Who::of(remote), addresses);
-        let shown = |(peer, key): &(Option<Identity>, &Key)| {
+        let shown = |(peer, key): &(Option<Identity>, Chosen<'_>)| {
             let peer = peer.as_ref().map_or("all".to_owned(), ToString::to_string);
             format!("{peer}={}", String::from_utf8_lossy(key.psk.as_bytes()))
         };
@@ -181,7 +208,9 @@ mod tests {
             key(&["10.0.0.1"], "address"),
         ];
         assert_eq!(found(&keys, "moon", "sun", &[]), ["sun=both"]);
-        assert_eq!(found(&keys, "star", "sun", &[]), ["sun=peer"]);
+        // Two keys name only this peer and not this gateway, and strongSwan prefers the later one.
+        assert_eq!(found(&keys, "star", "sun", &[]), ["sun=both"]);
+        assert_eq!(found(&keys[..2], "moon", "sun", &[]), ["sun=peer"]);
         assert_eq!(found(&keys, "moon", "mars", &[]), ["mars=all"]);
         assert_eq!(found(&keys[..1], "moon", "mars", &[]), ["mars=own"]);
         assert!(found(&keys[4..], "moon", "mars", &[]).is_empty());

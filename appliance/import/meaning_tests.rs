@@ -140,6 +140,52 @@ fn a_tie_between_the_dialects_is_reported_as_a_guess() {
 }
 
 #[test]
+fn source_addresses_at_both_ends_of_a_site_are_a_sign_of_libreswan() {
+    let lines = format!(
+        "{SITE}; left=192.0.2.1; right=203.0.113.1; leftsourceip=10.1.0.1; rightsourceip=10.2.0.1"
+    );
+    let remark = "# leftsourceip = 10.1.0.1: ignored";
+    expect(
+        &ipsec(&lines),
+        &["# The file is read as libreswan", "remote_ts = [\"10.2.0.0/16\"]", "!pool", remark],
+    );
+    let choices = Choices { dialect: Some(Dialect::StrongSwan), ..Choices::default() };
+    expect(&try_import(&[("ipsec.conf", &conf(&lines))], &choices).unwrap(), &["pool = ", remark]);
+}
+
+#[test]
+fn of_two_keys_for_one_peer_the_preferred_one_is_taken_and_the_other_is_reported() {
+    let text = conf(&format!("{SITE}; left=%defaultroute; leftid=@gw; rightid=@sun"));
+    for owners in ["@gw @sun", "@sun", "@gw", ""] {
+        for (dialect, second, expected) in [
+            (Dialect::StrongSwan, "new", ["psk = \"new\"", "# psk: several keys"]),
+            (Dialect::Libreswan, "new", ["psk = \"old\"", "# psk: several keys"]),
+            (Dialect::StrongSwan, "old", ["psk = \"old\"", "!# psk: several keys"]),
+        ] {
+            let secrets = format!("{owners} : PSK old\n{owners} : PSK {second}\n");
+            let files = [("ipsec.conf", text.as_str()), ("ipsec.secrets", &secrets)];
+            let choices = Choices { dialect: Some(dialect), ..Choices::default() };
+            expect(&try_import(&files, &choices).unwrap(), &expected);
+        }
+    }
+}
+
+#[test]
+fn a_remote_id_that_admits_every_peer_is_never_written() {
+    for id in ["%any", "*", "@*", "fqdn:*", "email:*", "@%any", "fqdn:%any"] {
+        expect(&ipsec(&format!("{PEOPLE}; rightid={id}")), &["!remote_id"]);
+    }
+}
+
+#[test]
+fn a_connection_with_a_pool_waits_for_its_peer() {
+    expect(
+        &ipsec(&format!("{PEOPLE}; left=%defaultroute; right=203.0.113.9; auto=start")),
+        &["pool = ", "!start", "# the peer has to initiate, because it gets its address"],
+    );
+}
+
+#[test]
 fn one_device_for_each_identity_is_reported_where_there_is_a_pool() {
     let implied = "# uniqueids is yes by default: an identity could";
     expect(&ipsec(PEOPLE), &[implied, "!WIDER "]);

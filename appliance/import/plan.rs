@@ -5,7 +5,7 @@
 //! become one section, and all others stay separate.
 
 use super::identity::{self, Who};
-use super::keys::Keys;
+use super::keys::{Chosen, Keys};
 use super::proposals::unique;
 use super::ranges::{self, Addresses};
 use super::source::{End, Obstacle, Options, Reason, Source, Way};
@@ -165,6 +165,8 @@ impl Section {
     }
 }
 
+const RIVAL_KEY: &str = "psk: several keys fit this peer equally well, and only the preferred one is imported; \
+                         if the peer uses another, add it as former_psk";
 const OWN_ADDRESS: &str = "local_ts: add the gateway's own address if peers still need to reach it";
 
 /// Returns whether the union of all local subnets and the union of all remote subnets form a pair that no tunnel had.
@@ -210,8 +212,13 @@ pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Se
             }
             source.wait_for_peer();
         }
-        for (remote, psk) in peers {
-            let mut section = section(source, index, remote.as_ref(), psk);
+        if source.pools.is_some() && source.options.start != Start::Never {
+            source.remark("the peer has to initiate, because it gets its address from a pool");
+            source.options.start = Start::Never;
+        }
+        for (remote, key) in peers {
+            let mut section = section(source, index, remote.as_ref(), key.map(|it| it.psk.clone()));
+            section.remarks.extend(key.filter(|it| it.has_rival).map(|_| RIVAL_KEY.to_owned()));
             let left = bytes_left.checked_sub(section.text_bytes());
             bytes_left = left
                 .ok_or_else(|| format!("{} MiB of subnets and comments", TEXT_BYTES_MAX >> 20))?;
@@ -294,11 +301,11 @@ fn finish(sections: &mut [Section]) {
     }
 }
 
-type Peer = (Option<Identity>, Option<SecretBytes>);
+type Peer<'a> = (Option<Identity>, Option<Chosen<'a>>);
 
 /// Returns the peers of a connection, without the `known` ones, which have their own. A connection that cannot work
 /// gets one section.
-fn peers(source: &mut Source, keys: &Keys<'_>, known: &HashSet<Identity>) -> Vec<Peer> {
+fn peers<'a>(source: &mut Source, keys: &Keys<'a>, known: &HashSet<Identity>) -> Vec<Peer<'a>> {
     for (side, who) in [("local", source.local.who.clone()), ("remote", source.remote.who.clone())]
     {
         if let Who::Unusable(why) = who {
@@ -321,7 +328,7 @@ fn peers(source: &mut Source, keys: &Keys<'_>, known: &HashSet<Identity>) -> Vec
             format!("no key for {whom} in these files: add psk, and uncomment the section"),
         );
     }
-    let mut peers = peers.into_iter().map(|(remote, key)| (remote, Some(key.psk.clone())));
+    let mut peers = peers.into_iter().map(|(remote, key)| (remote, Some(key)));
     if source.reasons.is_empty() {
         return peers.collect();
     }

@@ -47,7 +47,7 @@ impl Dialect {
 
     /// Returns the program for which more options and values of the file speak, or `None` in a tie.
     pub(super) fn of(sections: &Sections) -> Option<Self> {
-        let signs: BTreeSet<(&str, bool)> = sections
+        let mut signs: BTreeSet<(&str, bool)> = sections
             .lines()
             .filter_map(|(kind, key, value)| {
                 let (place, name) = match kind {
@@ -61,6 +61,10 @@ impl Dialect {
                 }
             })
             .collect();
+        let connections = sections.resolved(Kind::Conn, Self::Libreswan).unwrap_or_default();
+        if connections.iter().any(|it| has_source_addresses(&it.settings)) {
+            signs.extend([("leftsourceip", true), ("rightsourceip", true)]);
+        }
         let for_libreswan = signs.iter().filter(|(_, is_libreswan)| *is_libreswan).count();
         match for_libreswan.saturating_mul(2).cmp(&signs.len()) {
             Ordering::Greater => Some(Self::Libreswan),
@@ -68,6 +72,14 @@ impl Dialect {
             Ordering::Equal => None,
         }
     }
+}
+
+/// Returns whether both ends have a subnet and one address to send from. To strongSwan that address would be a pool.
+fn has_source_addresses(settings: &Settings) -> bool {
+    ["left", "right"].into_iter().all(|side| {
+        let get = |name: &str| settings.get(&format!("{side}{name}"));
+        get("subnet").is_some() && get("sourceip").is_some_and(|it| it.parse::<IpAddr>().is_ok())
+    })
 }
 
 /// Returns `None` for a value that both programs accept.
