@@ -220,6 +220,10 @@ impl Conn<'_> {
     fn end(&self, source: &mut Source, side: &str) -> End {
         let is_local = side == self.sides.local;
         let mut end = End::new(self.authentication(source, side));
+        if self.is_libreswan() && self.of(side, "").is_none() {
+            let why = format!("{side} is not set, so libreswan does not load this connection");
+            source.stop(Obstacle::Kind, why);
+        }
         let hosts = self.of(side, "").unwrap_or("%any");
         // To strongSwan, `%` before a host means that peers may come from other addresses too.
         let loose = hosts.strip_prefix('%').filter(|_| !self.is_libreswan());

@@ -140,6 +140,13 @@ fn a_tie_between_the_dialects_is_reported_as_a_guess() {
 }
 
 #[test]
+fn a_libreswan_connection_without_a_peer_does_not_become_open_to_everybody() {
+    let refused = "REFUSED right is not set, so libreswan does not load this connection";
+    expect(&ipsec(&format!("{SITE}; left=%eth0")), &[refused, "![[connection]]"]);
+    expect(&ipsec(&format!("{SITE}; left=%eth0; right=%any")), &["!REFUSED ", "[[connection]]"]);
+}
+
+#[test]
 fn source_addresses_at_both_ends_of_a_site_are_a_sign_of_libreswan() {
     let lines = format!(
         "{SITE}; left=192.0.2.1; right=203.0.113.1; leftsourceip=10.1.0.1; rightsourceip=10.2.0.1"
@@ -155,7 +162,7 @@ fn source_addresses_at_both_ends_of_a_site_are_a_sign_of_libreswan() {
 
 #[test]
 fn of_two_keys_for_one_peer_the_preferred_one_is_taken_and_the_other_is_reported() {
-    let text = conf(&format!("{SITE}; left=%defaultroute; leftid=@gw; rightid=@sun"));
+    let text = conf(&format!("{SITE}; left=%defaultroute; right=%any; leftid=@gw; rightid=@sun"));
     for owners in ["@gw @sun", "@sun", "@gw", ""] {
         for (dialect, second, expected) in [
             (Dialect::StrongSwan, "new", ["psk = \"new\"", "# psk: several keys"]),

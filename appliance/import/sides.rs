@@ -82,12 +82,20 @@ fn has_source_addresses(settings: &Settings) -> bool {
     })
 }
 
+fn is_interface(host: &str) -> bool {
+    host.strip_prefix('%').is_some_and(|name| {
+        !name.contains(['.', ':']) && !name.starts_with("any") && name != "defaultroute"
+    })
+}
+
 /// Returns `None` for a value that both programs accept.
 fn is_libreswan_value(key: &str, name: &str, value: &str) -> Option<bool> {
     let has_word = |word: &str| value.split(['-', ',']).any(|it| it == word);
     match name {
         // strongSwan reads this as `%any`, which nobody means.
         _ if key == "right" && value == "%defaultroute" => Some(true),
+        // libreswan names an interface in this way.
+        _ if key == "left" && is_interface(value) => Some(true),
         "id" if ["%fromcert", "%opportunistic", "%group", "@["]
             .iter()
             .any(|it| value.starts_with(it)) =>

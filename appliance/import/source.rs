@@ -436,7 +436,7 @@ impl Source {
                     _ => Obstacle::Certificates,
                 };
                 self.stop(kind, line);
-                return Way::Key;
+                return if method.starts_with("eap") { Way::Passwords } else { Way::Key };
             }
         };
         if is_peer {
