@@ -49,10 +49,13 @@ pub mod log;
 pub mod notice;
 pub mod os;
 pub mod pki;
+mod plural;
 pub mod profiles;
 pub mod programs;
 mod public_key;
 mod radius;
+#[cfg(test)]
+mod reference;
 mod rewound;
 mod route;
 pub mod server;
