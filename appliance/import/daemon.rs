@@ -42,6 +42,7 @@ impl Daemon {
             charon.inherit(root.section(name).cloned().unwrap_or_default());
         }
         report(&charon, "", all);
+        report_databases(&charon, files);
         let plugin = |name| charon.section("plugins").and_then(|plugins| plugins.section(name));
         let dns =
             [charon.get("dns1"), charon.get("dns2"), plugin("attr").and_then(|it| it.get("dns"))];
@@ -87,6 +88,23 @@ impl Daemon {
                     }
                 };
             self.unusable_servers.push(format!("RADIUS server {host}: {fault}"));
+        }
+    }
+}
+
+/// Reports the SQL databases from which strongSwan loads more configuration. Their URIs hold
+/// passwords, so no message repeats them.
+fn report_databases(charon: &Section, files: &mut Files) {
+    for (name, content) in [
+        ("sql", "connections, pools, certificates and secrets"),
+        ("attr-sql", "address pools and attributes such as DNS servers"),
+    ] {
+        let plugin = charon.section("plugins").and_then(|plugins| plugins.section(name));
+        if plugin.is_some_and(|plugin| plugin.get("database").is_some()) {
+            files.left_out.push(format!(
+                "charon.plugins.{name}.database: the import does not read \
+                SQL databases; add any {content} that are stored there by hand"
+            ));
         }
     }
 }

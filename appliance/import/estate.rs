@@ -69,6 +69,16 @@ fn user_name(identity: &Identity) -> Option<String> {
     identity::written(identity).and_then(|name| name.rsplit('\\').next().map(str::to_owned))
 }
 
+/// Returns the steps that write a certificate and its key from libreswan's NSS database to a file.
+fn nss_export(nickname: &str) -> String {
+    let nickname = nickname.replace('\'', "'\\''");
+    format!(
+        "libreswan keeps the certificate in its NSS database, so export it with `pk12util -o \
+         gateway.p12 -n '{nickname}' -d sql:/var/lib/ipsec/nss` (sql:/etc/ipsec.d in older \
+         releases), convert it with `openssl pkcs12 -in gateway.p12 -nodes -out gateway.pem`, "
+    )
+}
+
 impl Estate {
     /// Adds a user for each owner of a secret, or returns why one is left out.
     pub(super) fn add_users(&mut self, owners: &[Who], secret: &[u8]) -> Result<(), &'static str> {
@@ -140,8 +150,15 @@ impl Estate {
     fn own_certificate(&mut self, source: &mut Source, files: &mut Files) -> Option<Own> {
         let own =
             self.certificates.choose(&source.local.certificates, source.local.who.exactly(), files);
-        let own =
-            own.map_err(|what| format!("{what}: add a [[credential]], and uncomment the section"));
+        let nickname = source
+            .local
+            .certificates
+            .first()
+            .filter(|_| source.dialect == Some(Dialect::Libreswan));
+        let own = own.map_err(|what| {
+            let export = nickname.map(|nickname| nss_export(nickname)).unwrap_or_default();
+            format!("{what}: {export}add a [[credential]], and uncomment the section")
+        });
         let own = own.map_err(|what| source.stop(Obstacle::Certificates, what)).ok()?;
         source.own_certificate = Some(own.name.clone());
         let is_confirmed =
@@ -156,7 +173,15 @@ impl Estate {
                 ));
             }
             source.local.who = Who::Exactly(Identity::Distinguished(own.facts.subject.clone()));
-            source.also_known_as = own.facts.names.iter().filter_map(identity::written).collect();
+            source.also_known_as =
+                own.facts.names.iter().filter_map(identity::written_as_local).collect();
+            if let Some(name) = own.facts.names.iter().find(|name| identity::is_wildcard(name)) {
+                source.remark(format!(
+                    "the gateway's certificate has the wildcard name {name}, \
+                    which cannot be a local_id; set local_id in [ike] to the identity that peers \
+                    expect"
+                ));
+            }
         }
         Some(own)
     }

@@ -199,6 +199,20 @@ pub(super) fn written(identity: &Identity) -> Option<String> {
     (is_plain && is_one_peer && text.parse() == Ok(identity.clone())).then_some(text)
 }
 
+/// Returns whether an identity is a wildcard, such as the name in a wildcard certificate.
+pub(super) fn is_wildcard(identity: &Identity) -> bool {
+    match identity {
+        Identity::Fqdn(name) | Identity::Email(name) => name.contains('*'),
+        Identity::Distinguished(name) => name.wildcards() > 0,
+        _ => false,
+    }
+}
+
+/// Returns an identity as a value of `local_id`, which cannot be a wildcard.
+pub(super) fn written_as_local(identity: &Identity) -> Option<String> {
+    written(identity).filter(|_| !is_wildcard(identity))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,6 +13,16 @@ const SECRETS: &str = ": PSK key\nann %any% : EAP a\nbob %any% : XAUTH b\n";
 
 /// Imports the first of some files, beside the certificates of a gateway with two CAs.
 fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, ImportError> {
+    let folder = gateway_files(files);
+    let import = import(&folder.path().join(files[0].0), choices)?;
+    if import.usable() > 0 {
+        configured(&import);
+    }
+    Ok(import)
+}
+
+/// Writes some files beside the certificates of a gateway with two CAs.
+fn gateway_files(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let [hosts, keys, cas] = match files[0].0 {
         "ipsec.conf" => ["ipsec.d/certs", "ipsec.d/private", "ipsec.d/cacerts"],
@@ -35,11 +45,7 @@ fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, Impor
         fs::write(&path, text).unwrap();
         fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
     }
-    let import = import(&folder.path().join(files[0].0), choices)?;
-    if import.usable() > 0 {
-        configured(&import);
-    }
-    Ok(import)
+    folder
 }
 
 /// Returns an `ipsec.conf` from a text in which `;` separates the lines.
@@ -498,5 +504,61 @@ fn input_above_a_limit_is_refused_with_the_limit() {
             error.contains("large.conf: the configuration exceeds the limit of 16 MiB"),
             "{error}"
         );
+    }
+}
+
+#[test]
+fn sql_databases_are_reported_without_their_passwords() {
+    let text = conf(SITE);
+    for plugin in ["sql", "attr-sql"] {
+        let daemon = |value: &str| {
+            format!("charon {{ plugins {{ {plugin} {{ load = yes\n database = {value}\n }} }} }}")
+        };
+        let report = format!("# left out: charon.plugins.{plugin}.database: the import does not");
+        // The database may hold every connection, so the file may have none.
+        for main in [("ipsec.conf", text.as_str()), ("swanctl.conf", "")] {
+            let daemon = daemon("mysql://vpn:hunter2@localhost/ipsec");
+            let files = [main, ("strongswan.conf", &daemon)];
+            let import = try_import(&files, &Choices::default()).unwrap();
+            expect(&import, &[&report]);
+            assert!(!format!("{}{import:?}", *import.text).contains("hunter2"));
+        }
+        let files = [("ipsec.conf", text.as_str()), ("strongswan.conf", &daemon(""))];
+        expect(&try_import(&files, &Choices::default()).unwrap(), &[&format!("!{report}")]);
+    }
+}
+
+#[test]
+fn a_wildcard_name_of_the_certificate_is_never_suggested_as_local_id() {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let names = ["*.example.org", "vpn.example.org"].map(str::to_owned);
+    let certificate = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
+    let pem = certificate.pem() + &key.serialize_pem();
+    for id in ["", "@*.example.org", "other.example.org"] {
+        let text = conf(&format!("{PEOPLE}; leftcert=wild.pem; leftid={id}"));
+        let folder = gateway_files(&[
+            ("ipsec.conf", &text),
+            ("ipsec.d/certs/wild.pem", &pem),
+            ("ipsec.d/private/wild.pem", &pem),
+        ]);
+        let import = import(&folder.path().join("ipsec.conf"), &Choices::default()).unwrap();
+        expect(&import, &["# the gateway's certificate has the wildcard name "]);
+        let mut lines = import.text.lines();
+        let line = lines.find(|line| line.starts_with("# [ike] needs local_id"));
+        let is_right = |line: &str| line.contains("\"vpn.example.org\"") && !line.contains('*');
+        assert!(line.is_some_and(is_right), "{}", *import.text);
+    }
+}
+
+#[test]
+fn a_missing_libreswan_certificate_is_reported_with_its_export_command() {
+    let text = conf(&format!("{PEOPLE}; left=%defaultroute; right=%any; leftcert=\"Ann's VPN\""));
+    let command = "`pk12util -o gateway.p12 -n 'Ann'\\''s VPN' -d sql:/var/lib/ipsec/nss`";
+    for dialect in [Dialect::Libreswan, Dialect::StrongSwan] {
+        let choices = Choices { dialect: Some(dialect), ..Choices::default() };
+        let import = try_import(&[("ipsec.conf", &text)], &choices).unwrap();
+        assert_eq!(import.connections[0].obstacle(), Some(Obstacle::Certificates));
+        let has_command = import.text.contains(command);
+        assert_eq!(has_command, dialect == Dialect::Libreswan, "{}", *import.text);
     }
 }

@@ -225,7 +225,7 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
 
     (Place::Daemon, StrongSwan, Translated, "dns1 dns2 plugins.attr.dns plugins.stroke.allow_swap \
         plugins.stroke.secrets_file plugins.eap-radius.server plugins.eap-radius.port plugins.eap-radius.secret \
-        plugins.eap-radius.accounting"),
+        plugins.eap-radius.accounting plugins.sql.database plugins.attr-sql.database"),
     (Place::Daemon, StrongSwan, PORT, "port port_nat_t"),
     (Place::Daemon, StrongSwan, NOT_SENT, "nbns1 nbns2 plugins.attr.nbns plugins.attr.subnet plugins.attr.split-include \
         plugins.attr.split-exclude"),

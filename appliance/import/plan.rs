@@ -342,7 +342,7 @@ fn section(
     peer: Option<&Identity>,
     psk: Option<SecretBytes>,
 ) -> Section {
-    let own_id = source.local.who.exactly().and_then(identity::written);
+    let own_id = source.local.who.exactly().and_then(identity::written_as_local);
     let mut section = Section {
         name: source.name.clone(),
         sources: vec![index],
