@@ -199,6 +199,33 @@ fn a_connection_that_nobody_can_get_is_a_fault_and_a_reassignment_is_a_warning()
 }
 
 #[test]
+fn an_eap_connection_whose_key_never_authenticates_the_gateway_gets_a_warning() {
+    let login = |name: &str, auth: &str, options: &str| {
+        let network = "remote_ts = [\"10.7.0.0/24\"]";
+        format!("[[connection]]\nname = \"{name}\"\nauth = \"{auth}\"\n{network}\n{options}\n")
+    };
+    let key = |key: &str| format!("local_auth = \"psk\"\npsk = \"{key}\"\n");
+    let named = |key: String| key + "remote_id = \"ann\"";
+    for (a, b, expected) in [
+        (key("one"), String::new(), Some(("\"a\"", "certificate of connection \"b\""))),
+        (String::new(), key("one"), Some(("\"b\"", "certificate of connection \"a\""))),
+        (key("one"), key("two"), Some(("\"b\"", "pre-shared key of connection \"a\""))),
+        (key("one"), key("one"), None),
+        (String::new(), String::new(), None),
+        (named(key("one")), String::new(), None),
+        (named(key("one")), key("two"), None),
+    ] {
+        let more = certificates() + &login("a", "eap", &a) + &login("b", "radius", &b);
+        let mut found = findings(&more);
+        found.retain(|it| it.contains("before it knows the EAP user"));
+        assert_eq!(found.len(), usize::from(expected.is_some()), "{a}, {b}: {found:?}");
+        if let Some((loser, proof)) = expected {
+            assert_found(&found, &format!("warning: connection {loser}"), proof);
+        }
+    }
+}
+
+#[test]
 fn identities_in_the_notation_of_other_products_are_understood_or_are_faults() {
     let faults = |more: String| -> Vec<String> {
         findings(&more).into_iter().filter(|it| it.starts_with("fault")).collect()

@@ -27,6 +27,7 @@ const PREFIXES: [&str; 10] = [
 /// Warns of peers that could be taken for each other, or that do not get what they ask for.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     reachability(config, places, problems);
+    gateway_proofs(&config.connections, places, problems);
     shared_keys(&config.connections, places, problems);
     nested_networks(&config.connections, places, problems);
     let users: BTreeSet<String> = config.users.keys().map(|name| normal_name(name)).collect();
@@ -103,6 +104,43 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
             what,
             "if the cluster is still below level 15, check that this is meant before you upgrade",
         );
+    }
+}
+
+/// Warns of EAP connections whose pre-shared key never authenticates the gateway.
+///
+/// The gateway authenticates itself before EAP names the user. Unless a `remote_id` matches the client's IKE identity, it
+/// uses its certificate if any EAP connection at that address does, and otherwise the key of the first such connection.
+fn gateway_proofs(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
+    let has_key = |it: &Connection| it.local_auth == LocalAuth::Psk;
+    let candidates = connections.iter().zip(places).filter(|(it, _)| {
+        matches!(it.remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_))
+            && !(has_key(it) && it.remote_identity.is_some())
+    });
+    let mut first = BTreeMap::new();
+    for (connection, offset) in candidates.clone() {
+        first.entry((has_key(connection), connection.common)).or_insert((connection, offset));
+    }
+    for (connection, offset) in candidates.filter(|(it, _)| has_key(it)) {
+        let winner = [false, true].into_iter().find_map(|with_key| {
+            let at = |common| first.get(&(with_key, common)).copied();
+            at(None).into_iter().chain(at(connection.common)).min_by_key(|(_, offset)| **offset)
+        });
+        let Some((winner, _)) = winner else { continue };
+        let is_same = has_key(winner) && winner.psk == connection.psk;
+        if is_same || !connection.ike_proposals.iter().all(|it| winner.ike_proposals.contains(it)) {
+            continue;
+        }
+        let what = format!(
+            "connection {:?}: clients that expect its pre-shared key will reject the gateway, because the gateway \
+             authenticates itself before it knows the EAP user and uses the {} of connection {:?}",
+            connection.name,
+            if has_key(winner) { "pre-shared key" } else { "certificate" },
+            winner.name
+        );
+        let remedy = "give both connections the same local_auth and key, or separate common addresses, or set \
+                      remote_id to the IKE identity that these clients send";
+        problems.warn(*offset, what, remedy);
     }
 }
 
