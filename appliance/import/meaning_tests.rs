@@ -290,7 +290,7 @@ fn restrictions_in_an_ipsec_conf_are_translated_or_marked() {
         ),
         ("rigthid=x".into(), &["# rigthid: unknown option"]),
         ("ikelifetime=soon".into(), &["# ikelifetime = soon: this value cannot be read"]),
-        ("rightauth=eap-tls".into(), &["auth = \"eap-tls\"", "[[authority]]"]),
+        ("rightauth=eap-tls".into(), &["auth = \"eap-tls\"", "[[ca]]"]),
         (
             eap.into(),
             &["name = \"ann\"", "name = \"bob\"", "!name = \"any", "!remote_id", "!WIDER "],

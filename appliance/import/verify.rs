@@ -87,9 +87,7 @@ pub(super) fn verify(
                 "credential" => {
                     it.credential.as_ref() == needed.own.get(*number).map(|own| &own.name)
                 }
-                "authority" => {
-                    needed.authorities.get(*number).is_some_and(|ca| it.trusts(&ca.name))
-                }
+                "ca" => needed.authorities.get(*number).is_some_and(|ca| it.trusts(&ca.name)),
                 "radius" => it.ways.1 == Way::Relay,
                 _ => false,
             };

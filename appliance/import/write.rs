@@ -105,7 +105,7 @@ fn estate(text: &mut String, needed: &Needed<'_>) {
             ("certificate_file", file(&authority.certificate)),
         ];
         values.extend(authority.crl.as_ref().map(|crl| ("crl_file", file(crl))));
-        table("authority", &values);
+        table("ca", &values);
     }
     for pool in &needed.pools {
         let dns: Vec<String> = pool.dns.iter().map(IpAddr::to_string).collect();
@@ -217,6 +217,7 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     };
     add("auth", word(theirs != Way::Key, way(theirs)));
     add("local_auth", word(ours != theirs && !ours.is_eap(), way(ours)));
+    // Scripts that were written against earlier releases look for this name of `cas`.
     add("authorities", texts(&section.authorities));
     add("remote_id", section.remote.as_ref().map(|id| quoted(id).to_string()));
     add("psk", section.psk.as_ref().map(|psk| key(psk.as_bytes()).to_string()));
@@ -239,7 +240,7 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     add("child_lifetime_packets", number(options.child_lifetime_packets));
     add("child_lifetime_bytes", number(options.child_lifetime_bytes));
     add("ike_lifetime_s", number(options.ike_lifetime_s));
-    add("liveness_s", number(options.liveness_s));
+    add("dpd_interval_s", number(options.liveness_s));
     add("replay_window_packets", number(options.replay_window));
     add("unique", word(options.is_never_unique, "\"never\""));
     let addresses: Vec<String> = options.remote_addresses.iter().map(IpAddr::to_string).collect();
