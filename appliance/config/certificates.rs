@@ -74,7 +74,7 @@ impl Certificates {
         }
         names.clear();
         let mut read = BTreeMap::new();
-        for section in file.tables("authority", AUTHORITIES_MAX) {
+        for section in file.tables("ca", AUTHORITIES_MAX) {
             match authority(section, home, &mut names) {
                 Some((authority, entry)) => {
                     drop(read.insert(authority.name.clone(), (authority, entry)))
@@ -112,7 +112,7 @@ impl Certificates {
             Way::Eap(_) => self.has_credential,
         };
         let ours = s.or("local_auth", as_theirs, word(OWN_WAYS));
-        let named = s.optional("authorities", list(text));
+        let named = s.optional("cas", list(text));
         let problem = |offset, what: String, remedy| {
             if !self.is_faulty {
                 s.problems().add(offset, what, remedy);

@@ -9,6 +9,7 @@
 //! Contract: a [`Config`] that exists is sound; every problem of a file is reported at once, each
 //! with its place; no message contains a key.
 
+mod aliases;
 pub(crate) mod certificates;
 mod check;
 mod collisions;

@@ -6,7 +6,7 @@
 
 use super::read::Problems;
 use super::shared::Document;
-use super::{Config, ConfigError, TargetProgram, Traffic, Warning, text};
+use super::{Config, ConfigError, TargetProgram, Traffic, Warning, aliases, text};
 use crate::pki::{self, Credentials, PkiError};
 use crate::server::groups::find_group;
 use crate::{os, store, worker};
@@ -81,7 +81,7 @@ impl TargetProgram {
         });
         checks.interface(["network", "interface"], &config.network.interface);
         if let Some(own) = own {
-            checks.address(["marks", "address"], own);
+            checks.address(["gue", "address"], own);
         }
         Ok(checks.finish(config.warnings.clone(), config))
     }
@@ -114,7 +114,7 @@ impl<'t> Preflight<'t> {
 
     /// Records a fault at an option or, if the option has its default, at its section.
     fn fault(&self, [section, option]: Place, what: impl Into<String>, remedy: &str) {
-        let section = self.table.get(section);
+        let section = aliases::spellings("", section).find_map(|name| self.table.get(name));
         let value = section.and_then(|section| section.get_ref().get(option)).or(section);
         self.problems.fault(value.map_or(0, |value| value.span().start), what, remedy);
     }

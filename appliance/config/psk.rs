@@ -60,7 +60,8 @@ fn one(
     });
     let mut given = forms.into_iter().filter(|form| s.has(form));
     if let (Some(first), Some(second)) = (given.next(), given.next()) {
-        let remedy = format!("give either {as_text} or {in_file}");
+        let [first, second] = [first, second].map(|form| s.spelling(form));
+        let remedy = "keep only one of them";
         s.problems().add(s.offset(), format!("both {first} and {second} are given"), remedy);
         return None;
     }
@@ -69,6 +70,7 @@ fn one(
         s.problems().warn(offset, format!("{name} {}", doubt.what), doubt.remedy);
     }
     if home.is_open && !s.has(in_file) {
+        let in_file = s.spelling(in_file);
         let remedy = format!("chmod 600 this file, or put the key into one of its own: {in_file}");
         s.problems().warn(offset, "every user of this machine may read the key here", remedy);
     }

@@ -1,5 +1,6 @@
 //! Reading tables key by key: every key that is asked for is known, every other one is a problem.
 
+use super::aliases::{self, Alias};
 pub(super) use super::findings::Problems;
 use std::cell::RefCell;
 use toml::Spanned;
@@ -69,9 +70,33 @@ impl<'p, 'i> Section<'p, 'i> {
         self.problems
     }
 
+    /// Returns the name under which the alias table lists the options of this section.
+    fn kind(&self) -> &'static str {
+        match self.path[..] {
+            [] => "",
+            [name] => name,
+            _ => "a nested section",
+        }
+    }
+
+    /// Returns the name of an option as the user wrote it or, if it is absent, as the manual does.
+    pub(super) fn spelling(&self, key: &'static str) -> &'static str {
+        let mut spellings = aliases::spellings(self.kind(), key);
+        let written = spellings.find(|name| self.table.contains_key(*name));
+        written.unwrap_or_else(|| aliases::documented(self.kind(), key))
+    }
+
+    /// Records that an option is known.
+    fn ask(&self, key: &'static str) {
+        let (key, mut asked) = (aliases::documented(self.kind(), key), self.asked.borrow_mut());
+        if !asked.contains(&key) {
+            asked.push(key);
+        }
+    }
+
     fn find(&self, key: &'static str) -> Option<&'p Spanned<DeValue<'i>>> {
-        self.asked.borrow_mut().push(key);
-        self.table.get(key)
+        self.ask(key);
+        self.table.get(self.spelling(key))
     }
 
     /// The value of `key` if it is there and `parse` understands it.
@@ -81,9 +106,13 @@ impl<'p, 'i> Section<'p, 'i> {
         parse: impl FnOnce(&DeValue<'i>) -> Result<T, String>,
     ) -> Option<At<T>> {
         let found = self.find(key)?;
-        match parse(found.get_ref()) {
+        let alias = Alias::find(self.kind(), key).zip(found.get_ref().as_str());
+        let documented = alias.and_then(|(alias, text)| alias.value(text));
+        let documented = documented.map(|(_, text)| DeValue::String(text.into()));
+        match parse(documented.as_ref().unwrap_or_else(|| found.get_ref())) {
             Ok(value) => Some(At { value, offset: found.span().start }),
             Err(what) => {
+                let key = self.spelling(key);
                 self.problems.add(found.span().start, format!("{key}: {what}"), "");
                 None
             }
@@ -97,7 +126,7 @@ impl<'p, 'i> Section<'p, 'i> {
         parse: impl FnOnce(&DeValue<'i>) -> Result<T, String>,
     ) -> Option<At<T>> {
         if !self.has(key) {
-            self.asked.borrow_mut().push(key);
+            self.ask(key);
             let what = format!("{} lacks the key {key:?}", self.name());
             self.problems.add(self.offset, what, "");
             return None;
@@ -122,12 +151,13 @@ impl<'p, 'i> Section<'p, 'i> {
 
     /// Whether the key is there, understood or not.
     pub(super) fn has(&self, key: &'static str) -> bool {
-        self.table.contains_key(key)
+        self.table.contains_key(self.spelling(key))
     }
 
     /// A table within this one.
     pub(super) fn table(&self, key: &'static str) -> Option<Self> {
         let found = self.find(key)?;
+        let key = self.spelling(key);
         let Some(table) = found.get_ref().as_table() else {
             self.problems.add(found.span().start, format!("{key} must be a table"), "");
             return None;
@@ -138,7 +168,7 @@ impl<'p, 'i> Section<'p, 'i> {
     /// A table that must be there.
     pub(super) fn required_table(&self, key: &'static str) -> Option<Self> {
         if !self.has(key) {
-            self.asked.borrow_mut().push(key);
+            self.ask(key);
             self.problems.add(0, format!("the section [{key}] is missing"), "");
             return None;
         }
@@ -147,25 +177,35 @@ impl<'p, 'i> Section<'p, 'i> {
 
     /// Reports an array of tables that has more than `most` entries.
     pub(super) fn check_count(&self, key: &'static str, most: usize) {
-        let Some(found) = self.table.get(key) else { return };
-        let count = found.get_ref().as_array().map_or(0, |array| array.len());
+        let Some(found) = self.table.get(self.spelling(key)) else { return };
+        let lists = aliases::spellings(self.kind(), key).filter_map(|name| self.table.get(name));
+        let count: usize = lists.filter_map(|it| it.get_ref().as_array()).map(|it| it.len()).sum();
         if count > most {
-            let name = self.path_to(key).join(".");
+            let name = self.path_to(self.spelling(key)).join(".");
             let what = format!("{count} times [[{name}]]; at most {most} are allowed");
             self.problems.exceed(found.span().start, what, "");
         }
     }
 
-    /// The tables of an array within this one, at most `most` of them.
+    /// The tables of an array within this one, at most `most` of them. A file may mix both names of the array.
     pub(super) fn tables(&self, key: &'static str, most: usize) -> Vec<Self> {
-        let Some(found) = self.find(key) else { return Vec::new() };
-        let path = self.path_to(key);
-        let name = path.join(".");
-        let offset = found.span().start;
+        self.ask(key);
         self.check_count(key, most);
         if self.problems.is_over_limit() {
             return Vec::new();
         }
+        let spellings = aliases::spellings(self.kind(), key);
+        let mut sections: Vec<Self> = spellings.flat_map(|name| self.entries(name)).collect();
+        sections.sort_by_key(Self::offset);
+        sections
+    }
+
+    /// Returns the tables of the array that is spelled `key`.
+    fn entries(&self, key: &'static str) -> Vec<Self> {
+        let Some(found) = self.table.get(key) else { return Vec::new() };
+        let path = self.path_to(key);
+        let name = path.join(".");
+        let offset = found.span().start;
         let items = found.get_ref().as_array().map(|array| array.iter().collect::<Vec<_>>());
         let sections: Option<Vec<_>> = items.and_then(|items| {
             let section = |item: &'p Spanned<DeValue<'i>>| {
@@ -184,24 +224,37 @@ impl<'p, 'i> Section<'p, 'i> {
 
     /// Ends the reading: every key nobody asked for is a problem.
     pub(super) fn finish(self) {
-        let section = self.name();
+        let (section, kind) = (self.name(), self.kind());
         let asked = self.asked.into_inner();
-        for (key, _) in self.table {
-            let name = key.get_ref();
-            if asked.iter().any(|known| known == name) {
+        for (key, value) in self.table {
+            let name: &str = key.get_ref();
+            let documented = aliases::documented(kind, name);
+            if asked.iter().any(|known| *known == documented) {
+                let is_list = kind.is_empty() && value.get_ref().as_array().is_some();
+                if let Some(alias) = Alias::find(kind, name)
+                    && name != documented
+                    && self.table.contains_key(documented)
+                    && !is_list
+                {
+                    let (what, remedy) = alias.conflict();
+                    self.problems.add(key.span().start, what, remedy);
+                }
                 continue;
             }
             let what = format!("unknown key {name:?} in {section}");
             let remedy =
-                if self.problems.is_full() { String::new() } else { nearest(name, &asked) };
+                if self.problems.is_full() { String::new() } else { nearest(name, kind, &asked) };
             self.problems.add(key.span().start, what, remedy);
         }
     }
 }
 
 /// "did you mean ...?" for a key that resembles a known one, else the known ones.
-fn nearest(name: &str, known: &[&str]) -> String {
-    let likeness = |known: &&str| strsim::jaro_winkler(name, known);
+fn nearest(name: &str, section: &str, known: &[&str]) -> String {
+    let likeness = |known: &&str| {
+        let spellings = aliases::spellings(section, known);
+        spellings.map(|spelling| strsim::jaro_winkler(name, spelling)).fold(0.0, f64::max)
+    };
     let candidates = known.iter().filter(|_| name.len() <= KEY_BYTES_MAX);
     let best = candidates.max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
     match best {

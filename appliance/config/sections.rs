@@ -135,7 +135,7 @@ fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
     for (list, most) in [
         ("pool", POOLS_MAX),
         ("credential", super::CREDENTIALS_MAX),
-        ("authority", super::AUTHORITIES_MAX),
+        ("ca", super::AUTHORITIES_MAX),
         ("connection", CONNECTIONS_MAX),
         ("user", super::USERS_MAX),
         ("radius", super::RADIUS_MAX),
@@ -280,7 +280,7 @@ const TRAFFIC: [&str; 16] = [
     "tunnel",
     "pool",
     "credential",
-    "authority",
+    "ca",
     "connection",
     "user",
     "radius",
@@ -328,7 +328,8 @@ fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<Clu
         &[("by itself", Finalize::ByItself), ("by hand", Finalize::ByHand)];
     let timing = s.or("timing", Timing::Default, word(TIMINGS));
     let join = s.or("join", false, flag).value;
-    let level_max = s.optional("level_max", number(1, u64::from(u16::MAX))).map(|at| at.value);
+    let level_max =
+        s.optional("feature_level_max", number(1, u64::from(u16::MAX))).map(|at| at.value);
     let finalize = s.or("finalize", Finalize::default(), word(FINALIZES)).value;
     let ca = s.required("ca", path_in(folder));
     let certificate = s.required("certificate", path_in(folder));
@@ -510,21 +511,18 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
 fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
     const LABELS: &[(&str, FlowLabel)] =
         &[("sa", FlowLabel::Sa), ("copy", FlowLabel::Copy), ("zero", FlowLabel::Zero)];
-    const SPREADS: &[(&str, Spread)] = &[
-        ("connection", Spread::Connection),
-        ("peer", Spread::Peer),
-        ("identity", Spread::Identity),
-    ];
+    const SPREADS: &[(&str, Spread)] =
+        &[("flow", Spread::Connection), ("peer", Spread::Peer), ("identity", Spread::Identity)];
     const BANS: &[(&str, DontFragment)] =
         &[("copy", DontFragment::Copy), ("set", DontFragment::Set), ("clear", DontFragment::Clear)];
     let dscp = s.or("dscp", default.dscp, code_point).value;
     let ecn = s.or("ecn", default.ecn, flag).value;
     let dont_fragment = s.or("dont_fragment", default.dont_fragment, word(BANS)).value;
     let flow_label = s.or("flow_label", default.flow_label, word(LABELS)).value;
-    let clamp = s.or("clamp_segment_size", default.clamp_segment_size, flag).value;
+    let clamp = s.or("clamp_mss", default.clamp_segment_size, flag).value;
     let finish_checksums = s.or("finish_checksums", default.finish_checksums, flag).value;
     let clamp_segment_size = clamp;
-    let spread = s.or("spread_by", default.spread, word(SPREADS)).value;
+    let spread = s.or("affinity", default.spread, word(SPREADS)).value;
     let fail_open = s.or("fail_open", default.fail_open, flag).value;
     s.finish();
     TunnelRules {
@@ -574,7 +572,7 @@ fn connection(
     (certificates, has_radius): (&mut Certificates, bool),
 ) -> Option<Connection> {
     const POLICIES: &[(&str, TakeoverPolicy)] = &[
-        ("renew", TakeoverPolicy::Renew),
+        ("rekey", TakeoverPolicy::Renew),
         ("sync", TakeoverPolicy::Sync),
         ("strict", TakeoverPolicy::Strict),
         ("reestablish", TakeoverPolicy::Reestablish),
@@ -618,7 +616,7 @@ fn connection(
     let child_lifetime_packets = s.or("child_lifetime_packets", 0, volume(PACKETS_MIN)).value;
     let child_lifetime_bytes = s.or("child_lifetime_bytes", 0, volume(BYTES_MIN)).value;
     let ike_lifetime_s = s.or("ike_lifetime_s", 14_400, number(60, LIFETIME_S_MAX)).value;
-    let liveness_s = s.or("liveness_s", 30, number(0, 86_400)).value;
+    let liveness_s = s.or("dpd_interval_s", 30, number(0, 86_400)).value;
     let replay_window = s
         .or(
             "replay_window_packets",
@@ -640,6 +638,7 @@ fn connection(
     let (local_auth, remote_auth) = auth?;
     Some(Connection {
         name: name?.value,
+        is_remote_id_any: matches!(remote_identity, Some(At { value: None, .. })),
         remote_identity: remote_identity.and_then(|at| at.value),
         local_auth,
         remote_auth,
@@ -712,11 +711,11 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     let name = s.required("name", text);
     let address = s.required("address", parsed::<IpAddr>(ADDRESS));
     const DELIVERIES: &[(&str, Delivery)] =
-        &[("clear", Delivery::Clear), ("marked", Delivery::Marked)];
+        &[("clear", Delivery::Clear), ("gue", Delivery::Marked)];
     let weight = s.or("weight", 1, number(1, 100)).value;
     let delivery = s.or("delivery", Delivery::Clear, word(DELIVERIES)).value;
     let follows_load = s.or("weight_by_load", false, flag).value;
-    let patience_s = s.or("patience_s", PATIENCE_S, number(0, PATIENCE_S_MAX)).value;
+    let patience_s = s.or("grace_period_s", PATIENCE_S, number(0, PATIENCE_S_MAX)).value;
     let member = s.optional("member", number(1, u64::from(u32::MAX))).map(|at| at.value);
     let check = s.optional("check", health_check).map(|at| at.value);
     let slow_start_s: u32 = s.or("slow_start_s", 0, number(0, 3_600)).value;

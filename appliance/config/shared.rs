@@ -12,19 +12,24 @@
 //! different things do not undo each other's.
 //!
 //! Contract: what comes out of a file and goes back into one is read alike, keys to the octet; keys in files of
-//! their own (`psk_file`) go along.
+//! their own (`psk_file`) go along. Settings have the released spelling of every option, whichever one the file has.
 
 mod own;
+mod spelling;
+
+pub(crate) use spelling::release_request;
+pub use spelling::{set_options, shown_name};
 
 use super::files::{SECRET_BYTES_MAX, read_bounded};
 use super::problem::ConfigError;
 use super::sections::{self, Home};
-use super::{Config, Problem, psk, text, users};
+use super::{Config, Problem, aliases, psk, text, users};
 use holdfast_cluster::limits::{
     SETTING_BYTES_MAX, SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX, SETTINGS_MAX,
 };
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_crypto::SecretBytes;
+use spelling::{Spelling, respell, respelled, take_entries};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -38,6 +43,11 @@ const LISTS: [&str; 7] =
     ["pool", "credential", "authority", "connection", "user", "radius", "target"];
 /// Between two entries of a list, so that others fit in between.
 const RANK_STEP: u64 = 1 << 20;
+
+/// Returns every spelling of the sections and lists that all members share.
+pub(super) fn shared_sections() -> impl Iterator<Item = &'static str> {
+    SECTIONS.into_iter().chain(LISTS).flat_map(|name| aliases::spellings("", name))
+}
 
 /// A configuration file, taken apart.
 pub struct Document {
@@ -82,18 +92,25 @@ impl Document {
             let offset = error.span().map_or(0, |span| span.start);
             problem(text, offset, error.message())
         })?;
+        let release = |section: &str, options: &mut Table| {
+            respell(section, options, Spelling::Released).map_err(|what| problem(text, 0, &what))
+        };
+        if let Some(Value::Table(cluster)) = own.get_mut("cluster") {
+            release("cluster", cluster)?;
+        }
         let mut shared = SettingMap::new();
         for section in SECTIONS {
-            let Some(Value::Table(keys)) = own.remove(section) else { continue };
+            let Some(Value::Table(mut keys)) = own.remove(section) else { continue };
+            release(section, &mut keys)?;
             for (key, value) in keys {
                 let name = format!("{section}.{key}");
                 shared.insert(name, setting(0, Table::from_iter([(key, value)])));
             }
         }
         for list in LISTS {
-            let Some(Value::Array(entries)) = own.remove(list) else { continue };
-            for (place, entry) in (1..).zip(entries) {
+            for (place, entry) in (1..).zip(take_entries(&mut own, list, text)) {
                 let Value::Table(mut entry) = entry else { continue };
+                release(list, &mut entry)?;
                 let name = entry.get("name").and_then(Value::as_str).unwrap_or_default();
                 let name = format!("{list}.{name}");
                 take_files_in(&mut entry, folder).map_err(|what| problem(text, 0, &what))?;
@@ -153,6 +170,7 @@ impl Document {
                 "the name of a setting has {longest} bytes, and the limit is {SETTING_NAME_BYTES_MAX}"
             )
         } else if bytes > SETTING_BYTES_MAX {
+            let largest = shown_name(largest);
             format!(
                 "{largest:?} has {bytes} bytes with its files, and the limit is {SETTING_BYTES_MAX}"
             )
@@ -173,10 +191,15 @@ impl Document {
     /// Every problem; their places are those in a text that nobody sees.
     pub fn config(&self, settings: &SettingMap) -> Result<Config, Vec<Problem>> {
         let own = Zeroizing::new(toml::to_string(&self.own).unwrap_or_default());
-        let shared = render(settings);
-        // A list or a section may stand in either part, and none in both.
-        let text = Zeroizing::new([own.as_str(), "\n", shared.as_str()].concat());
-        sections::parse(&text, Home { folder: &self.folder, is_open: false, is_wish: false })
+        let parse = |spelling| {
+            let shared = render_in(settings, spelling);
+            // A list or a section may stand in either part, and none in both.
+            let text = Zeroizing::new([own.as_str(), "\n", shared.as_str()].concat());
+            sections::parse(&text, Home { folder: &self.folder, is_open: false, is_wish: false })
+        };
+        // The stored text decides. The second pass only gives the messages the documented names.
+        parse(Spelling::Released)
+            .map_err(|problems| parse(Spelling::Documented).err().unwrap_or(problems))
     }
 }
 
@@ -223,22 +246,35 @@ fn anybody(settings: &SettingMap) -> String {
     text
 }
 
-/// Settings as a file has them.
+/// Returns settings as the text of a file, in the documented spelling.
 #[must_use]
 pub fn render(settings: &SettingMap) -> Zeroizing<String> {
-    let bytes = settings.values().map(|setting| setting.text().len().saturating_add(32)).sum();
+    render_in(settings, Spelling::Documented)
+}
+
+fn render_in(settings: &SettingMap, spelling: Spelling) -> Zeroizing<String> {
+    let bytes = settings.values().map(|setting| setting.text().len().saturating_add(64)).sum();
     let mut text = Zeroizing::new(String::with_capacity(bytes));
+    let is_respelled = spelling == Spelling::Documented;
+    let append = |text: &mut String, section: &str, setting: &Setting| {
+        let stored = text_of(setting);
+        let new = is_respelled.then(|| respelled(section, stored, spelling).ok()?).flatten();
+        text.push_str(new.as_deref().map_or(stored, String::as_str));
+    };
     for section in SECTIONS {
         let keys = of_kind(settings, section);
         if !keys.is_empty() {
             let _infallible = writeln!(text, "[{section}]");
-            keys.values().for_each(|setting| text.push_str(text_of(setting)));
+            keys.values().for_each(|setting| append(&mut text, section, setting));
             text.push('\n');
         }
     }
     for list in LISTS {
+        let header = if is_respelled { aliases::documented("", list) } else { list };
         for setting in of_kind(settings, list).values() {
-            let _infallible = writeln!(text, "[[{list}]]\n{}", text_of(setting));
+            let _infallible = writeln!(text, "[[{header}]]");
+            append(&mut text, list, setting);
+            text.push('\n');
         }
     }
     text
@@ -400,7 +436,7 @@ mod tests {
             .replace("# member = 1 ", "member = 1 ")
             .replace("delivery = \"clear\"", "delivery = \"marked\"");
         let document = Document::parse(&text, folder.path()).unwrap();
-        let shown = render(document.settings()).replace("psk_octets", "psk_digest");
+        let shown = render(document.settings()).replace("psk_hex", "psk_digest");
         let wish = Document::parse_wish(&shown, folder.path()).unwrap();
         assert_eq!(wish.keys().collect::<Vec<_>>(), document.settings().keys().collect::<Vec<_>>());
         assert_eq!(text_of(&wish["target.web1"]), text_of(&document.settings()["target.web1"]));

@@ -156,7 +156,7 @@ fn whole(file: Section<'_, '_>, folder: &Path) -> Option<TargetProgram> {
     });
     let cluster = file.required_table("cluster").and_then(|s| cluster(s, folder));
     let network = file.required_table("network").and_then(network);
-    let marks = file.table("marks").and_then(marks);
+    let marks = file.table("gue").and_then(marks);
     let health = file.table("health").map_or_else(HealthChecks::default, health);
     let local = file.table("local").and_then(local);
     let log = file.table("log").map_or_else(Log::default, sections::log);

@@ -353,8 +353,8 @@ fn values_that_cannot_be_are_refused() {
         ),
         (
             "policy = \"renew\"",
-            "policy = \"rekey\"",
-            "must be \"renew\" or \"sync\" or \"strict\" or \"reestablish\"",
+            "policy = \"wait\"",
+            "must be \"rekey\" or \"sync\" or \"strict\" or \"reestablish\"",
         ),
         ("esn = \"allow\"", "esp_proposals = [\"rot13\"]", "rot13"),
         ("esn = \"allow\"", "ike_proposals = [\"aes256gcm16\"]", "pseudorandom function"),
@@ -369,7 +369,7 @@ fn values_that_cannot_be_are_refused() {
         (
             "esn = \"allow\"",
             "former_psk = \"a\"\nformer_psk_octets = \"0a\"",
-            "both former_psk and former_psk_octets are given; give either former_psk or former_psk_file",
+            "both former_psk and former_psk_octets are given; keep only one of them",
         ),
         ("esn = \"allow\"", "former_psk_octets = \"0a20\"", "nothing but white space"),
         ("name = \"web2\"", "name = 2", "name: must be a text in quotes"),

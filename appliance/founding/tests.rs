@@ -270,7 +270,7 @@ fn a_lost_cluster_needs_its_keys_and_takes_no_second_opinion() {
     let (home, lab, _) = lab(WORDS);
     let document = Document::load(&lab.join("m1/holdfast.toml")).unwrap();
     let shown = home.path().join("shown.toml");
-    let text = render(document.settings()).replace("psk_octets", "psk_digest");
+    let text = render(document.settings()).replace("psk_hex", "psk_digest");
     let hosted = "name = \"web1\"\ndelivery = \"marked\"\nmember = 1";
     fs::write(&shown, text.replace("name = \"web1\"", hosted)).unwrap();
     let words = format!("--from {} {ANEW}", shown.display());

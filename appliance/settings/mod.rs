@@ -16,7 +16,7 @@
 mod edited;
 mod translator;
 
-use crate::config::shared::Document;
+use crate::config::shared::{Document, shown_name};
 use crate::config::{Config, ConfigError, Problem, Warning};
 use crate::daemon::{open_store, shared_config};
 use crate::pki::Credentials;
@@ -259,6 +259,7 @@ fn look_at_file(
             Removals::Only(names) => names.contains(name),
         });
     let edits = taken.edits_of(file, in_force, &held).map_err(|names| {
+        let names: Vec<String> = names.iter().map(|name| shown_name(name)).collect();
         format!(
             "{} changed for all members since this file was last read: write it as `holdfast config show` has it, \
              or change it by a command",

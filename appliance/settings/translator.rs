@@ -6,6 +6,7 @@
 //! Each socket has its own queue, and the thread gets one job at a time. Read-only clients therefore cannot fill the queue
 //! that changes use, and delay a change by one job at most.
 
+use crate::config::shared::release_request;
 use crate::server::{Access, DigestKeys, settings_wish, shown_settings};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use holdfast_api as api;
@@ -133,9 +134,11 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             let size = shown.settings.len();
             (Translated::Shown(Box::new(shown)), size)
         }
-        Job::Change(change, settings) => {
+        Job::Change(mut change, settings) => {
             let size = change.settings.len().max(settings.in_force().len());
-            (Translated::Change(settings_wish(change, &settings, keys)), size)
+            let released = release_request(&mut change.settings);
+            let wish = released.and_then(|()| settings_wish(change, &settings, keys));
+            (Translated::Change(wish), size)
         }
     }
 }

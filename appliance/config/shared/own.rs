@@ -2,7 +2,8 @@
 //! Once the replicated log has the shared configuration, a member needs only these sections to start. The data
 //! directory has a copy of them, which is used if the file is truncated within them.
 
-use super::{Document, LISTS, SECTIONS, wipe};
+use super::spelling::{Spelling, respell};
+use super::{Document, shared_sections, wipe};
 use crate::config::files::{self, CONFIG_BYTES_MAX};
 use crate::config::sections::{self, Home};
 use crate::config::{Config, ConfigError, text};
@@ -52,8 +53,11 @@ impl Document {
         let lines = own_lines(&bytes);
         let mut own =
             completed(&lines, &folder).or_else(|| table(&bytes)).or_else(|| table(&lines))?;
-        for name in SECTIONS.into_iter().chain(LISTS) {
+        for name in shared_sections() {
             own.remove(name).iter_mut().for_each(wipe);
+        }
+        if let Some(Value::Table(cluster)) = own.get_mut("cluster") {
+            respell("cluster", cluster, Spelling::Released).ok()?;
         }
         Some(Self { folder, own, shared: SettingMap::new() })
     }
@@ -153,8 +157,7 @@ fn opens_own_section(header: &str) -> bool {
     let name = header.trim_start_matches(['[', ' ', '"', '\'']);
     let name = name.split([']', '.', ' ', '"', '\'', '\r', '\n']).next().unwrap_or_default();
     let is_cut_short = !header.contains(']');
-    let mut shared = SECTIONS.into_iter().chain(LISTS);
-    !shared.any(|it| it == name || is_cut_short && it.starts_with(name))
+    !shared_sections().any(|it| it == name || is_cut_short && it.starts_with(name))
 }
 
 #[cfg(test)]
