@@ -32,6 +32,10 @@ use choice::Choice;
 pub use pool::AddressPool;
 pub(crate) use table::Leases;
 
+/// The origins of an assigned address, as `holdfast refusals` shows them.
+const BY_SERVER: &str = "assigned by the RADIUS server";
+const BY_POOL: &str = "the user's fixed address in the pool";
+
 /// The notification that tells a peer why it gets no lease, and therefore no Child SA.
 pub(crate) type NoLease = NotifyType;
 
@@ -143,8 +147,14 @@ impl Ike {
                 Choice::Address(address) => lease.push(address),
                 Choice::AssignedTaken(address) => {
                     let owner = self.describe_owner(pool, address);
-                    self.report_assignment(sa, Refusal::AddressTaken, address, owner);
+                    self.report_assignment(sa, Refusal::AddressTaken, (address, BY_SERVER), owner);
                     return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
+                }
+                Choice::FixedTaken { fixed, substitute } => {
+                    let mut owner = self.describe_owner(pool, fixed);
+                    owner.extend(substitute.map(|other| format!("; the user got {other} instead")));
+                    self.report_assignment(sa, Refusal::AddressTaken, (fixed, BY_POOL), owner);
+                    lease.extend(substitute);
                 }
                 Choice::Pending | Choice::Exhausted => {}
             }
@@ -160,7 +170,7 @@ impl Ike {
             }
             let mut accepted = format!("an address of pool {}", pool.name);
             accepted.extend(allowed.map(|other| format!("; the user got {other} instead")));
-            self.report_assignment(sa, Refusal::AddressOutsidePool, address, accepted);
+            self.report_assignment(sa, Refusal::AddressOutsidePool, (address, BY_SERVER), accepted);
             if allowed.is_none() {
                 return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
             }
@@ -173,7 +183,7 @@ impl Ike {
         Ok(lease)
     }
 
-    /// Says who keeps an address of a pool from the user to whom a RADIUS server assigned it.
+    /// Says who keeps an address of a pool from the user to whom it is assigned.
     fn describe_owner(&self, pool: &AddressPool, address: IpAddr) -> String {
         let holder = self.holders_of(address).next().or_else(|| self.claimant_of(address));
         match (holder, pool.fixed.iter().find(|(_, fixed)| *fixed == address)) {
@@ -186,12 +196,12 @@ impl Ike {
         }
     }
 
-    /// Reports that a user did not get the address that the RADIUS server assigned.
+    /// Reports that a user did not get the address that the RADIUS server or `fixed` assigns.
     fn report_assignment(
         &mut self,
         sa: &IkeSa,
         reason: Refusal,
-        address: IpAddr,
+        (address, origin): (IpAddr, &str),
         accepted: String,
     ) {
         self.counters.count(reason);
@@ -200,7 +210,7 @@ impl Ike {
             identity: Some(sa.authenticated.identity().clone()),
             connection: sa.authenticated.connection().to_owned(),
             reason,
-            offered: format!("{address}, assigned by the RADIUS server"),
+            offered: format!("{address}, {origin}"),
             accepted,
         }));
     }

@@ -31,6 +31,8 @@ pub(super) enum Choice {
     Exhausted,
     /// The RADIUS server assigned this address, which belongs to somebody else.
     AssignedTaken(IpAddr),
+    /// Another peer holds the login's `fixed` address. The login gets a dynamic `substitute` if one is left.
+    FixedTaken { fixed: IpAddr, substitute: Option<IpAddr> },
 }
 
 /// The addresses of a pool that any peer may get.
@@ -70,6 +72,7 @@ impl Ike {
         }
         candidates
             .retain(|address| address.is_ipv6() == is_v6 && !sa.authenticated.is_name_unproven());
+        let own = candidates.clone();
         let ranges = pool.unreserved(is_v6).starting_at(usual_hash(identity));
         let dynamic = Dynamic { ranges, fixed };
         candidates.extend(self.preferred(login, &dynamic, wish));
@@ -90,7 +93,14 @@ impl Ike {
             Some(address) => Choice::Address(address),
             None => self.reclaim(inquiry, sa, &dynamic),
         };
-        if is_pending { Choice::Pending } else { choice }
+        match (choice, own.first().copied()) {
+            _ if is_pending => Choice::Pending,
+            (Choice::Address(address), Some(fixed)) if !own.contains(&address) => {
+                Choice::FixedTaken { fixed, substitute: Some(address) }
+            }
+            (Choice::Exhausted, Some(fixed)) => Choice::FixedTaken { fixed, substitute: None },
+            _ => choice,
+        }
     }
 
     /// Returns the dynamic addresses that suit a login best, the best one first. No other user holds any of them.

@@ -76,6 +76,32 @@ fn a_fixed_address_needs_a_proven_name() {
 }
 
 #[test]
+fn a_fixed_address_that_another_peer_holds_is_reported_with_its_holder() {
+    let ann: Identity = "ann@example.org".parse().unwrap();
+    let anns_device = |n| ClientConfig { identity: ann.clone(), ..at(n) };
+    let cases = [(8, vec![inner(8)], "; the user got 10.9.0.8 instead"), (7, vec![], "")];
+    for (last, lease, ending) in cases {
+        let before = AddressPool { ranges: vec![range(7, last)], ..pool() };
+        let mut crowd = Crowd::new(gateway(before.clone()));
+        assert_eq!(crowd.log_in(wishing(at(1), inner(7))), [inner(7)]);
+        let after = AddressPool { fixed: vec![(ann.clone(), inner(7))], ..before };
+        crowd.gateway.set_connections(gateway(after).connections);
+        assert_eq!(crowd.log_in(anns_device(2)), lease);
+        let [row] = crowd.refusals(Refusal::AddressTaken)[..] else {
+            panic!("{:?}", crowd.remarks)
+        };
+        assert_eq!(row.identity.as_ref(), Some(&ann));
+        assert_eq!(row.offered, "10.9.0.7, the user's fixed address in the pool");
+        let holder = "10.9.0.7 is held by client@example.org at 198.51.100.1";
+        assert_eq!(row.accepted, format!("{holder}{ending}"));
+        // A login that gets its fixed address adds no row.
+        crowd.log_out(1);
+        assert_eq!(crowd.log_in(anns_device(3)), [inner(7)]);
+        assert_eq!(crowd.refusals(Refusal::AddressTaken).len(), 1);
+    }
+}
+
+#[test]
 fn fixed_names_match_users_in_the_normal_form_and_other_identities_exactly() {
     let entries = [("OFFICE\\Bob", 7), ("JÜRG", 8), ("OFFICE\\Ann@Example.org", 9)];
     let fixed = entries.map(|(name, n)| (name.parse().unwrap(), inner(n))).to_vec();
