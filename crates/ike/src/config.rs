@@ -27,6 +27,9 @@ pub struct Connection {
     pub name: String,
     /// The identity, or the pattern of identities, that may use the connection; `None` admits every identity.
     pub remote_identity: Option<Identity>,
+    /// Whether `remote_identity` is `None` because `remote_id` is `%any` or `*`. Earlier releases read that as a literal
+    /// name, so the connection admits nobody below feature level 15.
+    pub is_remote_id_any: bool,
     /// How we prove who we are.
     pub local_auth: LocalAuth,
     /// How a peer proves who it is.
@@ -297,6 +300,11 @@ impl Connection {
         self.remote_identity.as_ref().is_none_or(|wanted| wanted.matches(identity))
     }
 
+    /// Returns whether `remote_id` is a wildcard, which only takes effect from feature level 15 on.
+    pub(crate) const fn has_wildcard(&self) -> bool {
+        self.is_remote_id_any || matches!(self.remote_identity, Some(Identity::Pattern(_)))
+    }
+
     /// The groups a Child SA may be rekeyed in where its proposal names none. That of the IKE SA is among them
     /// even if it is weak: whoever named it there would gain nothing by its refusal here.
     pub(crate) fn groups_unnamed(&self, of_ike: Group) -> Vec<Group> {
@@ -336,6 +344,7 @@ impl Connection {
         Self {
             name: name.to_owned(),
             remote_identity: None,
+            is_remote_id_any: false,
             local_auth: LocalAuth::Psk,
             remote_auth: RemoteAuth::Psk,
             psk,

@@ -66,6 +66,9 @@ impl Ike {
             return self.give_up(spi, begun, Refusal::BadResponse);
         };
         let proof = self.connection(&begun.dial.connection).map(|connection| {
+            if !self.rules().understands(&connection) {
+                return Err(Stop::Refused((FAILED, Refusal::UnknownIdentity)));
+            }
             let wanted = begun.dial.identity.as_ref();
             verify(auth, &connection, wanted, (&response, &contents, self.unix_s(now)))
         });

@@ -94,7 +94,7 @@ impl<'a> Audience<'a> {
     }
 
     const fn is_pattern(&self) -> bool {
-        matches!(self.identity, Some(Identity::Pattern(_)))
+        self.connection.has_wildcard()
     }
 }
 
@@ -119,16 +119,17 @@ pub fn changed_by_level(
 ) -> Vec<Reassignment> {
     let all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
     let changes = all.iter().enumerate().filter_map(|(connection, new)| {
-        let loses = |old: &Audience<'_>| match (old.kind, new.kind) {
+        let loses = |place: usize, old: &Audience<'_>| match (old.kind, new.kind) {
             (Kind::Password, Kind::Radius) | (Kind::Radius, Kind::Tls) => true,
             (Kind::Radius, Kind::Password) => !users.is_empty(),
-            _ => old.kind == new.kind && new.breadth < old.breadth,
+            // Of two equally narrow connections, the first in the file wins.
+            _ => old.kind == new.kind && (new.breadth, connection) < (old.breadth, place),
         };
         // A pattern matches nobody below level 15, so its peers went on to later connections.
         let searched = if new.is_pattern() { all.len() } else { connection };
-        let mut before = all.iter().take(searched);
-        let previous =
-            before.position(|old| !old.is_pattern() && loses(old) && old.overlaps(new))?;
+        let mut before = all.iter().enumerate().take(searched);
+        let previous = before
+            .position(|(place, old)| !old.is_pattern() && loses(place, old) && old.overlaps(new))?;
         Some(Reassignment { connection, previous })
     });
     changes.collect()

@@ -141,7 +141,7 @@ impl Rules<'_> {
                 Some(mark) => it.admits(identity) && it.has_marked(identity, mark),
                 None => it.remote_identity.as_ref() == Some(identity),
             };
-            is_same && it.can_take_over(sa)
+            is_same && self.understands(it) && it.can_take_over(sa)
         })
     }
 }

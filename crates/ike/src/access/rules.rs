@@ -136,6 +136,11 @@ impl<'a> Rules<'a> {
         self.format == RecordFormat::Newest
     }
 
+    /// Returns whether every member understands the `remote_id` of a connection. Until then the connection admits nobody.
+    pub(crate) fn understands(&self, connection: &Connection) -> bool {
+        self.is_current() || !connection.has_wildcard()
+    }
+
     /// Completes the proof of a new IKE SA. `at` is the address that the peer connected to, if the peer initiated.
     pub(crate) fn record(&self, mut proof: Authenticated, at: Option<IpAddr>) -> Authenticated {
         // A login under the previous rules must not be judged by the current ones later.
@@ -189,9 +194,8 @@ impl<'a> Rules<'a> {
     ) -> Vec<Candidate<'a>> {
         let is_reached = |connection: &Connection| at.is_none_or(|at| connection.is_at(at));
         if !self.is_current() {
-            let admits = |it: &&Connection| {
-                is_reached(it) && it.remote_identity.as_ref().is_none_or(|id| id == identity)
-            };
+            let admits =
+                |it: &&Connection| is_reached(it) && self.understands(it) && it.admits(identity);
             let fitting = self.connections.iter().filter(admits);
             return fitting.map(|it| (Breadth::default(), it)).collect();
         }

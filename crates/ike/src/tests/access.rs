@@ -19,10 +19,13 @@ const KINDS: [&str; 5] = ["psk", "certificate", "eap", "radius", "eap-tls"];
 /// Returns a connection from a description such as `eap alice`: its `auth` and perhaps its `remote_id`. The description is
 /// also its name.
 fn connection(description: &str) -> Connection {
-    let (kind, remote_id) = description.split_once(' ').unwrap_or((description, "%any"));
+    let (kind, remote_id) = description.split_once(' ').unzip();
+    let kind = kind.unwrap_or(description);
+    let remote_identity = remote_id.map(Identity::parse_remote);
     Connection {
         name: description.to_owned(),
-        remote_identity: Identity::parse_remote(remote_id),
+        is_remote_id_any: matches!(remote_identity, Some(None)),
+        remote_identity: remote_identity.flatten(),
         remote_auth: match kind {
             "psk" => RemoteAuth::Psk,
             "certificate" => RemoteAuth::Certificate(trust(AUTHORITY).unwrap()),
@@ -181,6 +184,39 @@ fn below_level_15_the_first_connection_wins_and_the_upgrade_ends_no_session() {
     pair.gateway.rekey_ike(pair.now, the_ike_sa(&pair)).unwrap();
     pair.run_ms(1_000);
     assert_eq!(verdict(&mut pair, &config), Verdict::Stays);
+}
+
+#[test]
+fn a_wildcard_admits_nobody_below_level_15() {
+    for wildcard in ["psk %any", "psk *", "psk *@example.org"] {
+        let connection_at = |format, descriptions: &[&str]| {
+            connection_of(&log_in_at(format, gateway(descriptions), peer_for("psk").0))
+        };
+        assert_eq!(connection_at(RecordFormat::Accounts, &[wildcard]), None);
+        assert_eq!(connection_at(RecordFormat::Accounts, &[wildcard, "psk"]).unwrap(), "psk");
+        assert_eq!(connection_at(RecordFormat::Newest, &[wildcard, "psk"]).unwrap(), wildcard);
+    }
+}
+
+#[test]
+fn a_wildcard_admits_no_responder_below_level_15() {
+    for wildcard in ["psk %any", "psk *@example.org"] {
+        for (format, is_up) in [(RecordFormat::Accounts, false), (RecordFormat::Newest, true)] {
+            let mut pair = Pair::new(gateway(&[wildcard]), client(), 5);
+            pair.gateway.set_record_format(format);
+            pair.gateway.dial(pair.now, wildcard, super::CLIENT.into()).unwrap();
+            pair.run_ms(1_000);
+            assert_eq!(pair.gateway.connection_state(wildcard).has_child, is_up, "{wildcard}");
+        }
+    }
+}
+
+#[test]
+fn any_ranks_like_a_connection_without_remote_id_from_level_15_on() {
+    for order in [["psk", "psk %any"], ["psk %any", "psk"]] {
+        let pair = log_in(gateway(&order), peer_for("psk").0);
+        assert_eq!(connection_of(&pair).unwrap(), order[0]);
+    }
 }
 
 #[test]
@@ -359,5 +395,7 @@ fn the_connections_that_an_upgrade_changes_are_known_beforehand() {
     assert_eq!(changes(&["radius", "eap alice"]), [(1, 0)]);
     assert_eq!(changes(&["radius", "eap-tls"]), [(1, 0)]);
     assert_eq!(changes(&["psk *.org", "psk"]), [(0, 1)]);
+    assert_eq!(changes(&["psk %any", "psk"]), [(0, 1)]);
+    assert_eq!(changes(&["psk %any", "psk guest"]), []);
     assert_eq!(changes(&["psk guest", "psk", "certificate guest", "eap-tls", "eap"]), []);
 }
