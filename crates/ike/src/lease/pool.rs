@@ -30,9 +30,9 @@ impl AddressPool {
     /// Returns selectors for all addresses of the pool.
     #[must_use]
     pub fn selectors(&self) -> Vec<TrafficSelector> {
-        let elsewhere = self.fixed.iter().map(|(_, address)| *address);
-        let elsewhere =
-            elsewhere.filter(|own| !self.ranges.iter().any(|range| range.contains(*own)));
+        let index = RangeIndex::of(&self.ranges);
+        let fixed = self.fixed.iter().map(|(_, address)| *address);
+        let elsewhere = fixed.filter(|address| !index.contains(*address));
         let ranges = self.ranges.iter().copied().chain(elsewhere.map(AddressRange::only));
         ranges.map(TrafficSelector::any_of).collect()
     }
@@ -68,6 +68,30 @@ impl AddressPool {
             ends = ends.into_iter().flat_map(remains).collect();
         }
         Ranges { is_v6, ends }
+    }
+}
+
+/// Ranges in the order of their first addresses, for a binary search. The ranges may overlap, so each entry has its first
+/// address and the highest last address of all ranges up to it.
+struct RangeIndex(Vec<(IpAddr, (bool, u128))>);
+
+impl RangeIndex {
+    fn of(ranges: &[AddressRange]) -> Self {
+        let entry = |it: &AddressRange| (it.first(), (it.first().is_ipv6(), it.ends().1));
+        let mut entries: Vec<_> = ranges.iter().map(entry).collect();
+        entries.sort_unstable();
+        let mut highest = (false, 0);
+        for (_, last) in &mut entries {
+            highest = highest.max(*last);
+            *last = highest;
+        }
+        Self(entries)
+    }
+
+    fn contains(&self, address: IpAddr) -> bool {
+        let started = self.0.partition_point(|(first, _)| *first <= address);
+        let entry = started.checked_sub(1).and_then(|place| self.0.get(place));
+        entry.is_some_and(|(_, highest)| number_of(address) <= *highest)
     }
 }
 
@@ -133,7 +157,37 @@ pub(super) fn address_of(is_v6: bool, number: u128) -> IpAddr {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, Instant};
+
     use super::*;
+
+    fn pool_of(ranges: Vec<AddressRange>, fixed: impl Iterator<Item = IpAddr>) -> AddressPool {
+        let fixed = fixed.map(|address| (Identity::from(address), address)).collect();
+        AddressPool { ranges, fixed, ..AddressPool::default() }
+    }
+
+    #[test]
+    fn a_fixed_address_gets_a_selector_only_if_it_is_outside_all_ranges() {
+        let v4 = |first: u32, last: u32| AddressRange::V4(first.into(), last.into());
+        let v6 = |first: u128, last: u128| AddressRange::V6(first.into(), last.into());
+        let ranges = vec![v6(14, 15), v4(12, 12), v4(2, 9), v4(3, 4), v6(5, 6), v4(8, 10)];
+        let all = || (0..18).flat_map(|n| [address_of(false, n), address_of(true, n)]);
+        let outside = all().filter(|address| !ranges.iter().any(|it| it.contains(*address)));
+        let expected = ranges.iter().copied().chain(outside.map(AddressRange::only));
+        let expected: Vec<_> = expected.map(TrafficSelector::any_of).collect();
+        assert_eq!(pool_of(ranges, all()).selectors(), expected);
+    }
+
+    /// Comparing each fixed address with each range would take 40 billion steps.
+    #[test]
+    fn the_selectors_of_a_large_pool_are_found_quickly() {
+        let numbers = || (0..200_000).map(|n: u128| n * 2);
+        let ranges = numbers().map(|n| AddressRange::only(address_of(false, n))).collect();
+        let pool = pool_of(ranges, numbers().map(|n| address_of(false, n + 1)));
+        let start = Instant::now();
+        assert_eq!(pool.selectors().len(), 400_000);
+        assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
+    }
 
     #[test]
     fn every_order_of_a_pool_has_each_unreserved_address_once() {
