@@ -233,6 +233,8 @@ impl Ike {
         let (nonce_i, nonce_r) = (half_open.nonce_i.clone(), half_open.nonce_r.clone());
         let mut sa = IkeSa::establish(authenticated, seed);
         sa.sealed = half_open.sealed;
+        // An EAP client has accepted our proof already, or it would not have gone on.
+        let is_unconfirmed = half_open.rounds.is_none();
         let success = half_open.rounds.as_ref().and_then(|rounds| rounds.success());
         let by_server = success.filter(|success| success.proof == Proof::Server);
         let account = by_server.map(|success| Account::of(now, unix_s, spi, success));
@@ -262,6 +264,7 @@ impl Ike {
         self.counters.established += 1;
         self.tell_reading(&connection, key);
         self.schedule(now, &mut sa);
+        sa.is_unconfirmed = is_unconfirmed;
         let nonces = Nonces { i: &nonce_i, r: &nonce_r };
         if self.grant_lease(&mut sa, lease, &mut chain) {
             self.first_child(now, &mut sa, &connection, contents, nonces, &mut chain);

@@ -386,6 +386,7 @@ impl Ike {
     /// An authentic, fresh message came: the peer lives (section 2.4).
     pub(crate) fn heard(&self, now: Nanos, sa: &mut IkeSa) {
         sa.heard_at = now;
+        sa.is_unconfirmed = false;
         let name = sa.authenticated.connection();
         let connection = self.config.connections.iter().find(|c| c.name == name);
         let after = connection.map_or(Some(LIVENESS_S), |connection| connection.liveness_s);
@@ -409,6 +410,9 @@ impl Ike {
         let attempt = outstanding.attempt;
         let Some(wait_ms) = self.config.retransmit.wait_ms(attempt) else {
             let lives = self.take_silence_for_refusal(now, sa);
+            if !lives {
+                self.report_unconfirmed(sa);
+            }
             return if lives { Fate::Keep } else { Fate::Discard };
         };
         if self.gives_way(now, sa) {

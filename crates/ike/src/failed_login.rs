@@ -15,7 +15,7 @@ use crate::eap::Stage;
 use crate::half_open::HalfOpen;
 use crate::protect::{DirectionKeys, IvSource};
 use crate::refused::{RefusedPeer, Remark, shortened};
-use crate::sa::{IkeSa, Path};
+use crate::sa::{IkeSa, Path, Pending, Phase};
 use crate::{Ike, IkeSpi, Refusal};
 
 /// The event that ends a login.
@@ -41,6 +41,13 @@ const DISTRUST: Cause = (
     Refusal::GatewayUntrusted,
     "no further step after the gateway's own proof",
     "a client that trusts the gateway's CA or key, and expects the gateway's name",
+);
+
+const SILENCE: Cause = (
+    Refusal::GatewayUntrusted,
+    "no IKE or ESP packet after its IKE_AUTH request, until DPD timed out",
+    "a client that trusts the gateway's CA or pre-shared key and expects the gateway's identity (the likely fault); \
+     the IKE_AUTH response may also have been lost, or the client went offline",
 );
 
 impl Ike {
@@ -100,7 +107,22 @@ impl Ike {
 
     /// Reports a client that rejects our proof after its IKE SA was established.
     pub(crate) fn report_distrust(&mut self, sa: &IkeSa) {
-        let (reason, offered, accepted) = DISTRUST;
+        self.report_established(sa, DISTRUST);
+    }
+
+    /// Reports a client whose last request from us has timed out, if it seems to have discarded our IKE_AUTH response.
+    pub(crate) fn report_unconfirmed(&mut self, sa: &IkeSa) {
+        let is_dpd =
+            sa.outstanding.as_ref().is_some_and(|it| matches!(it.pending, Pending::Liveness));
+        // The workers were asked for the ESP counters before the last retransmission. A Child SA that has ended took
+        // its counters with it, so nothing is known about its packets.
+        let is_esp_known = sa.phase == Phase::Established && !sa.children.is_empty();
+        if sa.is_unconfirmed && is_dpd && is_esp_known {
+            self.report_established(sa, SILENCE);
+        }
+    }
+
+    fn report_established(&mut self, sa: &IkeSa, (reason, offered, accepted): Cause) {
         self.count_and_remark(RefusedPeer {
             peer: sa.path.remote,
             identity: Some(sa.authenticated.identity().clone()),

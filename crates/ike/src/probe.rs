@@ -106,8 +106,11 @@ impl Ike {
     /// Reports that a Child SA accepted a packet at some time after `since`. This is a sign of life as with
     /// [`alive`](Self::alive), unless the peer is being probed and the packet may be older than the probe.
     pub fn alive_since(&mut self, now: Nanos, inbound: Spi, since: Nanos) {
-        let sa = self.child_owners.get(&inbound).and_then(|owner| self.sas.get(owner));
-        if sa.and_then(|sa| sa.open_probe(now)).is_none_or(|probe| probe.started <= since) {
+        let sa = self.child_owners.get(&inbound).and_then(|owner| self.sas.get_mut(owner));
+        let Some(sa) = sa else { return };
+        // However old the packet is, it shows that the peer accepted our IKE_AUTH response.
+        sa.is_unconfirmed = false;
+        if sa.open_probe(now).is_none_or(|probe| probe.started <= since) {
             self.alive(now, inbound);
         }
     }

@@ -300,6 +300,9 @@ pub(crate) struct IkeSa {
     pub(crate) left: Option<Box<(Nanos, Path)>>,
     /// When the peer last said anything here.
     pub(crate) heard_at: Nanos,
+    /// Whether this member answered the peer's only IKE_AUTH request and has had no sign of life since. Not part of the
+    /// record: a new owner cannot know which ESP packets the previous owner accepted.
+    pub(crate) is_unconfirmed: bool,
     /// The latest probe on behalf of another peer that needs its address. Not part of the record.
     pub(crate) probe: Option<Probe>,
     /// The Message ID of a request that waits until those answer who have what it asks for, and since when.
@@ -369,6 +372,7 @@ impl IkeSa {
             keepalive_at: None,
             left: None,
             heard_at: Nanos::ZERO,
+            is_unconfirmed: false,
             probe: None,
             contested: None,
             request_fragments: None,

@@ -33,6 +33,7 @@ mod requirements;
 mod restore;
 mod sync;
 mod transport;
+mod unconfirmed;
 mod unwilling;
 
 use std::net::Ipv4Addr;
