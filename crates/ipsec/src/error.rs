@@ -10,7 +10,7 @@ pub enum IpsecError {
     #[error("SPI {0} is one of the reserved values 0 to 255")]
     ReservedSpi(u32),
     /// Our own key derivation (or a damaged record) made a key of the wrong length.
-    #[error("{got} octets of key and salt, where the algorithm takes {wanted}")]
+    #[error("the key and salt have a length of {got}, but the algorithm needs {wanted} bytes")]
     KeyLength {
         /// Octets the algorithm takes, salt included (RFC 4106 section 8.1).
         wanted: usize,

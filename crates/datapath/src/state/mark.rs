@@ -162,10 +162,10 @@ fn put_front<const N: usize>(buf: &mut impl PacketBuf, header: &[u8; N]) -> Opti
 holdfast_packet::counted! {
     /// Why a datagram on the mark's port is not the owner's. Whoever sent it is at fault, or late.
     pub enum MarkRefusal {
-        Malformed, "malformed", "It is no mark, or what it carries is no packet for the service.";
-        Stale, "stale", "It names an earlier epoch: its sender is the owner no more.";
-        Unknown, "unknown_epoch", "It names an epoch nobody told us of.";
-        Forged, "forged", "It names the present epoch, and the tag is not that of the packet.";
+        Malformed, "malformed", "The datagram is not a valid authenticated GUE packet, or its inner packet is not for a service address.";
+        Stale, "stale", "The GUE packet has an earlier ownership epoch, so its sender is no longer the owner.";
+        Unknown, "unknown_epoch", "The GUE packet has an ownership epoch that no owner has announced to this target.";
+        Forged, "forged", "The GUE packet has the current ownership epoch, but its authentication tag is wrong.";
     }
 }
 
