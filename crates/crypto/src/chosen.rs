@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_level_that_gives_wrong_answers_is_passed_over() {
-        let wrong = CryptoError::SelfTest("AES-GCM opens what it sealed");
+        let wrong = CryptoError::SelfTest("AES-GCM decryption restores the plaintext");
         let levels = || Level::ALL.iter().copied();
         let choose = |broken: &[Level]| {
             let is_broken = |level| broken.contains(&level);

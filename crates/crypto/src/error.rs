@@ -5,7 +5,7 @@
 #[non_exhaustive]
 pub enum CryptoError {
     /// Our own caller handed over a key of a length the algorithm does not have.
-    #[error("a key of {got} octets, where the algorithm takes {wanted}")]
+    #[error("the key has a length of {got}, but the algorithm needs {wanted} bytes")]
     KeyLength {
         /// Octets the algorithm takes.
         wanted: usize,
@@ -13,32 +13,34 @@ pub enum CryptoError {
         got: usize,
     },
     /// Our own caller asked for more output than the algorithm may give.
-    #[error("more output asked for than the algorithm may give")]
+    #[error("more output was requested than the algorithm can produce")]
     OutputTooLong,
     /// Data to be encrypted or decrypted is not a whole number of cipher blocks (the peer's fault
     /// when decrypting).
-    #[error("data is not a whole number of cipher blocks")]
+    #[error("the data length is not a multiple of the cipher's block size")]
     BlockLength,
     /// The peer, or somebody on the path, sent data that does not authenticate.
-    #[error("data does not authenticate")]
+    #[error("the data failed its integrity check")]
     NotAuthentic,
     /// The peer's public value has the wrong length or is not a legal element of the group (RFC
     /// 6989 section 2).
-    #[error("the peer's public value is not a legal element of the group")]
+    #[error("the peer's public value is not valid for the key exchange group")]
     PublicValue,
     /// A stored private value is not one of the group.
-    #[error("a private value does not belong to the group")]
+    #[error("the private value is not valid for the key exchange group")]
     PrivateValue,
     /// Two implementations that must agree do not: this machine's arithmetic is not to be trusted.
-    #[error("self test failed: {0}")]
+    #[error("the cryptographic self-test failed at the check \"{0}\"")]
     SelfTest(&'static str),
     /// A level was asked for that this processor lacks the instructions of.
-    #[error("this processor cannot run AES-GCM at level {0}")]
+    #[error("this CPU lacks the instructions for the AES-GCM implementation \"{0}\"")]
     LevelUnavailable(&'static str),
     /// Keys are being expanded for this level already.
-    #[error("AES-GCM runs at level {0} already")]
+    #[error(
+        "the AES-GCM implementation \"{0}\" is already in use and cannot be changed without a restart"
+    )]
     LevelChosen(&'static str),
     /// No level has this name.
-    #[error("there is no such level of AES-GCM")]
+    #[error("unknown AES-GCM implementation; choose vaes512, vaes256, aesni or portable")]
     NoSuchLevel,
 }

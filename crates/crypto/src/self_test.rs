@@ -123,7 +123,7 @@ fn burst_agrees(keys: [&Key; 2], len: usize, aad_len: usize) -> Result<(), Crypt
         let mut by_parts = plain.data.clone();
         let tag = plain.key.seal_by_parts(&plain.nonce, &plain.aad, &mut by_parts);
         let same = packet.data == by_parts && packet.tag == tag;
-        check(same, "AES-GCM seals a burst as AES and GHASH do")?;
+        check(same, "batched AES-GCM encryption matches AES and GHASH")?;
     }
 
     // Another one with each length.
@@ -134,16 +134,16 @@ fn burst_agrees(keys: [&Key; 2], len: usize, aad_len: usize) -> Result<(), Crypt
     for (at, (job, plain)) in jobs.iter().zip(&plain).enumerate() {
         if at == forged {
             let wiped = job.data.iter().all(|&octet| octet == 0);
-            check(!job.ok && wiped, "a burst refuses and wipes a forged packet")?;
+            check(!job.ok && wiped, "batched decryption rejects and erases a forged packet")?;
         } else {
-            check(job.ok && *job.data == plain.data, "a burst opens what a burst sealed")?;
+            check(job.ok && *job.data == plain.data, "batched decryption restores the plaintext")?;
         }
     }
     Ok(())
 }
 
 fn block_cipher(key: &[u8]) -> Result<BlockCipher, CryptoError> {
-    BlockCipher::new(key).ok_or(CryptoError::SelfTest("AES takes its key"))
+    BlockCipher::new(key).ok_or(CryptoError::SelfTest("AES accepts the test key"))
 }
 
 /// The hash subkey of the all-zero AES-128 key, which is AES's best known answer.
@@ -160,10 +160,10 @@ fn agrees(key: &Key, plain: &[u8]) -> Result<(), CryptoError> {
     let tag = key.seal_by_parts(&NONCE, aad, &mut by_parts);
     let mut by_whole = plain.to_vec();
     let whole_tag = key.whole.seal_one(&NONCE, aad, &mut by_whole)?;
-    check(by_parts == by_whole, "AES-GCM encrypts as AES in counter mode does")?;
-    check(tag == whole_tag, "AES-GCM's tag is GHASH under the derived subkey")?;
+    check(by_parts == by_whole, "AES-GCM encryption matches AES in counter mode")?;
+    check(tag == whole_tag, "the AES-GCM tag matches GHASH with the derived subkey")?;
     key.whole.open_one(&NONCE, aad, &mut by_whole, &whole_tag)?;
-    check(by_whole == plain, "AES-GCM opens what it sealed")
+    check(by_whole == plain, "AES-GCM decryption restores the plaintext")
 }
 
 fn refuses_forgery(aead: &AeadKey, plain: &[u8]) -> Result<(), CryptoError> {
@@ -171,8 +171,8 @@ fn refuses_forgery(aead: &AeadKey, plain: &[u8]) -> Result<(), CryptoError> {
     let mut tag = aead.seal_one(&NONCE, b"", &mut data)?;
     xor(&mut tag, &[0x01]);
     let refused = aead.open_one(&NONCE, b"", &mut data, &tag).is_err();
-    check(refused, "AES-GCM refuses a forged tag")?;
-    check(data.iter().all(|&octet| octet == 0), "refused data is wiped")
+    check(refused, "AES-GCM rejects a forged tag")?;
+    check(data.iter().all(|&octet| octet == 0), "rejected data is erased")
 }
 
 fn xor(into: &mut [u8], with: &[u8]) {

@@ -51,13 +51,13 @@ pub use tls::{Heard, Pieces};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EapError {
     /// A length in it is wrong, or a value means nothing.
-    #[error("the message is malformed")]
+    #[error("the EAP or RADIUS message is malformed")]
     Malformed,
     /// A saved conversation that this version cannot read.
-    #[error("the saved conversation is damaged or written by another version")]
+    #[error("the saved EAP login state is damaged or was written by another Holdfast version")]
     State,
     /// As many requests wait for the RADIUS servers as there may be.
-    #[error("too many requests wait for the RADIUS servers")]
+    #[error("too many requests are waiting for the RADIUS servers")]
     Busy,
     /// There is no RADIUS server to ask.
     #[error("no RADIUS server is configured")]

@@ -176,7 +176,7 @@ impl Ike {
     ) -> Option<String> {
         claims(connection, remote).iter().find_map(|range| {
             if let Some(other) = self.narrower_connection(sa, connection, range) {
-                return Some(format!("{range} is for connection {}", other.name));
+                return Some(format!("{range} is reserved for connection {}", other.name));
             }
             let holders = self.holders(sa, connection, range);
             let holder = self.sas.get(&holders.first()?.ike)?;

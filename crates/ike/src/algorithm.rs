@@ -567,7 +567,7 @@ impl FromStr for IkeProposal {
             return Err(ProposalError::Without("integrity algorithm"));
         }
         if proposal.prf.is_empty() {
-            return Err(ProposalError::Without("pseudorandom function"));
+            return Err(ProposalError::Without("pseudorandom function (PRF)"));
         }
         if proposal.groups.is_empty() {
             return Err(ProposalError::Without("key exchange group"));

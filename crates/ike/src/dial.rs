@@ -78,8 +78,10 @@ impl Ike {
     /// [`IkeError::CannotBegin`] says why: no such connection, or too many at a time.
     pub fn dial(&mut self, now: Nanos, connection: &str, address: IpAddr) -> Result<(), IkeError> {
         let known = self.config.connections.iter().find(|known| known.name == connection);
-        let known = known.ok_or(IkeError::CannotBegin("its connection is not configured"))?;
-        let nothing = IkeError::CannotBegin("its selectors have no version of IP in common");
+        let known = known.ok_or(IkeError::CannotBegin("the connection is not configured"))?;
+        let nothing = IkeError::CannotBegin(
+            "local_ts and remote_ts of the connection have no IP version in common",
+        );
         let dial = Dial {
             connection: known.name.clone(),
             local: self.config.own_for(known, address),

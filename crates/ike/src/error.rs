@@ -8,22 +8,24 @@ use crate::IkeSpi;
 #[non_exhaustive]
 pub enum IkeError {
     /// The caller named a Child SA that is not here (any more).
-    #[error("no Child SA with inbound SPI {0:#010x}")]
+    #[error("there is no Child SA with inbound SPI {0:#010x}")]
     NoChildSa(u32),
     /// The caller named an IKE SA that is not here (any more).
-    #[error("no established IKE SA {0}")]
+    #[error("there is no established IKE SA with SPI {0}")]
     NoIkeSa(IkeSpi),
     /// The SA is being replaced or closed already.
-    #[error("the SA is being replaced or closed already")]
+    #[error("the SA is already being rekeyed or closed")]
     Busy,
     /// The peer did not negotiate what a synchronisation of the counters needs (RFC 6311).
-    #[error("IKE SA {0} cannot have its counters synchronised")]
+    #[error(
+        "the counters of IKE SA {0} cannot be synchronised, because the peer did not negotiate RFC 6311 support"
+    )]
     CannotSync(IkeSpi),
     /// No new IKE SA can be begun in place of an old one.
-    #[error("no new IKE SA can be begun: {0}")]
+    #[error("cannot initiate an IKE SA: {0}")]
     CannotBegin(&'static str),
     /// An exported IKE SA cannot be read: written by a newer version, or damaged.
-    #[error("IKE SA {0} cannot be restored: {1}")]
+    #[error("IKE SA {0} cannot be restored from its replicated record, which is {1}")]
     Restore(IkeSpi, &'static str),
 }
 
@@ -35,10 +37,12 @@ pub enum ProposalError {
     #[error("unknown algorithm {0:?}")]
     Unknown(String),
     /// The algorithm cannot be used in this kind of proposal.
-    #[error("{0:?} does not belong into this proposal")]
+    #[error("the algorithm {0:?} cannot be used in this proposal")]
     Misplaced(String),
     /// AEAD and other ciphers need separate proposals (RFC 7296 section 3.3).
-    #[error("AES-GCM and AES-CBC need separate proposals")]
+    #[error(
+        "AEAD ciphers such as AES-GCM and non-AEAD ciphers such as AES-CBC need separate proposals"
+    )]
     Mixed,
     /// Something mandatory is not there.
     #[error("the proposal has no {0}")]

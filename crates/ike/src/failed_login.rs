@@ -39,8 +39,8 @@ type Cause = (Refusal, &'static str, &'static str);
 
 const DISTRUST: Cause = (
     Refusal::GatewayUntrusted,
-    "no further step after the gateway's own proof",
-    "a client that trusts the gateway's CA or key, and expects the gateway's name",
+    "no further login step after the gateway authenticated itself",
+    "a client that trusts the gateway's CA or pre-shared key and expects the gateway's identity",
 );
 
 const SILENCE: Cause = (
@@ -191,23 +191,27 @@ fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
     match (ending, progress) {
         (Ending::Refused(reason @ Refusal::AuthenticationFailed, _), _) => (
             reason,
-            "a login that was withdrawn meanwhile, or an AUTH payload made with another key than EAP's",
+            "credentials that were changed or removed during the login, or an AUTH payload that was not made with the EAP session key (MSK)",
             "",
         ),
         (Ending::Refused(reason @ Refusal::UnknownIdentity, _), _) => (
             reason,
             "a valid login",
-            "a user for whom a connection has a fitting auth and remote_id",
+            "a user who matches the auth and remote_id options of a connection",
         ),
         (Ending::Refused(reason @ Refusal::NameUnproven, _), _) => (
             reason,
-            "a name that the RADIUS server did not confirm",
-            "a confirmed name, or trust_user_name = true in [[radius]]",
+            "a user name that the RADIUS server did not confirm",
+            "a confirmed user name, or any name if trust_user_name = true is set in [[radius]]",
         ),
         (Ending::Refused(reason, _), _) => (reason, "", reason.acceptable()),
         (Ending::Eap(failure), _) => cause_of_failure(failure),
-        (Ending::Evicted, _) => (Refusal::HalfOpenEvicted, "", "fewer unfinished logins at a time"),
-        (Ending::OwnerChanged, _) => (Refusal::LoginInterrupted, "", "a new login"),
+        (Ending::Evicted, _) => {
+            (Refusal::HalfOpenEvicted, "", "a later attempt, when fewer logins are in progress")
+        }
+        (Ending::OwnerChanged, _) => {
+            (Refusal::LoginInterrupted, "", "a new login at the new owner")
+        }
         _ if half_open.held.is_some() => (
             Refusal::AddressContested,
             "a valid login",
@@ -221,7 +225,7 @@ fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
         (Ending::Timeout, _) if half_open.claimed.is_none() => (
             Refusal::HalfOpenTimeout,
             "IKE_SA_INIT only",
-            "an IKE_AUTH request, which needs UDP port 4500 and often IP fragments",
+            "an IKE_AUTH request; check that firewalls pass UDP port 4500 and IP fragments",
         ),
         (Ending::Timeout, _) => (Refusal::HalfOpenTimeout, "an unfinished login", ""),
     }
@@ -233,25 +237,35 @@ const fn cause_of_failure(failure: Failure) -> Cause {
         Failure::Malformed | Failure::Unexpected => {
             (Refusal::InvalidSyntax, "a malformed or unexpected EAP message", "")
         }
-        Failure::Method => {
-            (Refusal::AuthenticationMethod, "another EAP method", "a method of its connection")
+        Failure::Method => (
+            Refusal::AuthenticationMethod,
+            "an EAP method that the gateway does not offer",
+            "an EAP method that the auth option of the connection allows",
+        ),
+        Failure::Password => {
+            (FAILED, "a wrong user name or password", "the name and password of a configured user")
         }
-        Failure::Password => (FAILED, "a wrong name or password", "those of a user"),
         Failure::Rejected => (FAILED, "a login that the RADIUS server rejected", ""),
-        Failure::NoKey => (FAILED, "an EAP method without a key", "a method that yields an MSK"),
+        Failure::NoKey => (
+            FAILED,
+            "an EAP method that derives no session key",
+            "an EAP method that derives a session key (MSK)",
+        ),
         Failure::Rounds => (FAILED, "too many EAP messages", ""),
-        Failure::Guesses => {
-            (Refusal::PasswordsGuessed, "one more password", "the right one, a minute later")
-        }
+        Failure::Guesses => (
+            Refusal::PasswordsGuessed,
+            "another password after too many wrong passwords",
+            "the correct password, after waiting for one minute",
+        ),
         Failure::NoAnswer => (
             Refusal::NoServerAnswer,
             "",
-            "a timely answer of a RADIUS server; servers also ignore an unknown client address and a wrong secret",
+            "a RADIUS response before the timeout; check that the server is reachable, lists this member as a client and has the same shared secret",
         ),
         Failure::InvalidAnswer => (
             Refusal::ServerAnswerInvalid,
             "",
-            "a RADIUS answer with the configured secret and a Message-Authenticator",
+            "a RADIUS response that uses the configured shared secret and has a Message-Authenticator attribute",
         ),
         Failure::Certificate(fault) => {
             let reason = match fault {

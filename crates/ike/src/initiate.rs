@@ -228,23 +228,29 @@ impl Ike {
         }
         let connection = self.config.connections.iter().find(|c| c.name == dial.connection);
         let connection =
-            connection.ok_or(IkeError::CannotBegin("its connection is not configured"))?;
+            connection.ok_or(IkeError::CannotBegin("the connection is not configured"))?;
         if dial.selectors.local.is_empty() || dial.selectors.remote.is_empty() {
-            return Err(IkeError::CannotBegin("it has no Child SA"));
+            return Err(IkeError::CannotBegin(
+                "there are no traffic selectors for its first Child SA",
+            ));
         }
         if self.initiations.len() >= INITIATIONS_MAX || self.sas.len() >= self.config.ike_sas_max {
-            return Err(IkeError::CannotBegin("too many IKE SAs"));
+            return Err(IkeError::CannotBegin(
+                "the limit on IKE SAs or on concurrent initiations has been reached",
+            ));
         }
         let old = dial.replaces.and_then(|old| self.sas.get(&old));
         let first = connection.ike_proposals.iter().find(|proposal| proposal.may_be_dialled());
         if first.is_none() {
             return Err(IkeError::CannotBegin(
-                "its ike_proposals demand ML-KEM, which only peers begin with",
+                "all ike_proposals of the connection require ML-KEM, which is only supported when the peer initiates; add a proposal without ML-KEM",
             ));
         }
         let first = first.and_then(|proposal| proposal.groups.first()).copied();
         let group = old.map(|sa| sa.suite.group).or(first);
-        let group = group.ok_or(IkeError::CannotBegin("its connection has no proposal"))?;
+        let group = group.ok_or(IkeError::CannotBegin(
+            "the connection has no IKE proposal with a key exchange group",
+        ))?;
         let spi = self.draw_ike_spi();
         let nonce = self.draw_nonce();
         let private = PrivateKey::generate(group, &mut self.random).into();

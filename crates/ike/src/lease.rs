@@ -168,7 +168,7 @@ impl Ike {
             if substitute.is_none() && !lease.is_empty() {
                 continue;
             }
-            let mut accepted = format!("an address of pool {}", pool.name);
+            let mut accepted = format!("an address in pool {}", pool.name);
             accepted.extend(allowed.map(|other| format!("; the user got {other} instead")));
             self.report_assignment(sa, Refusal::AddressOutsidePool, (address, BY_SERVER), accepted);
             if allowed.is_none() {

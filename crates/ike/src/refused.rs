@@ -77,7 +77,7 @@ impl Ike {
                 let words = proposals.iter().map(|all| words(&all.offer(1, vec![])));
                 words.collect::<Vec<_>>().join(", ")
             }
-            _ => "no more at a time".to_owned(),
+            _ => "a later attempt, when the number of IKE SAs is below the limit again".to_owned(),
         };
         let offered = offers.iter().map(words).collect::<Vec<_>>().join(", ");
         self.remark(Remark::Refused(RefusedPeer {
@@ -108,20 +108,31 @@ impl Ike {
         let is_keyed = method.is_some_and(|(method, _)| method == METHOD_SHARED_KEY);
         let (offered, accepted) = match (reason, method) {
             (Refusal::AuthenticationFailed, _) if is_keyed => {
-                ("another key", "the connection's key")
+                ("a wrong pre-shared key", "the pre-shared key of the connection")
             }
-            (Refusal::AuthenticationFailed, _) => {
-                ("a signature of another key", "that of its certificate")
-            }
-            (Refusal::SuiteForbidden, _) => {
-                ("algorithms of IKE that only other connections allow", "its ike_proposals")
-            }
-            (Refusal::UnknownIdentity, _) => ("", "the remote_id of a connection at this address"),
+            (Refusal::AuthenticationFailed, _) => (
+                "a signature that does not match the peer's certificate",
+                "a signature made with the private key of that certificate",
+            ),
+            (Refusal::SuiteForbidden, _) => (
+                "IKE algorithms that only other connections allow",
+                "the algorithms in ike_proposals of the peer's connection",
+            ),
+            (Refusal::UnknownIdentity, _) => (
+                "",
+                "an identity that matches the remote_id of a connection at this gateway address",
+            ),
             (Refusal::AuthenticationMethod, None) => ("EAP", self.ways()),
             (Refusal::AuthenticationMethod, _) if is_keyed => ("a pre-shared key", "a certificate"),
             (Refusal::AuthenticationMethod, _) => ("a certificate", self.ways()),
-            (Refusal::NatForbidden, _) => ("a way without a NAT alone", "one through a NAT"),
-            (Refusal::NoCredential, _) => ("", "a [[credential]] that it can check"),
+            (Refusal::NatForbidden, _) => (
+                "NO_NATS_ALLOWED, although there is a NAT on the path",
+                "a peer that allows NAT traversal",
+            ),
+            (Refusal::NoCredential, _) => (
+                "",
+                "a login after the gateway has a [[credential]] whose signature the peer can verify",
+            ),
             _ => ("", reason.acceptable()),
         };
         RefusedPeer {
@@ -138,8 +149,10 @@ impl Ike {
     fn ways(&self) -> &'static str {
         let mut keyed = self.config.connections.iter().map(Connection::is_keyed);
         match (keyed.clone().any(|keyed| keyed), keyed.any(|keyed| !keyed)) {
-            (true, true) => "a pre-shared key or a certificate, as its connection says",
-            (false, true) => "a certificate that is signed in a way we know",
+            (true, true) => {
+                "a pre-shared key or a certificate, as set by the auth option of the peer's connection"
+            }
+            (false, true) => "a certificate with a supported signature algorithm",
             _ => "a pre-shared key",
         }
     }
@@ -167,13 +180,17 @@ impl Ike {
                 let owner = connection.and_then(|own| self.owner_of(sa, own, &remote));
                 (asked(contents), owner)
             }
-            Refusal::AddressNotRequested => {
-                ("no address".to_owned(), Some("one from the pool".to_owned()))
-            }
+            Refusal::AddressNotRequested => (
+                "no virtual IP address".to_owned(),
+                Some(
+                    "only a request for a virtual IP address from the connection's pool".to_owned(),
+                ),
+            ),
             Refusal::PoolExhausted => {
                 let pool = connection.and_then(|connection| connection.pool.as_ref());
-                let full = pool.map(|pool| format!("nothing: pool {} is full", pool.name));
-                ("an address".to_owned(), full)
+                let full =
+                    pool.map(|pool| format!("no more peers, because pool {} is full", pool.name));
+                ("a virtual IP address".to_owned(), full)
             }
             _ => return,
         };
@@ -192,24 +209,32 @@ impl Refusal {
     /// Returns what would be accepted instead, where the reason alone decides that.
     pub(crate) const fn acceptable(self) -> &'static str {
         match self {
-            Self::DeviceLimit => "this device, after another one of the user has disconnected",
-            Self::CertificateMissing => "one with its intermediate certificates",
+            Self::DeviceLimit => {
+                "this device, after another device of the user has disconnected (see devices_per_user)"
+            }
+            Self::CertificateMissing => {
+                "a certificate, sent together with its intermediate certificates"
+            }
             Self::CertificateUntrusted => {
-                "one of its connection's authorities, with its intermediate certificates"
+                "a certificate from one of the connection's CAs, sent together with its intermediate certificates"
             }
             Self::CertificateExpired | Self::CertificateNotYetValid => {
-                "one that is valid now, by the clock of this member"
+                "a certificate that is valid now, according to this member's clock"
             }
-            Self::CertificateRevoked => "one that is not revoked",
-            Self::RevocationUnknown => "a revocation list of today at its [[authority]]",
+            Self::CertificateRevoked => "a certificate that is not revoked",
+            Self::RevocationUnknown => {
+                "a certificate that is covered by a current CRL; update crl_file in its [[ca]]"
+            }
             Self::CertificateUsage => {
-                "one for signatures, and for IKE, clients, servers or anything"
+                "a certificate whose key usage allows signatures and whose extended key usage, if present, includes ipsecIKE, clientAuth, serverAuth or anyExtendedKeyUsage"
             }
             Self::CertificateIdentity => {
-                "one with this identity as a subjectAltName or its subject"
+                "a certificate that has the peer's identity as a subjectAltName or as its subject"
             }
-            Self::GatewayUntrusted => "a [[credential]] of an authority that the peer knows",
-            Self::CertificateUnusable => "RSA of 2048 to 8192 bits, ECDSA or Ed25519, and SHA-2",
+            Self::GatewayUntrusted => "a client that trusts the CA of the gateway's [[credential]]",
+            Self::CertificateUnusable => {
+                "a certificate with an RSA key of 2048 to 8192 bits, an ECDSA key or an Ed25519 key, signed with SHA-2"
+            }
             _ => "",
         }
     }

@@ -128,7 +128,7 @@ pub(crate) fn decode(now: Nanos, spi: IkeSpi, bytes: &[u8]) -> Result<Record, &'
     let mut cursor = Cursor::new(bytes);
     let version = match cursor.u16() {
         Ok(version @ VERSION_1..=VERSION_7) => version,
-        Ok(_) => return Err("written by another version"),
+        Ok(_) => return Err("in the format of another Holdfast version"),
         Err(_) => return Err("empty"),
     };
     let mut input = In { now, cursor };

@@ -56,7 +56,9 @@ impl fmt::Debug for MacAddr {
 
 /// The text is not six hexadecimal pairs joined by colons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("expected six hexadecimal pairs joined by colons, as in 02:00:00:00:00:01")]
+#[error(
+    "a MAC address must be six pairs of hexadecimal digits separated by colons, such as 02:00:00:00:00:01"
+)]
 pub struct MacAddrSyntax;
 
 impl FromStr for MacAddr {

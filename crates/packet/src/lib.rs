@@ -71,15 +71,17 @@ pub use vlan::VlanId;
 #[non_exhaustive]
 pub enum WireError {
     /// Fewer bytes than the header (or the length it names) needs.
-    #[error("truncated: the header or the length it names does not fit")]
+    #[error(
+        "the packet is truncated: it is shorter than its header or than the length in its header"
+    )]
     Truncated,
     /// A length field contradicts the header it stands in.
-    #[error("a length field contradicts its own header")]
+    #[error("a length field in the packet header is invalid")]
     BadLength,
     /// A version or hardware type other than the one this crate speaks.
-    #[error("unsupported version or type")]
+    #[error("the packet has an unsupported version or type")]
     Unsupported,
     /// The checksum does not add up.
-    #[error("checksum does not add up")]
+    #[error("the packet has a wrong checksum")]
     BadChecksum,
 }

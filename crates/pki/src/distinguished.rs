@@ -172,17 +172,19 @@ impl FromStr for DistinguishedName {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text.len() > TEXT_LEN_MAX {
-            return Err("the name is too long");
+            return Err("the distinguished name is too long");
         }
         let mut all = Vec::new();
         for part in parts(text) {
-            let (name, value) = part.split_once('=').ok_or("every part needs a = in it")?;
+            let (name, value) = part
+                .split_once('=')
+                .ok_or("each part of a distinguished name must have the form ATTRIBUTE=value")?;
             let (name, value) = (name.trim(), value.trim());
             let known = ATTRIBUTES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
             let (name, oid) =
-                known.ok_or("known are C, ST, L, O, OU, CN, DC, UID, E and the like")?;
+                known.ok_or("the distinguished name has an unknown attribute; use attributes such as C, ST, L, O, OU, CN, DC, UID or E")?;
             if value.is_empty() {
-                return Err("a part is empty");
+                return Err("an attribute of the distinguished name has no value");
             }
             let tag = match value {
                 _ if IN_ASCII.contains(name) && value.is_ascii() => Tag::Ia5String,
@@ -192,7 +194,7 @@ impl FromStr for DistinguishedName {
             let value = [wrapped(0x06, oid), wrapped(tag.0 as u8, value.as_bytes())].concat();
             all.extend(wrapped(0x31, &wrapped(0x30, &value)));
         }
-        Self::from_der(&wrapped(0x30, &all)).ok_or("the name is empty")
+        Self::from_der(&wrapped(0x30, &all)).ok_or("the distinguished name is empty")
     }
 }
 

@@ -5,58 +5,60 @@
 #[non_exhaustive]
 pub enum PkiError {
     /// There is no certificate.
-    #[error("no certificate")]
+    #[error("no certificate was found")]
     Missing,
     /// The octets are no certificate, or one that no authority should issue.
-    #[error("a malformed certificate")]
+    #[error("the certificate is malformed")]
     Malformed,
     /// There are more certificates than are looked at, or one stands deeper below its authority than it may.
-    #[error("too long a chain of certificates")]
+    #[error("the certificate chain is too long")]
     ChainTooLong,
     /// A certificate is larger than any that a CA issues.
-    #[error("a certificate of more than 16 KiB")]
+    #[error("the certificate is larger than 16 KiB")]
     TooLarge,
     /// No path leads to a trusted authority.
-    #[error("a certificate of an authority that is not trusted, or without its intermediate ones")]
+    #[error(
+        "the certificate was not issued by a trusted CA, or an intermediate certificate is missing"
+    )]
     Untrusted,
     /// Its time is over, or that of one above it.
-    #[error("a certificate whose time is over")]
+    #[error("the certificate has expired")]
     Expired,
     /// Its time has not come, or that of one above it.
-    #[error("a certificate whose time has not come")]
+    #[error("the certificate is not valid yet")]
     NotYetValid,
     /// Its authority has taken it back.
-    #[error("a certificate that was revoked")]
+    #[error("the certificate has been revoked")]
     Revoked,
     /// The list of revoked certificates is too old to go by.
-    #[error("a certificate whose revocation list is out of date")]
+    #[error("the CRL for the certificate has expired")]
     StaleCrl,
     /// The list of revoked certificates there is does not say anything about it.
-    #[error("a certificate that the revocation list of its authority does not cover")]
+    #[error("no CRL of the issuing CA covers the certificate")]
     NotInCrl,
     /// Its authority issued it for something else.
-    #[error("a certificate for another use")]
+    #[error("the certificate's key usage or constraints do not allow this use")]
     Usage,
     /// It does not bear the name that its owner gives.
-    #[error("a certificate for another name")]
+    #[error("the certificate does not contain the claimed identity")]
     Identity,
     /// Its key is too short, or of a kind that gives it away.
-    #[error("a certificate with a weak key")]
+    #[error("the certificate has a weak key")]
     WeakKey,
     /// Its key or a signature on it is of a kind that is not supported.
-    #[error("a certificate with an algorithm that is not supported")]
+    #[error("the certificate uses an unsupported algorithm or critical extension")]
     Unsupported,
     /// The signature is not one of its key over these octets.
-    #[error("a wrong signature")]
+    #[error("the signature is invalid")]
     Signature,
     /// The signature is made in a way that is not accepted.
-    #[error("a signature of a kind that is not accepted")]
+    #[error("the signature algorithm is not accepted")]
     Method,
     /// There is no private key.
-    #[error("no private key")]
+    #[error("no private key was found")]
     NoKey,
     /// The private key or the bundle is encrypted, and no passphrase was given.
-    #[error("the private key has a passphrase")]
+    #[error("the private key is encrypted with a passphrase")]
     Passphrase,
     /// The passphrase does not decrypt the private key or the bundle.
     #[error("the passphrase is wrong, or the file is damaged")]
@@ -65,34 +67,40 @@ pub enum PkiError {
     #[error("the PKCS#12 bundle is encrypted with an obsolete cipher such as RC2")]
     ObsoleteCipher,
     /// OpenSSL's trust settings behind the certificate reject it.
-    #[error("the TRUSTED CERTIFICATE is marked as rejected")]
+    #[error(
+        "the OpenSSL trust settings of the TRUSTED CERTIFICATE mark the certificate as rejected"
+    )]
     Rejected,
     /// One file has more items than are read.
-    #[error("more than 4096 certificates, keys or CRLs in one file")]
+    #[error("the file contains more than 4096 certificates, keys or CRLs")]
     TooManyItems,
     /// None of the certificates is for the private key.
-    #[error("no certificate is for this private key")]
+    #[error("the private key does not match any of the certificates")]
     OtherKey,
     /// The certificate is none of an authority.
-    #[error("not the certificate of an authority")]
+    #[error("the certificate is not a CA certificate")]
     NoAuthority,
     /// The bytes are not a CRL.
-    #[error("no revocation list (CRL), or a malformed one")]
+    #[error("the certificate revocation list (CRL) is missing or malformed")]
     Crl,
     /// The CRL lists only the changes since another CRL.
-    #[error("a delta CRL, which lists only recent changes")]
+    #[error("the CRL is a delta CRL, which lists only recent changes and is not supported")]
     DeltaCrl,
     /// The CRL lists certificates of other CAs than its signer.
-    #[error("an indirect CRL, which lists the certificates of other CAs")]
+    #[error(
+        "the CRL is an indirect CRL, which lists the certificates of other CAs and is not supported"
+    )]
     IndirectCrl,
     /// The CRL leaves out some revoked certificates of its scope.
-    #[error("a CRL for only some revocation reasons, or for attribute certificates")]
+    #[error(
+        "the CRL covers only some revocation reasons or only attribute certificates, which is not supported"
+    )]
     PartialCrl,
     /// The CRL has an extension that must be understood and is not.
-    #[error("a CRL with a critical extension that is not supported")]
+    #[error("the CRL has an unsupported critical extension")]
     CrlExtension,
     /// One file has more CRLs than are read.
-    #[error("more than 4096 CRLs in one file")]
+    #[error("the file contains more than 4096 CRLs")]
     TooManyCrls,
 }
 

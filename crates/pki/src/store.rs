@@ -101,15 +101,17 @@ impl CrlProblem {
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::Unbound(_) => {
-                "put the CRL of this [[authority]] into crl_file, or, if the CRL is that of an intermediate CA, add \
+                "put the CRL of this [[ca]] into crl_file, or, if the CRL is that of an intermediate CA, add \
                  that CA's certificate to certificate_file"
             }
             Self::Missing(_) => {
-                "add its CRL to crl_file, or set allow_missing_crl = true in the [[authority]]"
+                "add the CA's CRL to crl_file, or set allow_missing_crl = true in the [[ca]] section"
             }
-            Self::Revoked(_) => "replace or remove its certificate in the [[authority]]",
+            Self::Revoked(_) => {
+                "replace or remove the revoked CA certificate in the [[ca]] section"
+            }
             Self::Unusable(_) => {
-                "remove it from certificate_file, and put the CA's complete CRL into crl_file"
+                "remove that CRL from certificate_file, and put the CA's complete CRL into crl_file"
             }
         }
     }

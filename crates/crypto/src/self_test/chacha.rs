@@ -34,7 +34,7 @@ fn burst_works(level: Level, lens: &[usize]) -> Result<(), CryptoError> {
         let mut data = vec![len as u8; len];
         let tag = key.seal_one(&NONCE, AAD, &mut data)?;
         let same = (&sealed.0, sealed.1) == (&data, tag);
-        check(same, "ChaCha20-Poly1305 seals a burst as it does single packets")?;
+        check(same, "batched ChaCha20-Poly1305 encryption matches single-packet encryption")?;
     }
 
     let forged = 4;
@@ -47,7 +47,10 @@ fn burst_works(level: Level, lens: &[usize]) -> Result<(), CryptoError> {
     for (at, (job, &len)) in jobs.iter().zip(lens).enumerate() {
         let octet = if at == forged { 0 } else { len as u8 };
         let is_right = job.ok == (at != forged) && job.data.iter().all(|&other| other == octet);
-        check(is_right, "ChaCha20-Poly1305 opens what it sealed, and wipes what is forged")?;
+        check(
+            is_right,
+            "ChaCha20-Poly1305 decryption restores the plaintext and erases forged packets",
+        )?;
     }
     Ok(())
 }

@@ -24,14 +24,14 @@ pub(super) fn compositions_work(level: Level) -> Result<(), CryptoError> {
         let is_sealed = run(&a, &mut sealed, composed::seal);
         run(&b, &mut by_crates, composed::seal);
         let same = is_sealed == [true; BURST] && sealed == by_crates;
-        check(same, "AES-CBC and HMAC seal a burst as they do single packets")?;
+        check(same, "batched AES-CBC with HMAC matches single-packet encryption")?;
 
         let forged = 7;
         sealed.iter_mut().skip(forged).take(1).flatten().take(1).for_each(|octet| *octet ^= 1);
         let is_authentic = run(&a, &mut sealed, composed::open);
         check(
             is_authentic.iter().enumerate().all(|(at, ok)| *ok == (at != forged)),
-            "AES-CBC and HMAC refuse a forged packet, and no other",
+            "AES-CBC with HMAC rejects only the forged packet",
         )?;
         for (at, (opened, plain)) in sealed.iter().zip(&plain).enumerate() {
             let data = BEFORE + composition.iv_len()..plain.len() - composition.icv_len();
@@ -41,7 +41,7 @@ pub(super) fn compositions_work(level: Level) -> Result<(), CryptoError> {
             } else {
                 Some(opened) == plain.get(data)
             };
-            check(is_right, "AES-CBC and HMAC open what they sealed, and wipe what is forged")?;
+            check(is_right, "AES-CBC with HMAC restores the plaintext and erases forged packets")?;
         }
     }
     Ok(())
@@ -55,7 +55,7 @@ fn keys(level: Level, composition: Composition) -> Result<[ComposedKey; 2], Cryp
     };
     match (key(0x00), key(0xFF)) {
         (Some(a), Some(b)) => Ok([a, b]),
-        _ => Err(CryptoError::SelfTest("AES-CBC and HMAC take their keys")),
+        _ => Err(CryptoError::SelfTest("AES-CBC and HMAC accept the test keys")),
     }
 }
 

@@ -25,27 +25,27 @@ pub(crate) use selector::{emit_selectors, parse_selectors};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     /// It ends inside a field.
-    #[error("ends inside a field")]
+    #[error("the message is truncated")]
     Truncated,
     /// Two lengths disagree.
-    #[error("lengths disagree")]
+    #[error("the length fields of the message are inconsistent")]
     Length,
     /// A field has a value it must not have.
-    #[error("a field has an illegal value")]
+    #[error("a field of the message has an invalid value")]
     Value,
     /// The public value of a key exchange is no element of its group.
-    #[error("the key exchange has an illegal public value")]
+    #[error("the key exchange payload has an invalid public value")]
     PublicValue,
     /// More of something than we are willing to look at.
-    #[error("too many parts")]
+    #[error("the message has too many elements")]
     TooMany,
     /// A payload that may come once came twice.
-    #[error("payload {0} came twice")]
+    #[error("the message has more than one payload of type {0}")]
     Duplicate(u8),
     /// A payload the exchange requires is not there.
-    #[error("payload {0} is missing")]
+    #[error("the message has no payload of type {0}")]
     Missing(u8),
     /// Another major version of the protocol.
-    #[error("major version {0}")]
+    #[error("IKE major version {0} is not supported")]
     Version(u8),
 }

@@ -214,7 +214,7 @@ fn an_address_is_for_the_connection_with_the_fewest_around_it() {
     assert_eq!(crowd.connect(of(1, "site", network(24))), [network(24)]);
     assert_eq!(crowd.connect(of(2, "boss", inner(5))), [inner(5)], "it is not the site's");
     let Some(Remark::Refused(refused)) = crowd.remarks.first() else { panic!("nothing is said") };
-    assert_eq!(refused.accepted, "10.77.0.5 is for connection boss");
+    assert_eq!(refused.accepted, "10.77.0.5 is reserved for connection boss");
 }
 
 #[test]

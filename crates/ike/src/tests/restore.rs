@@ -122,7 +122,10 @@ fn damaged_records_are_named_and_do_no_harm() {
     newer[1] = 99;
     let mut successor = Ike::new(config(), [5; 32]);
     let errors = successor.restore(pair.now, [(IkeSpi(1), &newer[..])].into_iter());
-    assert_eq!(errors, vec![IkeError::Restore(IkeSpi(1), "written by another version")]);
+    assert_eq!(
+        errors,
+        vec![IkeError::Restore(IkeSpi(1), "in the format of another Holdfast version")]
+    );
 }
 
 #[test]
