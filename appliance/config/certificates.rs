@@ -121,22 +121,28 @@ impl Certificates {
         let local = if ours.value { LocalAuth::Certificate } else { LocalAuth::Psk };
         let shows_one = ours.value || theirs.value == Way::EapTls;
         if shows_one && !self.has_credential {
-            let what = "there is no certificate to show to peers".to_owned();
+            let what = "this connection authenticates the gateway with a certificate, but no certificate is configured".to_owned();
             problem(ours.offset, what, "add a [[credential]], or set local_auth = \"psk\"");
             return None;
         }
         let is_certified = matches!(theirs.value, Way::Certificate | Way::EapTls);
         if let (Some(named), false) = (&named, is_certified) {
             let what =
-                "authorities mean nothing where peers prove themselves without a certificate";
-            problem(named.offset, what.to_owned(), "set auth = \"certificate\"");
+                "this connection lists CAs, but its peers do not authenticate with certificates";
+            problem(
+                named.offset,
+                what.to_owned(),
+                "set auth = \"certificate\", or remove the list of CAs",
+            );
         }
         match theirs.value {
             Way::Certificate | Way::EapTls => {}
             Way::Key => return Some((local, RemoteAuth::Psk)),
             Way::Eap(Offer::Relay) if !has_radius => {
-                let what = "there is no RADIUS server to ask about its peers".to_owned();
-                problem(theirs.offset, what, "add a [[radius]]");
+                let what =
+                    "this connection has auth = \"radius\", but no RADIUS server is configured"
+                        .to_owned();
+                problem(theirs.offset, what, "add a [[radius]] entry");
                 return None;
             }
             // Who is no user with a password may still be known to a server.
@@ -149,22 +155,27 @@ impl Certificates {
         let At { value: names, offset } =
             named.unwrap_or_else(|| At { value: all(), offset: theirs.offset });
         if names.is_empty() {
-            let what = "nobody's certificates would be believed".to_owned();
-            problem(offset, what, "add the [[authority]] that issues the peers' certificates");
+            let what =
+                "this connection authenticates peers by certificate, but trusts no CA".to_owned();
+            problem(
+                offset,
+                what,
+                "add a [[ca]] entry for the CA that issues the peers' certificates, and list it in cas if that option is set",
+            );
             return None;
         }
         if let Some(unknown) = names.iter().find(|name| !self.authorities.contains_key(*name)) {
             problem(
                 offset,
-                format!("there is no authority {unknown:?}"),
-                "add it as [[authority]]",
+                format!("there is no CA named {unknown:?}"),
+                "add a [[ca]] entry with that name, or correct the name",
             );
             return None;
         }
         // Who logs in says who it is only after it was asked for its certificate.
         if theirs.value == Way::EapTls && *self.of_users.get_or_insert(names.clone()) != names {
-            let what = "another connection for such users believes other authorities".to_owned();
-            problem(offset, what, "give all with auth = \"eap-tls\" the same");
+            let what = "another EAP-TLS connection trusts different CAs".to_owned();
+            problem(offset, what, "set the same cas in all connections with auth = \"eap-tls\"");
             return None;
         }
         let proven = |trust| match theirs.value {
@@ -189,7 +200,11 @@ fn new_name(
 ) -> Option<String> {
     let At { value: name, offset } = name?;
     if !names.insert(name.clone()) {
-        problems.add(offset, format!("the name {name:?} is given twice"), "");
+        problems.add(
+            offset,
+            format!("the name {name:?} is used twice"),
+            "give each entry its own name",
+        );
     }
     Some(name)
 }
@@ -224,10 +239,12 @@ fn credential(
             let of_key = matches!(fault, PkiError::NoKey | PkiError::Passphrase);
             let offset = if of_key { key.offset } else { certificate.offset };
             let remedy = match fault {
-                PkiError::OtherKey => "give the key that the certificate was made for",
-                PkiError::Usage => "it must allow signatures, and must not be an authority's",
-                PkiError::WeakKey => "make an RSA key of 2048 bits or more, or one for ECDSA",
-                _ => "give an X.509 certificate and its private key as PEM, DER or PKCS#12",
+                PkiError::OtherKey => "use the private key that belongs to the certificate",
+                PkiError::Usage => {
+                    "use a certificate that allows digital signatures and is not a CA certificate"
+                }
+                PkiError::WeakKey => "use an RSA key of at least 2048 bits, or an ECDSA key",
+                _ => "provide an X.509 certificate and its private key as PEM, DER or PKCS#12",
             };
             problems.add(offset, format!("credential {name:?}: {fault}"), remedy);
             return None;
@@ -236,8 +253,8 @@ fn credential(
     let (since, until) = credential.validity();
     let whose = format!("credential {name:?}");
     if now_unix_s < since {
-        let what = format!("{whose} is not valid yet");
-        problems.warn(certificate.offset, what, "peers refuse it until then; is the clock right?");
+        let what = format!("{whose}: the certificate is not valid yet");
+        problems.warn(certificate.offset, what, "peers reject the certificate until its validity period begins; check this machine's clock");
     }
     warn_of_end(problems, certificate.offset, &whose, (until, now_unix_s));
     Some(Some(Arc::new(credential)))
@@ -267,29 +284,29 @@ fn authority(
         Err(error) => error,
     };
     let (offset, remedy) = match error {
-        PkiError::Crl => (crl_offset, "give the CA's CRL as PEM or DER"),
+        PkiError::Crl => (crl_offset, "provide the CA's CRL as PEM or DER"),
         PkiError::TooManyCrls => (crl_offset, "keep only the newest CRL of each CA"),
         PkiError::DeltaCrl
         | PkiError::IndirectCrl
         | PkiError::PartialCrl
         | PkiError::CrlExtension => {
-            (crl_offset, "give only complete (base) CRLs that the CA has signed itself")
+            (crl_offset, "provide only complete (base) CRLs that the CA has signed itself")
         }
-        _ => (certificate.offset, "give the certificates of CAs as PEM, DER or PKCS#7"),
+        _ => (certificate.offset, "provide CA certificates as PEM, DER or PKCS#7"),
     };
-    problems.add(offset, format!("authority {name:?}: {error}"), remedy);
+    problems.add(offset, format!("certificate authority {name:?}: {error}"), remedy);
     None
 }
 
 impl Authority {
     /// Reports what has expired, and what is wrong with its CRLs now that all CAs are known.
     fn check(&self, (store, index): (&CaStore, usize), now_unix_s: u64, problems: &Problems<'_>) {
-        let whose = format!("authority {:?}", self.name);
+        let whose = format!("certificate authority {:?}", self.name);
         let (end, next_crl) = store.ends(index);
         warn_of_end(problems, self.certificate, &whose, (end, now_unix_s));
         if next_crl.is_some_and(|next| next < now_unix_s) {
-            let what = format!("{whose}: its revocation list is out of date");
-            problems.fault(self.crl, what, "its peers are refused until there is a new one");
+            let what = format!("{whose}: its revocation list (CRL) is out of date");
+            problems.fault(self.crl, what, "install a current CRL; until then, peers with certificates from this CA cannot log in");
         }
         for problem in store.problems(index) {
             let offset = if matches!(problem, CrlProblem::Revoked(_) | CrlProblem::Unusable(_)) {
@@ -307,26 +324,32 @@ fn warn_of_readers(key: &Content, home: Home<'_>, problems: &Problems<'_>) {
     let (is_readable, remedy) = match &key.file {
         Some(path) => (
             std::fs::metadata(path).is_ok_and(|file| is_open(&file)),
-            format!("chmod 600 {}", path.display()),
+            format!("run `chmod 600 {}`", path.display()),
         ),
         None => (
             home.is_open,
-            "chmod 600 this file, or put the key into one of its own: key_file".to_owned(),
+            "run `chmod 600` on this file, or move the key to a separate file and set key_file"
+                .to_owned(),
         ),
     };
     if is_readable {
-        problems.warn(key.offset, "every user of this machine may read the private key", remedy);
+        problems.warn(
+            key.offset,
+            "the private key of this credential is readable by every user of this machine",
+            remedy,
+        );
     }
 }
 
 fn warn_of_end(problems: &Problems<'_>, offset: usize, whose: &str, (until, now): (u64, u64)) {
     if until < now {
-        let what = format!("{whose}: the time of the certificate is over");
-        problems.fault(offset, what, "nobody believes it: put a new one in its place");
+        let what = format!("{whose}: the certificate has expired");
+        problems.fault(offset, what, "install a renewed certificate");
     } else if until.saturating_sub(now) < ENDING_DAYS * DAY_S {
         let days = until.saturating_sub(now) / DAY_S;
-        let what = format!("{whose}: the certificate is valid for {days} more days");
-        problems.warn(offset, what, "put a new one in its place");
+        let what =
+            format!("{whose}: the certificate expires in {}", crate::plural::counted(days, "day"));
+        problems.warn(offset, what, "install a renewed certificate before then");
     }
 }
 

@@ -21,15 +21,19 @@ const SUBNET_PAIRS_MAX: usize = 128;
 /// Checks the lengths of the lists in `[addresses]`, whose entries are later compared with each other.
 pub(super) fn counts([services, further, mapped]: [usize; 3], at: usize, problems: &Problems<'_>) {
     if services > SERVICES_MAX {
-        let what = format!("{services} service addresses; {SERVICES_MAX} is the most");
-        problems.exceed(at, what, "a target may use any port of one address");
+        let what = format!(
+            "addresses.service has {services} addresses, but at most {SERVICES_MAX} are allowed"
+        );
+        problems.exceed(at, what, "run several services on different ports of one address");
     }
     for (count, what, most) in [
-        (further, "further common addresses", FURTHER_COMMONS_MAX),
+        (further, "further_common", FURTHER_COMMONS_MAX),
         (mapped, "mapped_ports", MAPPED_PORTS_MAX),
     ] {
         if count > most {
-            problems.exceed(at, format!("{count} {what}"), format!("{most} is the most"));
+            let what =
+                format!("addresses.{what} has {count} entries, but at most {most} are allowed");
+            problems.exceed(at, what, "remove some of the entries");
         }
     }
 }
@@ -59,27 +63,40 @@ fn members(config: &Config, places: &Places, problems: &Problems<'_>) {
     unique(seconds.iter(), &offsets, "second_address", problems);
     for (second, offset) in seconds.iter().zip(offsets) {
         if members.iter().any(|member| member.address.ip() == second.ip()) {
-            let what = format!("second_address {second} is some member's first one");
-            problems.add(offset, what, "name an address in another network");
+            let what = format!(
+                "second_address {second} has the same IP address as a member's first address"
+            );
+            problems.add(offset, what, "use an address in a separate network");
         }
     }
     if config.own_address().is_none() {
         let what = format!("member {} is not in the list of members", config.member.id);
-        problems.add(places.member_id, what, "add it as [[cluster.member]]");
+        problems.add(
+            places.member_id,
+            what,
+            "add a [[cluster.member]] with this id, or correct member.id",
+        );
     }
     if members.len() == 2 {
         let offset = places.members.first().copied().unwrap_or_default();
-        let what = "of two members neither can go on alone";
-        problems.add(offset, what, "add a third; it may be a witness on a small machine");
+        let what = "a cluster of two members loses its quorum when either member fails";
+        problems.add(offset, what, "add a third member, which can be a witness on a small machine");
     }
     let listed = members.iter().find(|member| member.id == config.member.id);
     if listed.is_some_and(|listed| (listed.role == Role::Witness) != config.is_witness()) {
-        let what = format!("member {} has another role in the list of members", config.member.id);
-        problems.add(places.member_id, what, "give it the same role in both places");
+        let what = format!(
+            "the role of member {} differs between [member] and its [[cluster.member]] entry",
+            config.member.id
+        );
+        problems.add(places.member_id, what, "set the same role in both places");
     }
     if !members.is_empty() && members.iter().all(|member| member.role == Role::Witness) {
         let offset = places.members.first().copied().unwrap_or_default();
-        problems.add(offset, "every member is a witness: nobody could own", "");
+        problems.add(
+            offset,
+            "every member is a witness, so no member can become the owner",
+            "set role = \"full\" for at least one member",
+        );
     }
 }
 
@@ -90,23 +107,27 @@ fn addresses(addresses: &Addresses, places: &Places, problems: &Problems<'_>) {
             "the common address {} is not within outside_prefix {}",
             addresses.common, addresses.outside_prefix
         );
-        problems.add(at, what, "peers' replies could not find it");
+        problems.add(at, what, "correct the address or the prefix");
     }
     if !addresses.inside_prefix.contains(addresses.inside) {
         let what = format!(
             "the inside address {} is not within inside_prefix {}",
             addresses.inside, addresses.inside_prefix
         );
-        problems.add(at, what, "targets could not use it as their route");
+        problems.add(at, what, "correct the address or the prefix");
     }
     if let (Some(own), Some(prefix)) = (addresses.ipv6, addresses.inside_prefix_v6)
         && !prefix.contains(own.inside.into())
     {
         let what = format!("inside_ipv6 {} is not within inside_prefix_ipv6", own.inside);
-        problems.add(at, what, "targets could not use it as their route");
+        problems.add(at, what, "correct the address or the prefix");
     }
     if addresses.service.is_empty() && addresses.ipv6.is_none() {
-        problems.add(at, "service is an empty list", "leave it out to serve the common address");
+        problems.add(
+            at,
+            "addresses.service is an empty list",
+            "add an address, or remove the option to serve the common address",
+        );
     }
     services(addresses, at, problems);
     super::mapped::check(addresses, at, problems);
@@ -114,19 +135,23 @@ fn addresses(addresses: &Addresses, places: &Places, problems: &Problems<'_>) {
         && (!addresses.inside_prefix.contains(gateway) || gateway == addresses.inside)
     {
         let what = format!(
-            "the inside gateway {gateway} must be another address within {}",
+            "inside_gateway {gateway} must be another address within {}",
             addresses.inside_prefix
         );
-        problems.add(places.inside_gateway, what, "");
+        problems.add(
+            places.inside_gateway,
+            what,
+            "use the address of the router on the inside network",
+        );
     }
     if let Some(gateway) = addresses.outside_gateway
         && (!addresses.outside_prefix.contains(gateway) || gateway == addresses.common)
     {
         let what = format!(
-            "the gateway {gateway} must be another address within {}",
+            "outside_gateway {gateway} must be another address within {}",
             addresses.outside_prefix
         );
-        problems.add(places.gateway, what, "");
+        problems.add(places.gateway, what, "use the address of the router on the outside network");
     }
 }
 
@@ -137,8 +162,10 @@ fn services(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
     let inside =
         [Some(IpAddr::from(addresses.inside)), addresses.ipv6.map(|own| own.inside.into())];
     if let Some(address) = all.iter().find(|address| inside.contains(&Some(**address))) {
-        let what = format!("{address} is the inside address, which no target can serve");
-        problems.add(at, what, "name another one in service");
+        let what = format!(
+            "the service address {address} is also the inside address, which no target can serve"
+        );
+        problems.add(at, what, "use a different address in service");
     }
 }
 
@@ -150,19 +177,25 @@ fn connections(config: &Traffic, places: &Places, problems: &Problems<'_>) {
             [(&connection.local_ts, "local_ts"), (&connection.remote_ts, "remote_ts")]
         {
             if list.is_empty() {
-                problems.add(*offset, format!("{name} is empty: nothing could pass"), "");
+                let what = format!(
+                    "connection {:?}: {name} is empty, so no traffic can pass",
+                    connection.name
+                );
+                problems.add(*offset, what, "add at least one network");
             }
         }
     }
     let served = config.addresses.service.contains(&config.addresses.common);
     for (connection, offset) in config.connections.iter().zip(at) {
         if connection.transport && !served {
-            let what =
-                format!("connection {:?}: no target serves the common address", connection.name);
+            let what = format!(
+                "connection {:?} uses transport mode, but no target serves the common address",
+                connection.name
+            );
             problems.add(
                 *offset,
                 what,
-                "in transport mode peers talk to that one: add it to service, or leave that out",
+                "add the common address to addresses.service, or use mode = \"tunnel\"",
             );
         }
     }
@@ -172,8 +205,15 @@ fn connections(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     for (connection, offset) in config.connections.iter().zip(at) {
         let wants_v6 = names_v6(&connection.local_ts) || names_v6(&connection.remote_ts);
         if wants_v6 && config.addresses.ipv6.is_none() {
-            let what = format!("connection {:?} names IPv6, which is not served", connection.name);
-            problems.add(*offset, what, "add an IPv6 address to service, and inside_ipv6");
+            let what = format!(
+                "connection {:?} has IPv6 networks, but IPv6 is not configured inside the tunnels",
+                connection.name
+            );
+            problems.add(
+                *offset,
+                what,
+                "in [addresses], add an IPv6 address to service and set inside_ipv6",
+            );
         }
     }
     pools(config, places, problems);
@@ -187,7 +227,11 @@ fn connections(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     super::peers::check(config, at, problems);
     super::commons::check(config, (places.addresses, at), problems);
     if config.connections.is_empty() {
-        problems.add(0, "no [[connection]]: no peer could connect", "");
+        problems.add(
+            0,
+            "the configuration has no [[connection]], so no peer can connect",
+            "add at least one connection",
+        );
     }
 }
 
@@ -202,13 +246,15 @@ fn pools(config: &Traffic, places: &Places, problems: &Problems<'_>) {
         let name = &connection.name;
         let is_leased = |own: &&IpAddr| pool.ranges.iter().any(|range| range.contains(**own));
         if let Some(taken) = addresses.iter().find(is_leased) {
-            let what = format!("pool {:?} has {taken}, which is an address of ours", pool.name);
-            problems.add(*offset, what, "take it out of the pool");
+            let what =
+                format!("pool {:?} contains {taken}, which is used in [addresses]", pool.name);
+            problems.add(*offset, what, "remove that address from the pool");
         }
         if !own.serves_phones() {
-            let what =
-                format!("connection {name:?}: phones and Windows could not reach any service");
-            let remedy = "they send packets for the common address beside the tunnel: name another address in service";
+            let what = format!(
+                "connection {name:?}: phones and Windows clients cannot reach any service, because they send packets for the common address outside the tunnel"
+            );
+            let remedy = "add an address other than the common address to addresses.service";
             // Other clients can use such a pool, so a running cluster is not degraded by it.
             problems.outside_status(|| problems.fault(*offset, what, remedy));
         }
@@ -222,26 +268,32 @@ fn dialled(config: &Traffic, connection: &Connection, offset: usize, problems: &
         problems.add(offset, format!("connection {name:?} {what}"), remedy);
     };
     if *start != Start::Never && remote_addresses.is_empty() {
-        let what = format!("has start = \"{}\" and does not say where its peer is", start.name());
-        problem(what, "add remote_addresses");
+        let what = format!("has start = \"{}\" but no remote_addresses", start.name());
+        problem(what, "set remote_addresses to the peer's public address");
     }
     if remote_addresses.len() > REMOTE_ADDRESSES_MAX {
         let what = format!("has {} remote_addresses", remote_addresses.len());
-        return problem(what, "name 16 at most: they are tried one after the other");
+        return problem(what, "list at most 16 addresses");
     }
     for address in remote_addresses {
         let is_own = config.addresses.commons().any(|own| own == *address);
         if is_own || address.is_unspecified() || address.is_multicast() {
-            problem(format!("has {address} in remote_addresses, where no peer is"), "");
+            problem(
+                format!("has {address} in remote_addresses, which cannot be the address of a peer"),
+                "use the peer's public unicast address",
+            );
         } else if address.is_ipv6() && config.addresses.outside_ipv6.is_none() {
-            let what = format!("has a peer at {address}, but there is no common address of IPv6");
-            problem(what, "add common_ipv6 to [addresses]");
+            let what =
+                format!("has a peer at {address}, but the cluster has no IPv6 common address");
+            problem(what, "set common_ipv6 in [addresses]");
         }
     }
     let pairs = connection.local_ts.len().saturating_mul(connection.remote_ts.len());
     if connection.per_subnet_pair && pairs > SUBNET_PAIRS_MAX {
-        let what = format!("has {pairs} pairs of subnets");
-        problem(what, "a peer can have 128 Child SAs: join subnets, or leave per_subnet_pair out");
+        let what = format!(
+            "needs {pairs} Child SAs for its subnet pairs, but a peer can have at most {SUBNET_PAIRS_MAX}"
+        );
+        problem(what, "combine subnets, or remove per_subnet_pair");
     }
 }
 
@@ -253,10 +305,13 @@ fn usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
     };
     if name.len() > CONNECTION_NAME_BYTES_MAX {
         let what = format!("has a name of more than {CONNECTION_NAME_BYTES_MAX} bytes");
-        fault(&what, "its SAs cannot be stored: shorten the name");
+        fault(&what, "shorten the name, because otherwise the connection's SAs cannot be stored");
     }
     if connection.ike_proposals.is_empty() || connection.esp_proposals.is_empty() {
-        fault("has an empty list of proposals", "name algorithms, or omit the option");
+        fault(
+            "has an empty list of proposals",
+            "list at least one proposal, or remove the option to use the defaults",
+        );
     }
     if *start != Start::Never && matches!(remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_)) {
         let what = format!(
@@ -295,9 +350,10 @@ fn metrics(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     for (connection, offset) in config.connections.iter().zip(&places.connections) {
         let Connection { name, metric, remote_ts, .. } = connection;
         if *metric > 0 && metrics.get(remote_ts.as_slice()).is_some_and(|all| all.len() == 1) {
-            let what =
-                format!("connection {name:?} has a metric, and no other leads to the same network");
-            let remedy = "give the ways to one network the same remote_ts, and a metric each";
+            let what = format!(
+                "connection {name:?} has a metric, but no connection with the same remote_ts has a different metric"
+            );
+            let remedy = "give the primary and the backup connection the same remote_ts and different metrics";
             problems.warn(*offset, what, remedy);
         }
     }
@@ -310,11 +366,10 @@ fn algorithms(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     let other = connections.find(|(other, _)| other.ike_proposals != first.ike_proposals);
     if let Some((other, offset)) = other {
         let what = format!(
-            "connections {:?} and {:?} differ in ike_proposals: a peer may agree on what its own does not allow, \
-             and be refused",
+            "connections {:?} and {:?} differ in ike_proposals: the algorithms are negotiated before the peer is identified, so a peer may get algorithms that its connection forbids and be refused",
             first.name, other.name
         );
-        problems.warn(*offset, what, "give all of them the same list");
+        problems.warn(*offset, what, "give all connections the same ike_proposals");
     }
 }
 
@@ -328,9 +383,16 @@ fn weak_algorithms(config: &Traffic, places: &Places, problems: &Problems<'_>) {
                 continue;
             }
             let words: Vec<&str> = weak.into_iter().collect();
-            let what =
-                format!("connection {:?}: weak in {key}: {}", connection.name, words.join(", "));
-            problems.warn(*offset, what, "keep them only while a peer has nothing better");
+            let what = format!(
+                "connection {:?} allows weak algorithms in {key}: {}",
+                connection.name,
+                words.join(", ")
+            );
+            problems.warn(
+                *offset,
+                what,
+                "remove these algorithms unless a peer supports nothing stronger",
+            );
         }
     }
 }
@@ -343,25 +405,27 @@ fn targets(config: &Traffic, places: &Places, problems: &Problems<'_>) {
         let is_v6 = target.address.is_ipv6();
         if target.check.is_some() && (is_v6 || config.inside.kernel.is_none()) {
             let what =
-                format!("target {:?} is to be asked, and this member has no way to", target.name);
+                format!("target {:?} has a health check that this member cannot run", target.name);
             problems.add(
                 *offset,
                 what,
                 if is_v6 {
-                    "leave check out: members ask over IPv4 only, and holdfast-target tells as much"
+                    "members check only IPv4 targets: remove check, and use [health] in holdfast-target instead"
                 } else {
-                    "add address and kernel to [inside]: questions come from there"
+                    "health checks need a source address: set inside.address and inside.kernel"
                 },
             );
         }
         if let Some(router) = target.behind {
             if target.delivery == Delivery::Clear {
-                let what =
-                    format!("target {:?} is behind {router} and gets clear packets", target.name);
+                let what = format!(
+                    "target {:?} is behind the router {router}, which cannot forward unencapsulated packets to it",
+                    target.name
+                );
                 problems.add(
                     *offset,
                     what,
-                    "add delivery = \"marked\": a router would send others back here",
+                    "set delivery = \"gue\" and run holdfast-target on the target",
                 );
             }
         } else if !config.addresses.is_inside(target.address) {
@@ -376,32 +440,41 @@ fn targets(config: &Traffic, places: &Places, problems: &Problems<'_>) {
             problems.add(
                 *offset,
                 what,
-                "for targets in other networks name their router as inside_gateway",
+                "correct the address or, if the target is in another network, set inside_gateway to the router that leads there",
             );
         }
         let own = config.addresses.ipv6.map(|own| IpAddr::from(own.inside));
         if is_v6 && own.is_none() {
             let what = format!(
-                "target {:?} has an IPv6 address, and members have none inside",
+                "target {:?} has an IPv6 address, but the cluster has no IPv6 inside address",
                 target.name
             );
-            problems.add(*offset, what, "add inside_ipv6 to [addresses]");
+            problems.add(*offset, what, "set inside_ipv6 in [addresses]");
         }
         if target.address == config.addresses.inside || Some(target.address) == own {
-            let what = format!("target {:?} has the inside address itself", target.name);
-            problems.add(*offset, what, "");
+            let what = format!(
+                "target {:?} has the same address as the cluster's inside address",
+                target.name
+            );
+            problems.add(*offset, what, "use the target's own address");
         }
     }
     for (target, offset) in config.targets.iter().zip(at) {
         let marked = target.delivery == Delivery::Marked;
         if config.notice_address.is_none() && (marked || target.follows_load) {
-            let what =
-                format!("target {:?} needs holdfast-target, but nobody listens", target.name);
-            problems.add(*offset, what, "add [targets] with listen");
+            let what = format!(
+                "target {:?} needs holdfast-target for GUE delivery or weight_by_load, but this member does not listen for that agent",
+                target.name
+            );
+            problems.add(*offset, what, "set listen in [targets]");
         }
     }
     if config.targets.is_empty() {
-        problems.add(0, "no [[target]]: nobody would serve", "");
+        problems.add(
+            0,
+            "the configuration has no [[target]], so no server can receive traffic",
+            "add at least one target",
+        );
     }
 }
 
@@ -414,12 +487,13 @@ fn notices(config: &Config, traffic: &Traffic, places: &Places, problems: &Probl
         };
         if listen != own.address && own.second_address.into_iter().chain([own.address]).any(clashes)
         {
-            let what = "targets.listen has a port on which this member listens for other members";
+            let what = "targets.listen uses a port on which this member listens for other members";
             problems.fault(places.notice, what, "use another port");
         }
     }
     if traffic.notice_address.is_some() && traffic.notice_address == config.own_address() {
-        let what = "targets.listen is the members' own address";
+        let what =
+            "targets.listen is the address and port on which this member listens for other members";
         problems.add(places.notice, what, "use another port");
     }
 }
@@ -430,20 +504,32 @@ fn member_targets(config: &Config, traffic: &Traffic, places: &Places, problems:
     for (target, offset) in traffic.targets.iter().zip(&places.targets) {
         let Some(member) = target.member else { continue };
         if !config.cluster.members.iter().any(|peer| peer.id == member.0) {
-            problems.add(*offset, format!("there is no member {member}"), "");
+            let what = format!(
+                "target {:?} has member = {}, but there is no member {}",
+                target.name, member.0, member.0
+            );
+            problems.add(*offset, what, "use the id of a [[cluster.member]]");
         }
         if target.delivery != Delivery::Marked {
-            let what =
-                format!("target {:?} is on a member's host and takes clear packets", target.name);
-            problems.add(*offset, what, "set delivery = \"marked\"");
+            let what = format!(
+                "target {:?} runs on a member's host, which requires GUE delivery",
+                target.name
+            );
+            problems.add(*offset, what, "set delivery = \"gue\"");
         }
         own |= member.0 == config.member.id;
     }
     if own != traffic.local.is_some() {
         let (what, remedy) = if own {
-            ("a target is on this member's host, but there is no way to it", "add [local]")
+            (
+                "a target runs on this member's host, but the section [local] is missing",
+                "add [local] with the device that leads to the target",
+            )
         } else {
-            ("[local] leads to a target on this host, but none is", "set member at that [[target]]")
+            (
+                "the file has a [local] section, but no target runs on this member's host",
+                "set member in that [[target]], or remove [local]",
+            )
         };
         problems.add(places.local, what, remedy);
     }
@@ -459,7 +545,11 @@ fn unique<T: Ord + Display>(
     let mut seen = BTreeSet::new();
     for (value, offset) in values.zip(places) {
         if seen.contains(&value) {
-            problems.add(*offset, format!("{name} {value} is given twice"), "");
+            problems.add(
+                *offset,
+                format!("{name} {value} is used twice"),
+                format!("make each {name} unique"),
+            );
         }
         seen.insert(value);
     }

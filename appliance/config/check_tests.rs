@@ -64,7 +64,7 @@ fn pool(name: &str, addresses: &str, options: &str) -> String {
 fn certificates() -> String {
     format!(
         "[[credential]]\nname = \"gateway\"\ncertificate = '''\n{GATEWAY_RSA}'''\nkey = '''\n{GATEWAY_RSA}'''\n\
-         [[authority]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n"
+         [[ca]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n"
     )
 }
 
@@ -278,9 +278,9 @@ fn a_login_for_a_user_who_does_not_exist_gets_a_warning() {
 fn a_list_above_its_limit_is_refused_before_its_entries_are_read() {
     let addresses = |count| vec!["\"10.8.0.1\""; count].join(",");
     for (text, expected) in [
-        (MEMBER.to_owned() + &"[[connection]]\n".repeat(1_025), "1025 times [[connection]]"),
-        (MEMBER.to_owned() + &"[[user]]\n".repeat(2_049), "2049 times [[user]]"),
-        (MEMBER.replace("\"10.8.0.1\"", &addresses(32)), "33 service addresses"),
+        (MEMBER.to_owned() + &"[[connection]]\n".repeat(1_025), "has 1025 [[connection]] entries"),
+        (MEMBER.to_owned() + &"[[user]]\n".repeat(2_049), "has 2049 [[user]] entries"),
+        (MEMBER.replace("\"10.8.0.1\"", &addresses(32)), "addresses.service has 33 addresses"),
         ("[".repeat(200_001), "more than 200000 tables and lists"),
     ] {
         let wish = shared::Document::parse_wish(&text, Path::new("/")).unwrap_err();
@@ -330,10 +330,10 @@ fn the_check_loads_what_a_start_loads() {
         ("pki/", "forgotten/", "forgotten/ca.pem"),
         ("pki/member-1.key", "garbage", "garbage"),
         ("member-1.key", "member-2.key", "member-2.key"),
-        ("member-1.", "member-2.", "made for another member"),
-        ("pki/ca.pem", "other/ca.pem", "does not vouch for it"),
+        ("member-1.", "member-2.", "issued for another member"),
+        ("pki/ca.pem", "other/ca.pem", "verification against the CA in"),
         ("memory_mb = 64", "rx_descriptors = 32768", "dpdk.memory_mb is 64"),
-        ("name = \"web1\"", &large, "the members cannot share this configuration"),
+        ("name = \"web1\"", &large, "the cluster cannot replicate this configuration"),
     ] {
         assert_found(&check_after(&folder, from, to).0, "fault", words);
     }
@@ -376,5 +376,9 @@ fn the_check_of_a_target_loads_its_certificate_files() {
     };
     assert_eq!(check("web1", "target-web1"), [""; 0]);
     assert_found(&check("web1", "forgotten"), "fault", "forgotten.pem");
-    assert_found(&check("web2", "target-web1"), "fault", "does not prove target \"web2\"");
+    assert_found(
+        &check("web2", "target-web1"),
+        "fault",
+        "is not a valid certificate for target \"web2\"",
+    );
 }

@@ -107,7 +107,7 @@ impl Own {
         });
         // A fixed address is given out even if it is reserved.
         let fixed = || pool.fixed.iter().find_map(|(_, it)| self.hosts.get_key_value(it));
-        let remedy = "a peer could get that address: take it out of the pool";
+        let remedy = "remove that address from the pool, or a peer may be assigned it";
         if let Some((host, whose)) = leased.or_else(fixed) {
             let what = format!("pool {name:?} contains {host}, which is {whose}");
             problems.fault(offset, what, remedy);
@@ -119,7 +119,7 @@ impl Own {
         {
             // This is a usual design, but members do not answer ARP for the addresses of peers.
             let what = format!("pool {name:?} has addresses of the {side} network {network}");
-            let remedy = "this works if no host there uses them, and a route or a router with proxy ARP leads them to the inside address";
+            let remedy = "this works only if no host on that network uses these addresses, and a route or a proxy ARP router sends their traffic to the inside address";
             problems.warn(offset, what, remedy);
         }
     }
@@ -145,13 +145,13 @@ impl Own {
             let what =
                 format!("connection {name:?}: remote_ts {range} contains {host}, which is {whose}");
             if is_certain(&range, whose) {
-                let remedy = "replies cannot reach a peer that has our own addresses: renumber one side, or correct remote_ts";
+                let remedy = "replies cannot reach a peer that uses addresses of this site: renumber one side, or correct remote_ts";
                 problems.fault(offset, what, remedy);
             } else if range.span() == 0 {
                 problems.warn(
                     offset,
                     what,
-                    "this is right only if that host is the peer or is behind it",
+                    "this is correct only if that host is the peer or is behind the peer",
                 );
             } else {
                 let remedy =
@@ -166,7 +166,7 @@ impl Own {
             let what = format!(
                 "connection {name:?}: remote_ts {range} overlaps the {side} network {network}"
             );
-            let remedy = "this works if no host there uses these addresses, and a route or a router with proxy ARP leads them to the inside address";
+            let remedy = "this works only if no host on that network uses these addresses, and a route or a proxy ARP router sends their traffic to the inside address";
             problems.warn(offset, what, remedy);
         }
     }
@@ -194,13 +194,21 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
             reserved.flat_map(|part| pool.ranges.iter().filter_map(move |it| it.intersect(part)));
         if let Some((shared, other)) = fixed.chain(reserved).find_map(|it| all.shared((it, index)))
         {
-            let what = format!("{}, which it has as fixed or reserved", describe(shared, other));
-            let remedy = "take these addresses out of the other pool, or let the connections name the same pool";
+            let what = format!(
+                "{}, where the first pool has fixed or reserved addresses",
+                describe(shared, other)
+            );
+            let remedy =
+                "remove these addresses from the second pool, or use one pool for both connections";
             problems.fault(*offset, what, remedy);
         } else if let Some((range, (other_range, other))) = overlaps.get(&index) {
             // All pools have one table of leases, so no address is leased twice.
             let what = describe(range.intersect(other_range).unwrap_or(*range), *other);
-            problems.warn(*offset, what, "the peers of both pools share these addresses");
+            problems.warn(
+                *offset,
+                what,
+                "no address is leased twice, but peers of either pool can get these addresses",
+            );
         }
     }
 }
@@ -221,7 +229,11 @@ fn check_local_ts(traffic: &Traffic, connection: &Connection, offset: usize, to:
         let what = format!(
             "connection {name:?}: local_ts and the peers' addresses have no IP version in common"
         );
-        to.fault(offset, what, "no Child SA can be made: give both sides IPv4, or both IPv6");
+        to.fault(
+            offset,
+            what,
+            "no Child SA can be negotiated: use IPv4 on both sides, or IPv6 on both sides",
+        );
     } else if addresses.inside_gateway.is_none()
         && !local_ts.iter().any(|selector| is_delivered(selector.addresses))
     {

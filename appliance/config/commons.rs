@@ -22,8 +22,7 @@ pub struct Further {
 }
 
 /// How one is written, for whoever wrote something else.
-pub(super) const FURTHER: &str =
-    "an address such as 203.0.113.100, or with its own way out 203.0.113.100/24 via 203.0.113.1";
+pub(super) const FURTHER: &str = "an IP address such as \"203.0.113.100\" or, with its own network and router, \"203.0.113.100/24 via 203.0.113.1\"";
 
 /// A text that is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,39 +102,50 @@ pub(super) fn check(config: &Traffic, (at, connections): (usize, &[usize]), to: 
         if times > 1 || inside.contains(&Some(own)) {
             to.add(
                 at,
-                format!("{own} in further_common is another address of ours"),
-                "name it once",
+                format!(
+                    "{own} in further_common is already a common address or the inside address"
+                ),
+                "remove the duplicate from further_common",
             );
         }
         let Some(first) = addresses.first_way(own.is_ipv6()) else {
-            let what = format!("{own} in further_common is of IPv6, and there is no common_ipv6");
-            to.add(at, what, "make it common_ipv6, with outside_prefix_ipv6");
+            let what =
+                format!("{own} in further_common is an IPv6 address, but common_ipv6 is not set");
+            to.add(
+                at,
+                what,
+                "set the first IPv6 address as common_ipv6, together with outside_prefix_ipv6",
+            );
             continue;
         };
         let FurtherCommon { prefix, gateway, .. } = further.resolve(first);
         if !prefix.contains(own) {
             let what = format!("{own} in further_common is not within the outside network");
-            to.add(at, what, "write its network too, such as 203.0.113.100/24");
+            to.add(at, what, "add the prefix length of its network, as in 203.0.113.100/24");
         }
         let is_near = |gateway: IpAddr| {
             let is_link_local = matches!(gateway, IpAddr::V6(it) if it.is_unicast_link_local());
             gateway.is_ipv6() == own.is_ipv6() && (prefix.contains(gateway) || is_link_local)
         };
         if let Some(gateway) = gateway.filter(|gateway| !is_near(*gateway) || *gateway == own) {
-            let what =
-                format!("the gateway {gateway} of {own} must be another address in its network");
-            to.add(at, what, "");
+            let what = format!(
+                "the router {gateway} of {own} in further_common must be another address in the same network"
+            );
+            to.add(at, what, "correct the address after \"via\"");
         }
     }
     for (connection, offset) in config.connections.iter().zip(connections) {
         if let Some(common) = connection.common
             && !addresses.commons().any(|own| own == common)
         {
-            let what = format!("connection {:?} has the common address {common}", connection.name);
+            let what = format!(
+                "connection {:?} is restricted to {common}, which is not a common address",
+                connection.name
+            );
             to.add(
                 *offset,
                 what,
-                "name one of [addresses]: common, common_ipv6 or of further_common",
+                "use an address from common, common_ipv6 or further_common in [addresses]",
             );
         }
     }

@@ -49,7 +49,7 @@ pub(crate) fn read_secret(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u
     let metadata = file.metadata().map_err(named)?;
     if !metadata.is_dir() && metadata.permissions().mode() & SECRET_FORBIDDEN_MODE != 0 {
         return Err(format!(
-            "{name} is open to others; chmod 600 {name}, or 640 if a dedicated group must read it"
+            "{name} contains a secret but is open to others; run `chmod 600 {name}`, or use mode 640 if a dedicated group must read the file"
         ));
     }
     read_open(&file, max_bytes).map_err(named)
@@ -77,7 +77,7 @@ pub(crate) fn read_plain(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
 /// Returns the errors of [`read`], or [`io::ErrorKind::InvalidData`].
 pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
     String::from_utf8(read_plain(path, max_bytes)?)
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8"))
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not valid UTF-8"))
 }
 
 fn read_open(file: &File, max_bytes: u64) -> io::Result<Zeroizing<Vec<u8>>> {
@@ -114,7 +114,10 @@ fn too_large(max_bytes: u64) -> io::Error {
         bytes if bytes.is_multiple_of(KIB) => format!("{} KiB", bytes / KIB),
         bytes => format!("{bytes} bytes"),
     };
-    io::Error::new(io::ErrorKind::FileTooLarge, format!("it is larger than the limit of {limit}"))
+    io::Error::new(
+        io::ErrorKind::FileTooLarge,
+        format!("the input is larger than the limit of {limit}"),
+    )
 }
 
 #[cfg(test)]
@@ -129,7 +132,7 @@ mod tests {
         assert_eq!(*read_bounded(file.path(), 5).unwrap(), b"12345");
         let error = read_bounded(file.path(), 4).unwrap_err();
         let path = file.path().display();
-        assert_eq!(error, format!("{path}: it is larger than the limit of 4 bytes"));
+        assert_eq!(error, format!("{path}: the input is larger than the limit of 4 bytes"));
         // Reading this sparse file would exhaust the memory.
         file.as_file().set_len(1 << 40).unwrap();
         for limit in [CONFIG_BYTES_MAX, SECRET_BYTES_MAX, CERTIFICATE_BYTES_MAX, CRL_BYTES_MAX] {
@@ -140,7 +143,7 @@ mod tests {
     #[test]
     fn an_endless_device_is_refused_at_the_limit() {
         let error = read_bounded(Path::new("/dev/zero"), 2 * KIB).unwrap_err();
-        assert_eq!(error, "/dev/zero: it is larger than the limit of 2 KiB");
+        assert_eq!(error, "/dev/zero: the input is larger than the limit of 2 KiB");
     }
 
     #[test]

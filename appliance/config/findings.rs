@@ -116,8 +116,8 @@ impl List {
         let mut findings = self.kept.into_inner();
         findings.sort();
         if let (omitted @ 1.., Some(last)) = (self.omitted.get(), findings.last()) {
-            let what = format!("{omitted} more {kind} are not listed");
-            let remedy = "correct the listed ones, then check again".to_owned();
+            let what = format!("further {kind} that are not listed here: {omitted}");
+            let remedy = "fix the listed problems, then check the file again".to_owned();
             findings.push(Finding { offset: last.offset, what, remedy, is_in_status: false });
         }
         let mut characters = text.char_indices().peekable();
@@ -167,7 +167,7 @@ mod tests {
         }
         let errors = problems.into_sorted().unwrap_err();
         assert_eq!(errors.len(), ERRORS_MAX + 1);
-        assert_eq!(errors[ERRORS_MAX].what, "7 more errors are not listed");
+        assert_eq!(errors[ERRORS_MAX].what, "further errors that are not listed here: 7");
         let first = &errors[0].what;
         assert!(first.starts_with("name: ü") && first.ends_with("ü is wrong"));
         assert!(first.len() < 3 * MESSAGE_END_BYTES);

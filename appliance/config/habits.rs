@@ -31,7 +31,7 @@ pub(super) fn check_names(table: &DeTable<'_>, problems: &Problems<'_>) {
                 problems.fault(
                     value.span().start,
                     what,
-                    "only one of them is used: rename the other",
+                    "rename one of the entries, because otherwise only one is used",
                 );
             }
         }
@@ -44,11 +44,13 @@ fn look(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problems<'_>) 
             // No message has the text: it may be a key.
             let is_pem = text.contains("-----BEGIN ");
             if !is_pem && text.trim().chars().any(char::is_control) {
-                let what = format!("{key}: has a line end or another control character in it");
-                let remedy = "for a backslash write two, or put the text in single quotes";
+                let what = format!("{key}: contains a line break or another control character");
+                let remedy = "if you meant a backslash, write two backslashes or put the value in single quotes";
                 problems.fault(offset, what, remedy);
             } else if let Some(meant) = mapped(text).filter(|_| !key.ends_with("psk")) {
-                let what = format!("{key}: {text:?} is IPv4 written as IPv6, which no packet has");
+                let what = format!(
+                    "{key}: {text:?} is an IPv4-mapped IPv6 address, which never appears in a packet"
+                );
                 problems.fault(offset, what, format!("write {meant:?}"));
             }
         }

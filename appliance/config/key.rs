@@ -39,8 +39,9 @@ pub(super) struct Readings {
     pub(super) doubts: Vec<Doubt>,
 }
 
-const SEVERAL_LINES: &str = "has a line end or another control character in it";
-const BOTH_TRIED: &str = "it is tried with and without; the log tells which one a peer has";
+const SEVERAL_LINES: &str = "contains a line break or another control character";
+const BOTH_TRIED: &str =
+    "the key is tried with and without these characters, and the log shows which form a peer uses";
 
 /// The key in a file. As it is written means without white space at its end, which editors add.
 pub(super) fn of_file(octets: &[u8]) -> Readings {
@@ -51,11 +52,11 @@ pub(super) fn of_file(octets: &[u8]) -> Readings {
         readings.add(octets, "with every octet of its file");
         readings.add(without_line_end(octets), "without a line end");
         if written.len() != octets.len() && !seems_typed(written) {
-            readings.doubt("is of random octets and ends in white space", BOTH_TRIED);
+            readings.doubt("is binary data that ends in whitespace", BOTH_TRIED);
         }
         if seems_typed(written) {
-            let remedy = "if it is a text, save it as UTF-8; peers would need these very octets";
-            readings.doubt("is not UTF-8", remedy);
+            let remedy = "if the key is text, save the file as UTF-8; otherwise peers need exactly these bytes";
+            readings.doubt("is not valid UTF-8", remedy);
         }
         return readings;
     };
@@ -108,6 +109,7 @@ impl Readings {
         self.doubts.push(Doubt { what, remedy });
     }
 
+    /// Adds a reading. Its description must never change, because members of different releases compare a digest of it.
     fn add(&mut self, psk: &[u8], reading: &'static str) {
         let psk = SecretBytes::from(psk);
         let is_known = self.psk == psk || self.others.iter().any(|other| other.psk == psk);
@@ -119,8 +121,11 @@ impl Readings {
     /// Adds the readings of a text, which became one by `reading`.
     fn add_text(&mut self, text: &str, reading: &'static str) {
         match reading {
-            MARKED => self.doubt("begins with a byte order mark", "save it as UTF-8 without one"),
-            WIDE => self.doubt("is in UTF-16", "save it as UTF-8"),
+            MARKED => self.doubt(
+                "begins with a byte order mark",
+                "save the key as UTF-8 without a byte order mark",
+            ),
+            WIDE => self.doubt("is encoded in UTF-16", "save the key as UTF-8"),
             _ => {}
         }
         let line = without_line_end(text.as_bytes());
@@ -128,42 +133,48 @@ impl Readings {
         self.add(bare.as_bytes(), reading);
         self.add(line, "with the blanks at its end");
         if line.len() != line.trim_ascii_end().len() || text.trim_start().len() != text.len() {
-            self.doubt("has blanks around it", BOTH_TRIED);
+            self.doubt("begins or ends with whitespace", BOTH_TRIED);
         }
         let inner = unquoted(bare);
         if let Some(inner) = inner {
-            self.doubt("is in quotes", BOTH_TRIED);
+            self.doubt("is enclosed in quotes", BOTH_TRIED);
             self.add(inner.as_bytes(), "without its quotes");
         }
         self.add_encoded(inner.unwrap_or(bare));
         if bare.chars().any(char::is_control) {
-            let remedy = "a key is one line; what does not belong to it makes it another key";
+            let remedy = "remove the character unless the peer's key contains it too";
             self.doubt(SEVERAL_LINES, remedy);
         } else if bare.chars().any(is_invisible) {
-            let remedy = "type it instead of copying it from a page";
-            self.doubt("has a character in it that looks like a blank or like nothing", remedy);
+            let remedy = "type the key instead of copying it from a web page";
+            self.doubt("contains a non-breaking space or an invisible character", remedy);
         }
     }
 
     /// Adds what `0x` or `0s` stand before, as strongSwan, libreswan and others write it.
     fn add_encoded(&mut self, text: &str) {
-        const BROKEN: &str = "it is taken as a text; the other side may refuse it";
+        const BROKEN: &str = "the key is used as plain text, but the peer's software may reject it";
         let (prefix, rest) = text.split_at_checked(2).unwrap_or_default();
         if prefix.eq_ignore_ascii_case("0x") {
             match from_hex(rest) {
                 Some(octets) => {
                     self.add(&octets, "as hexadecimal");
-                    self.doubt("begins with 0x", "it is tried as hexadecimal and as a text");
+                    self.doubt(
+                        "begins with 0x",
+                        "the key is tried both as hexadecimal and as plain text",
+                    );
                 }
-                None => self.doubt("begins with 0x and is not hexadecimal", BROKEN),
+                None => self.doubt("begins with 0x but is not valid hexadecimal", BROKEN),
             }
         } else if prefix.eq_ignore_ascii_case("0s") {
             match from_base64(rest) {
                 Some(octets) => {
                     self.add(&octets, "as base64");
-                    self.doubt("begins with 0s", "it is tried as base64 and as a text");
+                    self.doubt(
+                        "begins with 0s",
+                        "the key is tried both as base64 and as plain text",
+                    );
                 }
-                None => self.doubt("begins with 0s and is not base64", BROKEN),
+                None => self.doubt("begins with 0s but is not valid base64", BROKEN),
             }
         }
     }
@@ -324,7 +335,7 @@ mod tests {
             (file("\"correct horse battery staple\"\n"), Some("quotes")),
             (file("'correct horse battery staple'"), Some("quotes")),
             (file("“correct horse battery staple”\n"), Some("quotes")),
-            (file("  correct horse battery staple  \n\n"), Some("blanks")),
+            (file("  correct horse battery staple  \n\n"), Some("whitespace")),
             (file("0x636f727265637420686f727365206261747465727920737461706c65\n"), Some("0x")),
             (
                 file("\"0X636F7272 65637420 686F7273 65206261 74746572 79207374 61706C65\""),
@@ -391,9 +402,15 @@ mod tests {
             let readings = of_file(octets);
             assert!(readings.others.iter().all(|other| !other.psk.is_empty()), "{octets:?}");
         }
-        assert_eq!(reads(b"0xyz", b"0xyz"), (true, vec!["begins with 0x and is not hexadecimal"]));
-        assert_eq!(reads(b"0sabcde", b"0sabcde"), (true, vec!["begins with 0s and is not base64"]));
-        assert_eq!(reads(b"K\xe4se\n", b"K\xe4se"), (true, vec!["is not UTF-8"]));
+        assert_eq!(
+            reads(b"0xyz", b"0xyz"),
+            (true, vec!["begins with 0x but is not valid hexadecimal"])
+        );
+        assert_eq!(
+            reads(b"0sabcde", b"0sabcde"),
+            (true, vec!["begins with 0s but is not valid base64"])
+        );
+        assert_eq!(reads(b"K\xe4se\n", b"K\xe4se"), (true, vec!["is not valid UTF-8"]));
         assert_eq!(from_hex("abc").unwrap().as_slice(), [0x0a, 0xbc]);
     }
 
@@ -402,7 +419,7 @@ mod tests {
         let random: Vec<u8> = (130..162).chain([7, 200]).collect();
         assert_eq!(reads(&random, &random), (true, vec![]));
         let ending = [&random[..], b"\n"].concat();
-        let said = vec!["is of random octets and ends in white space"];
+        let said = vec!["is binary data that ends in whitespace"];
         assert_eq!(reads(&ending, &ending), (true, said));
     }
 }

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 /// Ports that are looked through for each packet once there are any.
 pub(super) const MAPPED_PORTS_MAX: usize = 64;
 /// How one is written, for whoever wrote something else.
-const FORM: &str = "a port such as \"443 -> 8443\", or of one service \"203.0.113.8:443 -> 8443\"";
+const FORM: &str = "a port mapping such as \"443 -> 8443\" or, for one service address, \"203.0.113.8:443 -> 8443\"";
 
 /// Reads one.
 ///
@@ -33,20 +33,24 @@ pub(super) fn check(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
     let services: Vec<IpAddr> = addresses.services().collect();
     for (place, one) in all.iter().enumerate() {
         if let Some(service) = one.service.filter(|it| !services.contains(it)) {
-            let what = format!("mapped_ports has {service}, which is no service address");
-            problems.add(at, what, "name one of service, or a port alone for all");
+            let what = format!("mapped_ports contains {service}, which is not a service address");
+            problems.add(at, what, "use an address from addresses.service, or give only the port to map it for all addresses");
         }
         let meets = |other: &MappedPort| {
             one.service.is_none() || other.service.is_none() || one.service == other.service
         };
         let is_twice = |other: &MappedPort| one.port == other.port || one.served == other.served;
         if all.iter().skip(place + 1).any(|other| meets(other) && is_twice(other)) {
-            let what = format!("mapped_ports has {} -> {} beside another", one.port, one.served);
-            problems.add(at, what, "each port leads to one, and no other leads there");
+            let what = format!(
+                "the mapping {} -> {} in mapped_ports shares a port with another mapping",
+                one.port, one.served
+            );
+            problems.add(at, what, "use each port at most once on each side of the arrow");
         }
         if all.iter().any(|other| meets(other) && one.port == other.served) {
-            let what = format!("port {} stands on both sides in mapped_ports", one.port);
-            problems.add(at, what, "have the targets serve at another one");
+            let what =
+                format!("port {} appears on both sides of an arrow in mapped_ports", one.port);
+            problems.add(at, what, "make the targets listen on a port that is not itself mapped");
         }
     }
 }

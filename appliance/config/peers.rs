@@ -39,15 +39,19 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             connection.remote_identity.as_ref().and_then(|id| odd(id, is_login))
         {
             let what = format!(
-                "connection {name:?}: remote_id {id:?} is not understood, and is taken as a plain name"
+                "connection {name:?}: remote_id {id:?} is not understood, so it is compared as a literal name"
             );
             problems.fault(*offset, what, why);
         }
         let is_keyed = connection.remote_auth == RemoteAuth::Psk;
         let is_for_users = matches!(connection.remote_auth, RemoteAuth::Eap(_));
         if is_for_users && config.users.is_empty() && config.radius.is_empty() {
-            let what = format!("connection {name:?}: nobody can log in, for there are no users");
-            warn(what, "add a [[user]]: `holdfast user add`");
+            let what =
+                format!("connection {name:?}: nobody can log in, because no users are configured");
+            warn(
+                what,
+                "add a user with `holdfast user add`, or add a [[user]] or [[radius]] entry",
+            );
         } else if is_for_users
             && config.radius.is_empty()
             && let Some(id) = &connection.remote_identity
@@ -60,22 +64,25 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             warn(what, "add that user with `holdfast user add`, or correct remote_id");
         }
         if is_for_users && connection.local_auth == LocalAuth::Psk {
-            let what =
-                format!("connection {name:?}: every user has the key that proves the gateway");
-            warn(what, "show a certificate: add a [[credential]], and leave local_auth out");
+            let what = format!(
+                "connection {name:?}: the gateway authenticates with a pre-shared key that all users know, so any user can impersonate the gateway"
+            );
+            warn(what, "use a certificate: add a [[credential]] and remove local_auth");
         }
         let is_certified = !is_keyed && !is_for_users;
         if let Some(id) =
             connection.remote_identity.as_ref().filter(|id| is_certified && is_mute(id))
         {
-            let what = format!("connection {name:?}: no certificate bears a remote_id like {id}");
-            warn(what, "give a domain name, an e-mail address, an address, or the whole subject");
+            let what = format!(
+                "connection {name:?}: remote_id {id} is a type of identity that certificates cannot contain"
+            );
+            warn(what, "use a domain name, an email address, an IP address or the full subject DN");
         }
         if connection.remote_identity.is_none() && is_keyed {
             let what = format!(
-                "connection {name:?}: whoever knows its key can say to be any of its peers"
+                "connection {name:?} has no remote_id, so anyone who knows its pre-shared key can claim the identity of any of its peers"
             );
-            warn(what, "give each peer a connection of its own, with remote_id and a key");
+            warn(what, "give each peer its own connection, with its own remote_id and key");
         }
     }
 }
@@ -88,21 +95,21 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     };
     let hidden = hidden_connections(connections).into_iter();
     for (name, winner, offset) in hidden.filter_map(|(own, winner)| pair(own, winner)) {
-        let what =
-            format!("connection {name:?} cannot be reached: all its peers get {winner:?} instead");
-        let remedy = "give one of them its own remote_id, key, CA or common address, or remove it";
+        let what = format!(
+            "connection {name:?} cannot be reached: all its peers get {winner:?} instead, which matches the same peers and comes first"
+        );
+        let remedy = "give one of the two connections its own remote_id, key, CA or common address, or remove one";
         problems.fault(offset, what, remedy);
     }
     for Reassignment { connection, previous } in changed_by_level(connections, &config.users) {
         let Some((name, previous, offset)) = pair(connection, previous) else { continue };
         let what = format!(
-            "peers of connection {name:?} get it from cluster level 15 on, where the most specific connection wins; \
-             below that level they get {previous:?}"
+            "peers of connection {name:?} get this connection only from cluster feature level 15 on, where the most specific connection wins; below that level they get {previous:?}"
         );
         problems.warn(
             offset,
             what,
-            "if the cluster is still below level 15, check that this is meant before you upgrade",
+            "if the cluster is still below feature level 15, check that this is intended before you upgrade",
         );
     }
 }
@@ -151,10 +158,11 @@ pub(super) fn check_local_ids(identities: &[Identity], offset: usize, problems: 
         let is_name =
             matches!(identity, Identity::Fqdn(_) | Identity::Email(_) | Identity::Distinguished(_));
         if is_name && matches!(Identity::parse_remote(&text), None | Some(Identity::Pattern(_))) {
-            let remedy = "the gateway has to give one name: write the name that peers expect";
+            let remedy = "the gateway must send one exact identity: use the name that peers expect";
             problems.fault(offset, format!("local_id {text:?} is a wildcard"), remedy);
         } else if let Some((id, why)) = odd(identity, false) {
-            let what = format!("local_id {id:?} is not understood, and is taken as a plain name");
+            let what =
+                format!("local_id {id:?} is not understood, so it is compared as a literal name");
             problems.fault(offset, what, why);
         }
     }
@@ -175,10 +183,10 @@ fn shared_keys(connections: &[Connection], places: &[usize], problems: &Problems
         });
         if let Some((_, other)) = others.min() {
             let what = format!(
-                "connection {:?} has the key of {other:?}: its remote_id proves nothing",
+                "connection {:?} has the same pre-shared key as connection {other:?}, so peers of that connection can claim its remote_id",
                 connection.name
             );
-            problems.warn(*offset, what, "give each peer a key of its own");
+            problems.warn(*offset, what, "give each peer its own key");
         }
     }
 }
@@ -192,8 +200,10 @@ fn nested_networks(connections: &[Connection], places: &[usize], problems: &Prob
         let found = (connections.get(index), connections.get(other), places.get(index));
         let (Some(narrow), Some(wide), Some(offset)) = found else { continue };
         let (name, other) = (&narrow.name, &wide.name);
-        let what = format!("{part} is for connection {name:?}, not for peers of {other:?}");
-        problems.warn(*offset, format!("{what} with {whole}"), "");
+        let what = format!(
+            "the network {part} of connection {name:?} lies within {whole} of connection {other:?}, so peers of {other:?} cannot use it"
+        );
+        problems.warn(*offset, what, "if that is not intended, correct remote_ts or the pool");
     }
 }
 
@@ -221,7 +231,7 @@ fn odd(identity: &Identity, is_login: bool) -> Option<(&str, &'static str)> {
             "a wildcard is written as in *.example.org, *@example.org or \"O=Example, CN=*\""
         }
         name if name.starts_with(['#', '{']) => "a key ID is written as keyid:text or keyid:#6869",
-        name if name.starts_with('@') => "an e-mail address is written as in ann@example.org",
+        name if name.starts_with('@') => "an email address is written as in ann@example.org",
         _ if has_prefix => "check the value after the prefix; address ranges are not supported",
         name if is_domain && name.contains('=') => {
             "the subject of a certificate is written as in \"O=Example, CN=alice\""

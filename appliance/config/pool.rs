@@ -26,11 +26,11 @@ const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-1
 pub(super) fn pool(s: Section<'_, '_>) -> Option<Arc<AddressPool>> {
     let name = s.required("name", text);
     let ranges = s.required("addresses", |value| match few(RANGES_MAX, leased)(value)? {
-        none if none.is_empty() => Err("is an empty list: there is nothing to give".to_owned()),
+        none if none.is_empty() => Err("must contain at least one prefix or range".to_owned()),
         ranges => Ok(ranges),
     });
     let dns = s
-        .or("dns", Vec::new(), few(TOLD_MAX, parsed::<IpAddr>("an address such as 10.0.0.53")))
+        .or("dns", Vec::new(), few(TOLD_MAX, parsed::<IpAddr>("an IP address such as 10.0.0.53")))
         .value;
     let domains = s.or("domains", Vec::new(), few(TOLD_MAX, domain)).value;
     let fixed = s.or("fixed", Vec::new(), fixed).value;
@@ -40,8 +40,12 @@ pub(super) fn pool(s: Section<'_, '_>) -> Option<Arc<AddressPool>> {
         let is_outside =
             |part: &&AddressRange| ranges.value.iter().all(|it| it.intersect(part).is_none());
         for outside in reserved.value.iter().filter(is_outside) {
-            let what = format!("reserved: {outside} is not a part of this pool");
-            s.problems().add(reserved.offset, what, "add the range to `addresses` as well");
+            let what = format!("the reserved range {outside} is not part of this pool");
+            s.problems().add(
+                reserved.offset,
+                what,
+                "add the range to addresses as well, or remove it from reserved",
+            );
         }
     }
     s.finish();
@@ -58,10 +62,10 @@ fn range(value: &DeValue<'_>) -> Result<AddressRange, String> {
         let range = match ends {
             (IpAddr::V4(first), IpAddr::V4(last)) => AddressRange::V4(first, last),
             (IpAddr::V6(first), IpAddr::V6(last)) => AddressRange::V6(first, last),
-            _ => return Err(format!("{text:?} begins and ends with different versions of IP")),
+            _ => return Err(format!("{text:?} mixes an IPv4 and an IPv6 address")),
         };
         return if range.is_empty() {
-            Err(format!("{text:?} ends before it begins"))
+            Err(format!("the range {text:?} ends before it begins; write the lower address first"))
         } else {
             Ok(range)
         };
@@ -90,7 +94,9 @@ fn few<'i, T>(
     item: impl Fn(&DeValue<'i>) -> Result<T, String>,
 ) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {
     move |value| match value.as_array().map_or(0, |items| items.len()) {
-        count if count > most => Err(format!("{count} entries; at most {most} are allowed")),
+        count if count > most => {
+            Err(format!("has {count} entries, but at most {most} are allowed"))
+        }
         _ => list(&item)(value),
     }
 }
@@ -103,7 +109,7 @@ fn domain(value: &DeValue<'_>) -> Result<String, String> {
     };
     let plain = name.trim_matches('.');
     if plain.len() > DOMAIN_BYTES_MAX || !plain.split('.').all(is_label) {
-        return Err(format!("{name:?} is not a domain such as corp.example"));
+        return Err(format!("{name:?} is not a domain name such as corp.example"));
     }
     Ok(plain.to_owned())
 }
@@ -112,7 +118,7 @@ fn domain(value: &DeValue<'_>) -> Result<String, String> {
 fn fixed(value: &DeValue<'_>) -> Result<Vec<(Identity, IpAddr)>, String> {
     const TABLE: &str = "must be a table such as { \"ann@example.org\" = \"10.9.0.7\" }";
     let table = value.as_table().ok_or(TABLE)?;
-    let address = parsed::<IpAddr>("an address such as 10.9.0.7");
+    let address = parsed::<IpAddr>("an IP address such as 10.9.0.7");
     let own = table.iter().map(|(identity, value)| {
         let Ok(identity) = identity.get_ref().parse();
         // One of IPv4 and one of IPv6, if need be.
@@ -172,32 +178,36 @@ mod tests {
     #[test]
     fn too_many_ranges_are_refused_before_they_are_read() {
         let pool = |count| format!("name = \"p\"\naddresses = [{}]", "0,".repeat(count));
-        assert!(problems(&pool(4_097), "pool = \"p\"").contains("4097 entries; at most 4096"));
-        assert!(problems(&pool(4_096), "pool = \"p\"").contains("must be a text"));
+        assert!(problems(&pool(4_097), "pool = \"p\"").contains("4097 entries, but at most 4096"));
+        assert!(problems(&pool(4_096), "pool = \"p\"").contains("must be a string"));
     }
 
     #[test]
     fn mistakes_are_named() {
         let good = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]";
         for (pool, connection, what) in [
-            (good, "pool = \"q\"", "there is no [[pool]] \\\"q\\\""),
-            (good, "pool = \"p\"\nremote_ts = [\"10.0.0.0/8\"]", "not both"),
+            (good, "pool = \"q\"", "there is no [[pool]] named \\\"q\\\""),
+            (good, "pool = \"p\"\nremote_ts = [\"10.0.0.0/8\"]", "has both pool and remote_ts"),
             (good, "", "remote_ts"),
-            ("name = \"p\"\naddresses = []", "pool = \"p\"", "nothing to give"),
+            ("name = \"p\"\naddresses = []", "pool = \"p\"", "at least one prefix or range"),
             ("name = \"p\"\naddresses = [\"10.9.0.9-10.9.0.1\"]", "pool = \"p\"", "ends before"),
             (
                 "name = \"p\"\naddresses = [\"10.9.0.1-fd00::1\"]",
                 "pool = \"p\"",
-                "different versions",
+                "mixes an IPv4 and an IPv6 address",
             ),
             (
                 &format!("{good}\nreserved = [\"10.9.1.0/28\"]"),
                 "pool = \"p\"",
-                "not a part of this pool",
+                "not part of this pool",
             ),
             (&format!("{good}\ndevices_per_user = -1"), "pool = \"p\"", "from 0 to 256"),
             (&format!("{good}\ndomains = [\"a b\"]"), "pool = \"p\"", "not a domain"),
-            (&format!("{good}\nfixed = {{ ann = \"x\" }}"), "pool = \"p\"", "an address such as"),
+            (
+                &format!("{good}\nfixed = {{ ann = \"x\" }}"),
+                "pool = \"p\"",
+                "an IP address such as",
+            ),
             ("name = \"p\"\naddresses = [\"198.51.100.0/24\"]", "pool = \"p\"", "198.51.100.100"),
         ] {
             let found = problems(pool, connection);
@@ -209,11 +219,11 @@ mod tests {
     #[test]
     fn a_pool_wants_a_service_that_is_not_the_common_address() {
         let good = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]";
-        assert!(problems(good, "pool = \"p\"").contains("could not reach"));
+        assert!(problems(good, "pool = \"p\"").contains("cannot reach any service"));
         let text = with(good, "pool = \"p\"")
             .replace("service = [\"198.51.100.100\"]", "service = [\"10.8.0.1\"]");
         let text = text.replace("local_ts = [", "# local_ts = [");
         let config = Config::parse(&text, Path::new("/")).unwrap();
-        assert!(!format!("{:?}", config.warnings).contains("could not reach"));
+        assert!(!format!("{:?}", config.warnings).contains("cannot reach any service"));
     }
 }

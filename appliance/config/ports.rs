@@ -139,29 +139,45 @@ pub(super) fn sits_on_the_kernel(port: &Port) -> bool {
 pub(super) fn check(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     if config.outside.shares_device_with(&config.inside) {
         if config.outside.vlan == config.inside.vlan {
-            let remedy = "where its link is a trunk, give each side a vlan of its own";
-            problems.add(places.inside_device, "both sides name the same device", remedy);
+            let remedy =
+                "use two devices or, on a trunk link, set a different vlan in each section";
+            problems.add(
+                places.inside_device,
+                "[outside] and [inside] use the same device and the same VLAN",
+                remedy,
+            );
         }
         if config.outside.mtu != config.inside.mtu {
-            let what = "both sides are on one device, which has one mtu";
-            problems.add(places.inside_device, what, "give both the same");
+            let what = "[outside] and [inside] use the same device but differ in mtu";
+            problems.add(places.inside_device, what, "set the same mtu in both sections");
         }
     }
     if config.outside.queues != config.inside.queues {
         let what = format!(
-            "{} queues outside but {} inside; a worker serves one of each",
+            "outside.queues is {} but inside.queues is {}",
             config.outside.queues, config.inside.queues
         );
-        problems.add(places.inside_queues, what, "make them equal");
+        problems.add(
+            places.inside_queues,
+            what,
+            "set both to the same number, because each worker serves one queue of each port",
+        );
     }
     if !config.outside.queues.is_power_of_two() {
-        let what = format!("{} queues; a power of two is needed", config.outside.queues);
-        problems.add(places.inside_queues, what, "an SPI's low bits name its worker");
+        let what = format!("queues is {}, which is not a power of two", config.outside.queues);
+        problems.add(
+            places.inside_queues,
+            what,
+            "use 1, 2, 4, 8 or 16, because the low bits of an SPI select the worker",
+        );
     }
     let (cpus, workers) = (config.dpdk.cpus.len(), usize::from(config.outside.queues));
     if cpus != 0 && cpus < workers {
-        let what = format!("{cpus} cpus for {workers} workers");
-        problems.add(places.cpus, what, "name one for each worker, or none");
+        let what = format!(
+            "dpdk.cpus lists {} for {workers} workers",
+            crate::plural::counted(cpus, "CPU")
+        );
+        problems.add(places.cpus, what, "list one CPU for each worker, or leave the list empty");
     }
 }
 
@@ -187,24 +203,33 @@ pub(super) fn check_addresses(config: &Traffic, places: &Places, problems: &Prob
         let problem = |what: String, remedy: &str| problems.add(places.inside_device, what, remedy);
         let own = [port.address.map(IpAddr::from), port.address_ipv6.map(IpAddr::from)];
         for address in own.into_iter().flatten().filter(|address| taken.contains(address)) {
-            let what =
-                format!("{side}.address {address} belongs to the cluster or to another host");
-            problem(what, "name one that is this member's alone");
+            let what = format!(
+                "the address {address} in [{side}] is already used by the cluster, a router or a target"
+            );
+            problem(what, "choose an address that only this member uses");
         }
         let prefix = port.network.unwrap_or(prefix);
         if let Some(address) = port.address.filter(|address| !prefix.contains(*address)) {
             let what = format!("{side}.address {address} is not within {prefix}");
-            problem(what, "hosts of that network could not reach it");
+            problem(what, "choose an address in that network");
         }
         if port.kernel.is_some() && port.address.is_none() {
-            problem(format!("{side}.kernel needs an address"), "add address to the same section");
+            problem(
+                format!("{side}.kernel is set, but {side}.address is not"),
+                "set address in the same section: the kernel interface needs an IP address",
+            );
         }
         if port.gateway.is_some_and(|gateway| !prefix.contains(gateway)) {
-            problem(format!("{side}.gateway is not within {prefix}"), "nobody could reach it");
+            problem(
+                format!("{side}.gateway is not within {prefix}"),
+                "use a router in that network",
+            );
         }
         if port.address_ipv6.is_some() && !has_v6 {
-            let what = format!("{side}.address_ipv6 is set, and the cluster has no IPv6 {side}");
-            problem(what, "add it to [addresses] first");
+            let what = format!(
+                "{side}.address_ipv6 is set, but the cluster has no IPv6 address on the {side} network"
+            );
+            problem(what, "first set common_ipv6 (outside) or inside_ipv6 (inside) in [addresses]");
         }
     }
 }

@@ -64,7 +64,7 @@ impl FromStr for Prefix {
         if first == address {
             Ok(prefix)
         } else {
-            Err(format!("{text:?} has bits beyond its length; {first}/{length} is meant?"))
+            Err(format!("{text:?} has host bits set; did you mean {first}/{length}?"))
         }
     }
 }
@@ -96,7 +96,9 @@ pub(super) fn network_v6(value: &DeValue<'_>) -> Result<Network, String> {
             let length = (first.to_bits() ^ last.to_bits()).leading_zeros() as u8;
             Ok(Network { address: first.into(), length })
         }
-        AddressRange::V4(..) => Err(format!("{text:?} is not a prefix such as 2001:db8::/64")),
+        AddressRange::V4(..) => {
+            Err(format!("{text:?} is not an IPv6 prefix such as 2001:db8::/64"))
+        }
     }
 }
 
@@ -115,7 +117,7 @@ pub(super) fn addresses(text: &str) -> Result<AddressRange, String> {
     let length: u8 = length.parse().ok().filter(|length| *length <= 128).ok_or_else(form)?;
     match AddressRange::prefix_v6(address, length) {
         AddressRange::V6(first, _) if first != address => {
-            Err(format!("{text:?} has bits beyond its length; {first}/{length} is meant?"))
+            Err(format!("{text:?} has host bits set; did you mean {first}/{length}?"))
         }
         range => Ok(range),
     }
@@ -154,7 +156,7 @@ mod tests {
         assert_eq!(addresses("10.0.0.0/8"), Ok(v4));
         assert_eq!(addresses("10.0.0.0/255.0.0.0"), Ok(v4), "as routers write it");
         assert!(addresses("10.0.0.0/255.0.255.0").is_err());
-        assert!(addresses("fd77::10/64").unwrap_err().contains("fd77::/64 is meant"));
+        assert!(addresses("fd77::10/64").unwrap_err().contains("did you mean fd77::/64?"));
         assert!(addresses("fd77::/129").is_err() && addresses("fd77::x").is_err());
     }
 

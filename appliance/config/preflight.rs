@@ -135,11 +135,14 @@ impl<'t> Preflight<'t> {
         holder: &str,
         is_own: impl Fn(&CertificateDer<'_>) -> bool,
     ) {
-        const REMEDY: &str = "copy the files that were made for this machine";
+        const REMEDY: &str = "install the CA certificate, certificate and private key that were issued for this machine";
         let [ca, certificate, key] = files;
         let Err(error) = Credentials::load(ca, certificate, key) else {
             if let Err(why) = verify(ca, certificate, is_own) {
-                let what = format!("{} does not prove {holder}: {why}", certificate.display());
+                let what = format!(
+                    "{} is not a valid certificate for {holder}: {why}",
+                    certificate.display()
+                );
                 self.fault(["cluster", "certificate"], what, REMEDY);
             }
             return;
@@ -177,7 +180,7 @@ impl<'t> Preflight<'t> {
             },
         };
         for error in errors {
-            let what = format!("the members cannot share this configuration: {}", error.what);
+            let what = format!("the cluster cannot replicate this configuration: {}", error.what);
             self.problems.fault(0, what, error.remedy);
         }
     }
@@ -190,7 +193,11 @@ impl<'t> Preflight<'t> {
         }
         if outside.kernel.is_some() && outside.kernel == inside.kernel {
             let what = "outside.kernel and inside.kernel name the same interface";
-            self.fault(["inside", "kernel"], what, "give each side its own name");
+            self.fault(
+                ["inside", "kernel"],
+                what,
+                "use a different interface name in each section",
+            );
         }
         if local.as_ref().is_some_and(|it| [&outside.device, &inside.device].contains(&&it.device))
         {
@@ -209,7 +216,11 @@ impl<'t> Preflight<'t> {
                 {
                     self.unchecked.push(format!("member.data_dir: {error}"));
                 }
-                _ => self.lacks(place, &error.to_string(), "name this member's own directory"),
+                _ => self.lacks(
+                    place,
+                    &error.to_string(),
+                    "set data_dir to this member's own directory",
+                ),
             }
         }
         for (option, group) in
@@ -240,7 +251,9 @@ impl<'t> Preflight<'t> {
             self.lacks(["dpdk", "cpus"], &what, "`lscpu` lists the CPUs");
         }
         if let Some(level) = traffic.dpdk.aead.filter(|level| !level.is_available()) {
-            let what = format!("this machine's processor cannot run \"{level}\"");
+            let what = format!(
+                "this machine's processor does not support the AES-GCM implementation \"{level}\""
+            );
             self.lacks(["dpdk", "aead"], &what, "set aead = \"auto\"");
         }
     }
@@ -272,7 +285,7 @@ impl<'t> Preflight<'t> {
     fn address(&mut self, place: Place, address: IpAddr) {
         if !is_local(address) {
             let what = format!("this machine does not have the address {address}");
-            self.lacks(place, &what, "add the address to an interface, or correct it");
+            self.lacks(place, &what, "add the address to an interface, or correct the address");
         }
     }
 }
@@ -301,11 +314,13 @@ fn verify(
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
     let verifier = verifier.build().map_err(|error| error.to_string())?;
-    let mut why = "it was made for another member or target".to_owned();
+    let mut why = "the certificate was issued for another member or target".to_owned();
     for certificate in certificates.iter().filter(|certificate| is_own(certificate)) {
         match verifier.verify_client_cert(certificate, &[], UnixTime::now()) {
             Ok(_) => return Ok(()),
-            Err(error) => why = format!("{} does not vouch for it ({error})", ca.display()),
+            Err(error) => {
+                why = format!("verification against the CA in {} failed ({error})", ca.display())
+            }
         }
     }
     Err(why)

@@ -15,18 +15,26 @@ pub(crate) const FORMER: [&str; 3] = ["former_psk", "former_psk_file", "former_p
 /// Every key that lets a peer of the connection in, the present one first; none is needed where both sides prove
 /// themselves with certificates.
 pub(super) fn keys(s: &Section<'_, '_>, home: Home<'_>, is_needed: bool) -> Option<Readings> {
-    let present = one(s, home, PRESENT, "the key");
-    let former = one(s, home, FORMER, "the former key");
+    let present = one(s, home, PRESENT, "the pre-shared key");
+    let former = one(s, home, FORMER, "the previous pre-shared key");
     let is_given = PRESENT.into_iter().any(|form| s.has(form));
     if !is_needed {
         if is_given {
-            let remedy = "leave it out, or see local_auth and auth";
-            s.problems().warn(s.offset(), "a key is given that neither side uses", remedy);
+            let remedy = "remove the key, or set auth or local_auth to \"psk\"";
+            s.problems().warn(
+                s.offset(),
+                "this connection has a pre-shared key, but neither side authenticates with it",
+                remedy,
+            );
         }
         return Some(Readings::default());
     }
     if !is_given {
-        s.problems().add(s.offset(), "no key is given", "give either psk or psk_file");
+        s.problems().add(
+            s.offset(),
+            "this connection has no pre-shared key",
+            "set psk or psk_file",
+        );
     }
     let mut keys = present?;
     if let Some(former) = former {
@@ -52,9 +60,10 @@ fn one(
     });
     let octets = s.optional(as_octets, |value| {
         let octets = Zeroizing::new(text(value)?);
-        let readings = key::of_file(&key::from_hex(&octets).ok_or("is not hexadecimal")?);
+        let readings =
+            key::of_file(&key::from_hex(&octets).ok_or("must be a string of hexadecimal digits")?);
         if readings.psk.is_empty() {
-            return Err("is nothing but white space".to_owned());
+            return Err("encodes a key that contains only whitespace".to_owned());
         }
         Ok((readings, name.to_owned()))
     });
@@ -62,7 +71,7 @@ fn one(
     if let (Some(first), Some(second)) = (given.next(), given.next()) {
         let [first, second] = [first, second].map(|form| s.spelling(form));
         let remedy = "keep only one of them";
-        s.problems().add(s.offset(), format!("both {first} and {second} are given"), remedy);
+        s.problems().add(s.offset(), format!("both {first} and {second} are set"), remedy);
         return None;
     }
     let At { value: (readings, name), offset } = direct.or(from_file).or(octets)?;
@@ -71,8 +80,14 @@ fn one(
     }
     if home.is_open && !s.has(in_file) {
         let in_file = s.spelling(in_file);
-        let remedy = format!("chmod 600 this file, or put the key into one of its own: {in_file}");
-        s.problems().warn(offset, "every user of this machine may read the key here", remedy);
+        let remedy = format!(
+            "run `chmod 600` on this file, or move the key to a separate file and set {in_file}"
+        );
+        s.problems().warn(
+            offset,
+            "this file contains a pre-shared key and is readable by every user of this machine",
+            remedy,
+        );
     }
     Some(readings)
 }
@@ -80,7 +95,7 @@ fn one(
 fn key_file(path: &Path) -> Result<Readings, String> {
     let readings = key::of_file(&read_secret(path, SECRET_BYTES_MAX)?);
     if readings.psk.is_empty() {
-        return Err(format!("{} is empty", path.display()));
+        return Err(format!("the key file {} is empty", path.display()));
     }
     Ok(readings)
 }

@@ -127,7 +127,7 @@ impl<'p, 'i> Section<'p, 'i> {
     ) -> Option<At<T>> {
         if !self.has(key) {
             self.ask(key);
-            let what = format!("{} lacks the key {key:?}", self.name());
+            let what = format!("{} lacks the required option {key:?}", self.name());
             self.problems.add(self.offset, what, "");
             return None;
         }
@@ -159,7 +159,11 @@ impl<'p, 'i> Section<'p, 'i> {
         let found = self.find(key)?;
         let key = self.spelling(key);
         let Some(table) = found.get_ref().as_table() else {
-            self.problems.add(found.span().start, format!("{key} must be a table"), "");
+            self.problems.add(
+                found.span().start,
+                format!("{key} must be a section, written as [{key}]"),
+                "",
+            );
             return None;
         };
         Some(Self::new(self.path_to(key), found.span().start, table, self.problems))
@@ -169,7 +173,7 @@ impl<'p, 'i> Section<'p, 'i> {
     pub(super) fn required_table(&self, key: &'static str) -> Option<Self> {
         if !self.has(key) {
             self.ask(key);
-            self.problems.add(0, format!("the section [{key}] is missing"), "");
+            self.problems.add(0, format!("the required section [{key}] is missing"), "");
             return None;
         }
         self.table(key)
@@ -182,7 +186,8 @@ impl<'p, 'i> Section<'p, 'i> {
         let count: usize = lists.filter_map(|it| it.get_ref().as_array()).map(|it| it.len()).sum();
         if count > most {
             let name = self.path_to(self.spelling(key)).join(".");
-            let what = format!("{count} times [[{name}]]; at most {most} are allowed");
+            let what =
+                format!("the file has {count} [[{name}]] entries, but at most {most} are allowed");
             self.problems.exceed(found.span().start, what, "");
         }
     }
@@ -217,7 +222,13 @@ impl<'p, 'i> Section<'p, 'i> {
             items.into_iter().map(section).collect()
         });
         sections.unwrap_or_else(|| {
-            self.problems.add(offset, format!("{name} must be written as [[{name}]]"), "");
+            self.problems.add(
+                offset,
+                format!(
+                    "{name} is a list of entries, and each entry must be written as [[{name}]]"
+                ),
+                "",
+            );
             Vec::new()
         })
     }
@@ -241,7 +252,8 @@ impl<'p, 'i> Section<'p, 'i> {
                 }
                 continue;
             }
-            let what = format!("unknown key {name:?} in {section}");
+            let noun = if kind.is_empty() { "section" } else { "option" };
+            let what = format!("unknown {noun} {name:?} in {section}");
             let remedy =
                 if self.problems.is_full() { String::new() } else { nearest(name, kind, &asked) };
             self.problems.add(key.span().start, what, remedy);
@@ -259,7 +271,7 @@ fn nearest(name: &str, section: &str, known: &[&str]) -> String {
     let best = candidates.max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
     match best {
         Some(best) if likeness(best) >= SIMILARITY_MIN => format!("did you mean {best:?}?"),
-        _ => format!("known are {}", known.join(", ")),
+        _ => format!("valid names are {}", known.join(", ")),
     }
 }
 
@@ -268,7 +280,7 @@ pub(super) fn text(value: &DeValue<'_>) -> Result<String, String> {
     match value.as_str() {
         Some("") => Err("must not be empty".into()),
         Some(text) => Ok(text.to_owned()),
-        None => Err("must be a text in quotes".into()),
+        None => Err("must be a string in quotes".into()),
     }
 }
 
@@ -293,7 +305,7 @@ pub(super) fn number<T: TryFrom<u64>>(
     most: u64,
 ) -> impl Fn(&DeValue<'_>) -> Result<T, String> {
     move |value| {
-        let form = || format!("must be a whole number from {least} to {most}");
+        let form = || format!("must be an integer from {least} to {most}");
         let integer = value.as_integer().ok_or_else(form)?;
         let number = u64::from_str_radix(integer.as_str(), integer.radix()).map_err(|_| form())?;
         if !(least..=most).contains(&number) {
@@ -311,8 +323,9 @@ pub(super) fn word<T: Copy>(
         let text = value.as_str().unwrap_or_default();
         let meaning = words.iter().find(|(word, _)| *word == text).map(|(_, meaning)| *meaning);
         meaning.ok_or_else(|| {
-            let words: Vec<_> = words.iter().map(|(word, _)| format!("{word:?}")).collect();
-            format!("must be {}", words.join(" or "))
+            let mut words: Vec<_> = words.iter().map(|(word, _)| format!("{word:?}")).collect();
+            let last = words.pop().unwrap_or_default();
+            format!("must be {} or {last}", words.join(", "))
         })
     }
 }
@@ -322,9 +335,12 @@ pub(super) fn list<'i, T>(
     item: impl Fn(&DeValue<'i>) -> Result<T, String>,
 ) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {
     move |value| {
-        let array = value.as_array().ok_or("must be a list in brackets")?;
+        let array = value.as_array().ok_or("must be a list in square brackets")?;
         if array.len() > LIST_ITEMS_MAX {
-            return Err(format!("{} entries; at most {LIST_ITEMS_MAX} are allowed", array.len()));
+            return Err(format!(
+                "has {} entries, but at most {LIST_ITEMS_MAX} are allowed",
+                array.len()
+            ));
         }
         array.iter().map(|element| item(element.get_ref())).collect()
     }

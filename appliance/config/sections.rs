@@ -38,6 +38,7 @@ use toml::de::{DeTable, DeValue};
 pub const SOCKET_DEFAULT: &str = "/run/holdfast/holdfast.sock";
 
 pub(super) const ADDRESS: &str = "an IPv4 address such as 192.0.2.1";
+pub(super) const ANY_ADDRESS: &str = "an IP address such as 192.0.2.1 or 2001:db8::1";
 /// Numbers are granted a thousand and more at a time, and a lifetime is looked at when they are: fewer
 /// packets, or octets than these have, would be a rekey every few seconds.
 pub(crate) const PACKETS_MIN: u64 = 100_000;
@@ -217,7 +218,7 @@ fn traffic(file: &Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Optio
                     "the connections up to this one have more than {SELECTORS_TOTAL_MAX} networks in local_ts, \
                      remote_ts and their pools"
                 );
-                file.problems().exceed(offset, what, "join networks into larger prefixes");
+                file.problems().exceed(offset, what, "combine networks into larger prefixes");
                 return None;
             }
             Some(connection)
@@ -292,8 +293,12 @@ const TRAFFIC: [&str; 16] = [
 fn refuse_traffic(file: &Section<'_, '_>) {
     for key in TRAFFIC {
         if let Some(offset) = file.place_of(key) {
-            let what = format!("a witness has no section [{key}]");
-            file.problems().add(offset, what, "it owns nothing; leave the section out");
+            let what = format!("a witness must not have the section [{}]", file.spelling(key));
+            file.problems().add(
+                offset,
+                what,
+                "remove the section: a witness only votes and carries no traffic",
+            );
         }
     }
 }
@@ -308,7 +313,7 @@ fn member(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<(Mem
         let path = path_in(folder)(value)?;
         let length = path.as_os_str().len();
         if length > SOCKET_BYTES_MAX {
-            return Err(format!("{length} bytes; a socket's path has at most {SOCKET_BYTES_MAX}"));
+            return Err(format!("the path has {length} bytes, but a Unix socket path can have at most {SOCKET_BYTES_MAX}"));
         }
         Ok(path)
     });
@@ -338,7 +343,7 @@ fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<Clu
     for section in s.tables("member", MEMBERS_MAX) {
         places.members.push(section.offset());
         let id = section.required("id", number(1, u64::from(u32::MAX)));
-        let form = "an address with a port such as 10.0.0.1:7000";
+        let form = "an IP address with a port, such as 10.0.0.1:7000";
         let address = section.required("address", parsed::<SocketAddr>(form));
         let second_address = section.optional("second_address", parsed::<SocketAddr>(form));
         let second_address = second_address.map(|at| at.value);
@@ -366,8 +371,9 @@ pub(super) fn private_key(s: &Section<'_, '_>, folder: &Path) -> Option<PathBuf>
     let At { value: path, offset } = s.required("key", path_in(folder))?;
     // It may be checked on another machine, where it is not.
     if std::fs::metadata(&path).is_ok_and(|file| is_open(&file)) {
-        let what = format!("every user of this machine may read {}", path.display());
-        s.problems().warn(offset, what, format!("chmod 600 {}", path.display()));
+        let what =
+            format!("the private key {} is readable by every user of this machine", path.display());
+        s.problems().warn(offset, what, format!("run `chmod 600 {}`", path.display()));
     }
     Some(path)
 }
@@ -392,8 +398,9 @@ fn addresses(s: Section<'_, '_>, places: &mut Places) -> Option<Addresses> {
     places.addresses = s.offset();
     let common = s.required("common", parsed::<Ipv4Addr>(ADDRESS));
     let inside = s.required("inside", parsed::<Ipv4Addr>(ADDRESS));
-    let service = s.optional("service", list(parsed::<IpAddr>(ADDRESS)));
-    let inside_ipv6 = s.optional("inside_ipv6", parsed::<Ipv6Addr>("an address such as fd00::100"));
+    let service = s.optional("service", list(parsed::<IpAddr>(ANY_ADDRESS)));
+    let inside_ipv6 =
+        s.optional("inside_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"));
     let outside_prefix = s.required("outside_prefix", prefix);
     let outside_gateway = s.optional("outside_gateway", parsed::<Ipv4Addr>(ADDRESS));
     let outside_ipv6 = outside_v6(&s);
@@ -457,12 +464,12 @@ fn addresses_v6(
             return Some(AddressesV6 { inside: inside.value, service });
         }
         (Some(_), []) => problem(
-            "inside_ipv6 is given, but no IPv6 address is served",
-            "add the one that the targets serve to service",
+            "inside_ipv6 is set, but service has no IPv6 address",
+            "add the IPv6 address that the targets serve to service",
         ),
         (None, [..]) => problem(
-            "service has an IPv6 address, but targets have no way to send replies",
-            "add inside_ipv6, their route to the peers' IPv6 addresses",
+            "service has an IPv6 address, but inside_ipv6 is not set",
+            "set inside_ipv6, which the targets use as the next hop for IPv6 replies",
         ),
     }
     None
@@ -470,7 +477,7 @@ fn addresses_v6(
 
 /// Peers reach the cluster over IPv6 at one address, on a network of which more must be known.
 fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
-    let address = || parsed::<Ipv6Addr>("an address such as 2001:db8::100");
+    let address = || parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::100");
     let common = s.optional("common_ipv6", address());
     let prefix = s.optional("outside_prefix_ipv6", super::prefix::network_v6);
     let gateway = s.optional("outside_gateway_ipv6", address());
@@ -478,21 +485,26 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
     let (common, prefix) = match (common, prefix, &gateway) {
         (Some(common), Some(prefix), _) => (common, prefix),
         (Some(common), None, _) => {
-            let what = "common_ipv6 is given without its network".to_owned();
-            problem(common.offset, what, "add outside_prefix_ipv6");
+            let what = "common_ipv6 is set, but outside_prefix_ipv6 is not".to_owned();
+            problem(common.offset, what, "set outside_prefix_ipv6 to the network of that address");
             return None;
         }
         (None, None, None) => return None,
         (None, prefix, gateway) => {
             let offset = prefix.map(|at| at.offset).or(gateway.as_ref().map(|at| at.offset));
-            let what = "a network of IPv6 is given, but no address for peers there".to_owned();
-            problem(offset.unwrap_or_else(|| s.offset()), what, "add common_ipv6");
+            let what = "outside_prefix_ipv6 or outside_gateway_ipv6 is set, but common_ipv6 is not"
+                .to_owned();
+            problem(
+                offset.unwrap_or_else(|| s.offset()),
+                what,
+                "set common_ipv6 to the IPv6 address that peers connect to",
+            );
             return None;
         }
     };
     if !prefix.value.contains(common.value.into()) {
         let what = format!("common_ipv6 {} is not within outside_prefix_ipv6", common.value);
-        problem(common.offset, what, "peers' replies could not find it");
+        problem(common.offset, what, "correct the address or the prefix");
     }
     // Routers are mostly known by the address that their station has of its own.
     let reachable = |gateway: Ipv6Addr| {
@@ -501,8 +513,15 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
     if let Some(gateway) = &gateway
         && (!reachable(gateway.value) || gateway.value == common.value)
     {
-        let what = format!("the gateway {} must be another address outside", gateway.value);
-        problem(gateway.offset, what, "name one within outside_prefix_ipv6, or of fe80::/10");
+        let what = format!(
+            "outside_gateway_ipv6 {} must be another address on the outside network",
+            gateway.value
+        );
+        problem(
+            gateway.offset,
+            what,
+            "use the router's address in outside_prefix_ipv6, or its link-local address (fe80::/10)",
+        );
     }
     let gateway = gateway.map(|at| at.value);
     Some(OutsideV6 { common: common.value, prefix: prefix.value, gateway })
@@ -559,7 +578,8 @@ fn ike(s: Section<'_, '_>) -> (Vec<Identity>, u16) {
 fn esp_port(value: &DeValue<'_>) -> Result<u16, String> {
     match number(1, u16::MAX.into())(value)? {
         PORT_IKE => {
-            Err("must not be 500, which has IKE without ESP; the usual port is 4500".into())
+            Err("must not be 500, which is reserved for IKE without NAT-T; the usual port is 4500"
+                .into())
         }
         port => Ok(port),
     }
@@ -584,7 +604,7 @@ fn connection(
     ];
     const UNIQUES: &[(&str, Unique)] = &[("replace", Unique::Replace), ("never", Unique::Never)];
     const MODES: &[(&str, bool)] = &[("tunnel", false), ("transport", true)];
-    const PEER: &str = "an address such as 203.0.113.9";
+    const PEER: &str = "an IP address such as 203.0.113.9";
     const STARTS: &[(&str, Start)] =
         &[("never", Start::Never), ("on-traffic", Start::OnTraffic), ("now", Start::Now)];
     let name = s.required("name", text);
@@ -592,7 +612,11 @@ fn connection(
         s.optional("remote_id", |value| Ok(Identity::parse_remote(&text(value)?)));
     if let Some(At { value: None, offset }) = remote_identity {
         let what = "this remote_id admits every peer that authenticates; in earlier releases it admitted nobody";
-        s.problems().warn(offset, what, "leave remote_id out if that is meant, or name the peer");
+        s.problems().warn(
+            offset,
+            what,
+            "remove remote_id if that is intended, or set it to the peer's identity",
+        );
     }
     let auth = certificates.of_connection(&s, has_radius);
     let is_keyed = !matches!(
@@ -626,7 +650,7 @@ fn connection(
         .value;
     let policy = s.or("policy", TakeoverPolicy::Renew, word(POLICIES)).value;
     let unique = s.or("unique", Unique::Replace, word(UNIQUES)).value;
-    let common = s.optional("common", parsed::<IpAddr>(ADDRESS)).map(|at| at.value);
+    let common = s.optional("common", parsed::<IpAddr>(ANY_ADDRESS)).map(|at| at.value);
     let remote_addresses = s.or("remote_addresses", Vec::new(), list(parsed::<IpAddr>(PEER)));
     let start = s.or("start", Start::Never, word(STARTS)).value;
     let metric = s.or("metric", 0, number(0, u8::MAX.into())).value;
@@ -684,16 +708,20 @@ fn limits(s: &Section<'_, '_>) -> Limits {
 fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool> {
     let At { value: name, offset } = s.optional("pool", text)?;
     if let Some(place) = s.place_of("remote_ts") {
-        let what = "a connection has a pool or remote_ts, not both";
-        s.problems().add(place, what, "leave remote_ts out: peers come from the pool's addresses");
+        let what = "this connection has both pool and remote_ts";
+        s.problems().add(
+            place,
+            what,
+            "remove remote_ts: the pool defines the peers' inner addresses",
+        );
     }
     // One that could not be read is named where it stands.
     let found = pools?.iter().find(|(pool, _)| pool.name == name).cloned();
     if found.is_none() {
         s.problems().add(
             offset,
-            format!("there is no [[pool]] {name:?}"),
-            "add it, or name another",
+            format!("there is no [[pool]] named {name:?}"),
+            "add the pool, or correct the name",
         );
     }
     Some(found.unwrap_or_default())
@@ -703,13 +731,13 @@ fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool
 fn volume(least: u64) -> impl Fn(&DeValue<'_>) -> Result<u64, String> {
     move |value| match number(0, i64::MAX as u64)(value) {
         Ok(volume) if volume == 0 || volume >= least => Ok(volume),
-        _ => Err(format!("must be 0 for no bound, or a whole number from {least} on")),
+        _ => Err(format!("must be an integer of at least {least}, or 0 for no limit")),
     }
 }
 
 fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     let name = s.required("name", text);
-    let address = s.required("address", parsed::<IpAddr>(ADDRESS));
+    let address = s.required("address", parsed::<IpAddr>(ANY_ADDRESS));
     const DELIVERIES: &[(&str, Delivery)] =
         &[("clear", Delivery::Clear), ("gue", Delivery::Marked)];
     let weight = s.or("weight", 1, number(1, 100)).value;
@@ -741,7 +769,7 @@ fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
     let text = text(value)?;
     let wrong = || {
         format!(
-            "{text:?} is not a check such as \"tcp:80\", \"http:80/health\" or \"tls:443/www.example.org\""
+            "{text:?} is not a health check such as \"tcp:80\", \"http:80/health\" or \"tls:443/www.example.org\""
         )
     };
     let (kind, rest) = text.split_once(':').ok_or_else(wrong)?;
@@ -761,7 +789,7 @@ fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
 }
 
 fn notice_address(s: Section<'_, '_>) -> Option<SocketAddr> {
-    let form = "an address with a port such as 10.0.0.1:7001";
+    let form = "an IP address with a port, such as 10.0.0.1:7001";
     let listen = s.required("listen", parsed::<SocketAddr>(form));
     s.finish();
     listen.map(|at| at.value)
@@ -779,7 +807,7 @@ pub(super) fn log(s: Section<'_, '_>) -> Log {
     let level = s.or("level", default.level, |value| {
         let filter = text(value)?;
         let understood = tracing_subscriber::EnvFilter::try_new(&filter);
-        understood.map_err(|_| format!("{filter:?} is not a level such as \"info\""))?;
+        understood.map_err(|_| format!("{filter:?} is not a log level such as \"info\""))?;
         Ok(filter)
     });
     let format = s.or("format", default.format, word(FORMATS)).value;
@@ -793,7 +821,9 @@ fn identities(value: &DeValue<'_>) -> Result<Vec<Identity>, String> {
         return identity(value).map(|one| vec![one]);
     }
     match list(identity)(value)? {
-        none if none.is_empty() => Err("is an empty list: name one, or leave it out".to_owned()),
+        none if none.is_empty() => {
+            Err("must not be an empty list; add an identity, or remove the option".to_owned())
+        }
         identities => Ok(identities),
     }
 }

@@ -172,16 +172,21 @@ impl Document {
         } else if bytes > SETTING_BYTES_MAX {
             let largest = shown_name(largest);
             format!(
-                "{largest:?} has {bytes} bytes with its files, and the limit is {SETTING_BYTES_MAX}"
+                "the setting {largest:?} has {bytes} bytes including the files it names, and the limit is {SETTING_BYTES_MAX}"
             )
         } else if total > SETTINGS_BYTES_MAX {
-            format!("it has {total} bytes with its files, and the limit is {SETTINGS_BYTES_MAX}")
+            format!(
+                "the cluster-wide configuration has {total} bytes including the files it names, and the limit is {SETTINGS_BYTES_MAX}"
+            )
         } else if self.shared.len() > SETTINGS_MAX {
-            format!("it has {} settings, and the limit is {SETTINGS_MAX}", self.shared.len())
+            format!(
+                "the cluster-wide configuration has {} settings, and the limit is {SETTINGS_MAX}",
+                self.shared.len()
+            )
         } else {
             return None;
         };
-        let remedy = "shorten it: until then each member uses its own file".to_owned();
+        let remedy = "make the configuration smaller; until then it is not replicated, and each member uses its own file".to_owned();
         Some(Problem { line: 1, column: 1, what, remedy })
     }
 
@@ -434,7 +439,7 @@ mod tests {
         write_key(folder.path(), b"abc\n");
         let text = EXAMPLE
             .replace("# member = 1 ", "member = 1 ")
-            .replace("delivery = \"clear\"", "delivery = \"marked\"");
+            .replace("delivery = \"clear\"", "delivery = \"gue\"");
         let document = Document::parse(&text, folder.path()).unwrap();
         let shown = render(document.settings()).replace("psk_hex", "psk_digest");
         let wish = Document::parse_wish(&shown, folder.path()).unwrap();

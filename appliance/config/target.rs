@@ -1,7 +1,7 @@
 //! The configuration of `holdfast-target`.
 
 use super::read::{Problems, Section, flag, list, number, parsed, text};
-use super::sections::{self, ADDRESS, path_in};
+use super::sections::{self, ADDRESS, ANY_ADDRESS, path_in};
 use super::{ConfigError, Log, MEMBERS_MAX, Problem, Warning, habits, prefix};
 use holdfast_ipsec::AddressRange;
 use std::fmt;
@@ -192,19 +192,27 @@ fn cluster(s: Section<'_, '_>, folder: &Path) -> Option<ClusterPart> {
     for section in s.tables("member", MEMBERS_MAX) {
         let at = section.offset();
         let id = section.required("id", number(1, u64::from(u32::MAX)));
-        let form = "an address with a port such as 10.0.0.1:7001";
+        let form = "an IP address with a port, such as 10.0.0.1:7001";
         let address = section.required("address", parsed::<SocketAddr>(form));
         section.finish();
         let (id, address) = (id?.value, address?.value);
         if members.iter().any(|(known, other)| *known == id || *other == address) {
-            problems.add(at, format!("member {id} or its address is given twice"), "");
+            problems.add(
+                at,
+                format!("member {id} or its address is listed twice"),
+                "give each [[cluster.member]] its own id and address",
+            );
         }
         members.push((id, address));
     }
     s.finish();
     if members.is_empty() {
-        let remedy = "add every member as [[cluster.member]] with its targets.listen";
-        problems.add(offset, "no [[cluster.member]]: nobody to hear from", remedy);
+        let remedy = "add a [[cluster.member]] for every member, with the address from that member's targets.listen";
+        problems.add(
+            offset,
+            "the file has no [[cluster.member]], so the agent cannot connect to the cluster",
+            remedy,
+        );
     }
     Some((ca?.value, certificate?.value, key?, members))
 }
@@ -212,21 +220,27 @@ fn cluster(s: Section<'_, '_>, folder: &Path) -> Option<ClusterPart> {
 fn network(s: Section<'_, '_>) -> Option<TargetNetwork> {
     let interface = s.required("interface", device);
     let inside = s.required("inside", parsed::<Ipv4Addr>(ADDRESS));
-    let inside_v6 = s.optional("inside_ipv6", parsed::<Ipv6Addr>("an address such as fd00::100"));
+    let inside_v6 =
+        s.optional("inside_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"));
     let gateway = s.optional("gateway", parsed::<Ipv4Addr>(ADDRESS));
-    let gateway_v6 = s.optional("gateway_ipv6", parsed::<Ipv6Addr>("an address such as fd20::1"));
+    let gateway_v6 =
+        s.optional("gateway_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd20::1"));
     if inside_v6.is_some() && gateway.is_some() != gateway_v6.is_some() {
-        let what = "IPv4 is answered through a router and IPv6 is not, or the other way round";
-        s.problems().add(s.offset(), what, "give both gateway and gateway_ipv6, or neither");
+        let what = "inside_ipv6 is set, but only one of gateway and gateway_ipv6 is set";
+        s.problems().add(s.offset(), what, "set both gateway and gateway_ipv6, or neither");
     }
-    let service = s.required("service", list(parsed::<IpAddr>(ADDRESS)));
+    let service = s.required("service", list(parsed::<IpAddr>(ANY_ADDRESS)));
     let protected = s.required("protected", list(network_of));
     for (empty, key) in [
         (service.as_ref().is_some_and(|at| at.value.is_empty()), "service"),
         (protected.as_ref().is_some_and(|at| at.value.is_empty()), "protected"),
     ] {
         if empty {
-            s.problems().add(s.offset(), format!("{key} is empty"), "");
+            s.problems().add(
+                s.offset(),
+                format!("network.{key} is empty"),
+                "add at least one entry",
+            );
         }
     }
     let has_v6 = [
@@ -234,8 +248,8 @@ fn network(s: Section<'_, '_>) -> Option<TargetNetwork> {
         protected.as_ref().is_some_and(|at| at.value.iter().any(Network::is_v6)),
     ];
     if has_v6 != [inside_v6.is_some(); 2] {
-        let what = "IPv6 needs an address in service, a network in protected, and inside_ipv6";
-        s.problems().add(s.offset(), what, "give all three, or none");
+        let what = "IPv6 is only partly configured: it needs an IPv6 address in service, an IPv6 network in protected, and inside_ipv6";
+        s.problems().add(s.offset(), what, "set all three, or none");
     }
     s.finish();
     Some(TargetNetwork {
@@ -263,7 +277,7 @@ fn network_of(value: &DeValue<'_>) -> Result<Network, String> {
 /// `None` inside when the section says that nothing is required.
 fn marks(s: Section<'_, '_>) -> Option<Option<MarkReception>> {
     let require = s.required("require", flag);
-    let address = s.required("address", parsed::<IpAddr>(ADDRESS));
+    let address = s.required("address", parsed::<IpAddr>(ANY_ADDRESS));
     let device = s.or("device", "holdfast0".to_owned(), device).value;
     s.finish();
     let address = address?.value;
@@ -278,11 +292,15 @@ impl Default for HealthChecks {
 
 fn health(s: Section<'_, '_>) -> HealthChecks {
     let default = HealthChecks::default();
-    let form = "an address with a port such as 198.51.100.100:80";
+    let form = "an IP address with a port, such as 198.51.100.100:80";
     let tcp = s.or("tcp", default.tcp, list(parsed::<SocketAddr>(form)));
     let interval_ms = s.or("interval_ms", default.interval_ms, number(100, 60_000)).value;
     if tcp.value.len() > CHECKS_MAX {
-        s.problems().add(tcp.offset, format!("more than {CHECKS_MAX} checks"), "");
+        s.problems().add(
+            tcp.offset,
+            format!("health.tcp has more than {CHECKS_MAX} addresses"),
+            "remove some of the addresses",
+        );
     }
     s.finish();
     HealthChecks { tcp: tcp.value, interval_ms }
@@ -303,7 +321,7 @@ pub(super) fn device(value: &DeValue<'_>) -> Result<String, String> {
     if starts_well && name.len() <= DEVICE_BYTES_MAX && name.bytes().all(plain) {
         Ok(name)
     } else {
-        Err(format!("{name:?} is not a device such as \"eth1\""))
+        Err(format!("{name:?} is not an interface name such as \"eth1\""))
     }
 }
 
@@ -355,16 +373,16 @@ mod tests {
     fn mistakes_are_named_with_their_place() {
         for (from, to, expected) in [
             ("name = \"web1\"", "nam = \"web1\"", "did you mean \"name\"?"),
-            ("interface = \"eth1\"", "interface = \"eth1; rm\"", "is not a device"),
-            ("interface = \"eth1\"", "interface = \"-eth1\"", "is not a device"),
-            ("id = 2", "id = 1", "member 1 or its address is given twice"),
+            ("interface = \"eth1\"", "interface = \"eth1; rm\"", "is not an interface name"),
+            ("interface = \"eth1\"", "interface = \"-eth1\"", "is not an interface name"),
+            ("id = 2", "id = 1", "member 1 or its address is listed twice"),
             ("require = true", "require = 1", "must be true or false"),
             ("protected = [\"10.77.0.0/16\"]", "protected = []", "protected is empty"),
-            ("\"10.77.0.0/16\"", "\"10.77.0.0/16\", \"fd77::/64\"", "give all three, or none"),
-            ("[marks] ", "inside_ipv6 = \"fd00::100\"\n[marks] ", "give all three, or none"),
+            ("\"10.77.0.0/16\"", "\"10.77.0.0/16\", \"fd77::/64\"", "set all three, or none"),
+            ("[gue] ", "inside_ipv6 = \"fd00::100\"\n[gue] ", "set all three, or none"),
             (
-                "[marks] ",
-                "inside_ipv6 = \"fd00::100\"\ngateway = \"10.20.0.1\"\n[marks] ",
+                "[gue] ",
+                "inside_ipv6 = \"fd00::100\"\ngateway = \"10.20.0.1\"\n[gue] ",
                 "both gateway and gateway_ipv6",
             ),
             ("tcp = [\"198.51.100.100:80\"]", "tcp = [\"198.51.100.100\"]", "with a port"),

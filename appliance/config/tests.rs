@@ -55,7 +55,7 @@ type Parser = fn(&str) -> Vec<Problem>;
 fn known_keys(header: &str, parse: Parser) -> Vec<String> {
     let problems = parse(&format!("{header}\nxyzzy = 1\n"));
     let unknown = problems.iter().find(|problem| problem.what.contains("\"xyzzy\""));
-    let known = unknown.and_then(|problem| problem.remedy.strip_prefix("known are "));
+    let known = unknown.and_then(|problem| problem.remedy.strip_prefix("valid names are "));
     known
         .unwrap_or_else(|| panic!("{header}: {problems:?}"))
         .split(", ")
@@ -140,8 +140,11 @@ fn weak_algorithms_are_taken_by_name_and_told() {
     let config = Config::parse(&text, Path::new("/")).unwrap();
     let told: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
     let tells = |what: &str| told.iter().any(|warning| warning.contains(what));
-    assert!(tells("\"road\": weak in ike_proposals: modp1024, prfsha1, sha1"), "{told:?}");
-    assert!(tells("\"road\": weak in esp_proposals: sha1"), "{told:?}");
+    assert!(
+        tells("\"road\" allows weak algorithms in ike_proposals: modp1024, prfsha1, sha1"),
+        "{told:?}"
+    );
+    assert!(tells("\"road\" allows weak algorithms in esp_proposals: sha1"), "{told:?}");
     assert!(config.warnings.iter().all(|warning| !warning.is_fault));
     let by_default = Config::parse(&example(), Path::new("/")).unwrap().warnings;
     assert!(by_default.iter().all(|warning| !warning.to_string().contains("weak")));
@@ -179,13 +182,13 @@ fn checksums_are_finished_where_a_port_is_an_interface_of_the_kernel() {
 #[test]
 fn rules_of_the_tunnel_are_read() {
     let text = example()
-        .replace("spread_by = \"connection\"", "spread_by = \"peer\"")
+        .replace("affinity = \"flow\"", "affinity = \"peer\"")
         .replace("# fail_open = true", "fail_open = true")
         .replace("dscp = \"copy\"", "dscp = 46")
         .replace("ecn = true", "ecn = false")
         .replace("dont_fragment = \"copy\"", "dont_fragment = \"set\"")
         .replace("flow_label = \"sa\"", "flow_label = \"copy\"")
-        .replace("clamp_segment_size = true", "clamp_segment_size = false")
+        .replace("clamp_mss = true", "clamp_mss = false")
         .replace("finish_checksums = true", "finish_checksums = false");
     let config = Config::parse(&text, Path::new("/etc/holdfast")).unwrap();
     let dont_fragment = DontFragment::Set;
@@ -233,10 +236,9 @@ fn what_may_be_left_out_may_be_left_out() {
 
 #[test]
 fn targets_that_run_holdfast_target_need_a_place_to_come_to() {
-    let listen = "[targets]                                  # where holdfast-target comes to; left out: \
-                  nobody listens\nlisten = \"10.99.0.1:7001\"\n";
+    let listen = "[targets]\nlisten = \"10.99.0.1:7001\"\n";
     for (from, to) in [
-        ("delivery = \"clear\"", "delivery = \"marked\""),
+        ("delivery = \"clear\"", "delivery = \"gue\""),
         ("weight_by_load = false", "weight_by_load = true"),
     ] {
         assert_eq!(problems_after(from, to), Vec::<String>::new());
@@ -245,7 +247,7 @@ fn targets_that_run_holdfast_target_need_a_place_to_come_to() {
         assert!(problems[0].what.contains("\"web1\" needs holdfast-target"), "{problems:?}");
     }
     let same = problems_after("listen = \"10.99.0.1:7001\"", "listen = \"10.99.0.1:7000\"");
-    assert!(same[0].contains("is the members' own address"), "{same:?}");
+    assert!(same[0].contains("is the address and port on which this member listens"), "{same:?}");
     let config = Config::parse(&example(), Path::new("/etc/holdfast")).unwrap();
     assert_eq!(config.carrying().notice_address, Some("10.99.0.1:7001".parse().unwrap()));
 }
@@ -263,16 +265,16 @@ fn a_target_on_a_members_host_is_marked_and_has_a_way_to_it() {
             Err(problems) => Err(problems.iter().map(ToString::to_string).collect::<String>()),
         }
     };
-    let (own, other) = ("delivery = \"marked\"\nmember = 1", "delivery = \"marked\"\nmember = 2");
+    let (own, other) = ("delivery = \"gue\"\nmember = 1", "delivery = \"gue\"\nmember = 2");
     let (found, member) = with(own, local).unwrap();
     assert_eq!((found.unwrap().interface, member), ("hf0".to_owned(), Some(MemberId(1))));
     assert_eq!(with(other, "").unwrap(), (None, Some(MemberId(2))), "on another member's host");
     for (target, local, expected) in [
-        (own, "", "there is no way to it; add [local]"),
-        (other, local, "[local] leads to a target on this host, but none is"),
-        ("member = 2", "", "takes clear packets; set delivery = \"marked\""),
-        ("delivery = \"marked\"\nmember = 9", "", "there is no member 9"),
-        (own, &local.replace("hf0", "hf0; rm"), "is not a device such as"),
+        (own, "", "the section [local] is missing; add [local]"),
+        (other, local, "has a [local] section, but no target runs on this member's host"),
+        ("member = 2", "", "requires GUE delivery; set delivery = \"gue\""),
+        ("delivery = \"gue\"\nmember = 9", "", "there is no member 9"),
+        (own, &local.replace("hf0", "hf0; rm"), "is not an interface name such as"),
     ] {
         let problems = with(target, local).unwrap_err();
         assert!(problems.contains(expected), "{expected}: {problems}");
@@ -309,14 +311,15 @@ fn an_unknown_key_is_refused_with_its_place_and_the_nearest_known_key() {
             "idle = \"adaptive\"",
             "xyzzy = \"adaptive\"",
             "[dpdk]",
-            "known are devices, hugepages, memory_mb, flows, cpus, idle, rx_descriptors, tx_descriptors, telemetry, aead",
+            "valid names are devices, hugepages, memory_mb, flows, cpus, idle, rx_descriptors, tx_descriptors, telemetry, aead",
         ),
     ] {
         let problems = problems_after(from, to);
         let wrong = to.split(' ').next().unwrap().trim_matches(['[', ']']);
         let column = 1 + usize::from(to.starts_with('['));
+        let noun = if to.starts_with('[') { "section" } else { "option" };
         let expected = format!(
-            "{}:{column}: unknown key {wrong:?} in {section}; {suggestion}",
+            "{}:{column}: unknown {noun} {wrong:?} in {section}; {suggestion}",
             line_of(from),
         );
         assert!(problems.contains(&expected), "{expected}\nnot in {problems:#?}");
@@ -326,54 +329,54 @@ fn an_unknown_key_is_refused_with_its_place_and_the_nearest_known_key() {
 #[test]
 fn values_that_cannot_be_are_refused() {
     for (from, to, expected) in [
-        ("id = 1  ", "id = 0  ", "id: must be a whole number from 1"),
-        ("id = 1  ", "id = \"1\"", "id: must be a whole number"),
+        ("id = 1  ", "id = 0  ", "id: must be an integer from 1"),
+        ("id = 1  ", "id = \"1\"", "id: must be an integer"),
         (
             "timing = \"default\"",
             "timing = \"fast\"",
-            "must be \"default\" or \"relaxed\" or \"brisk\"",
+            "must be \"default\", \"relaxed\" or \"brisk\"",
         ),
-        ("takeback = \"never\"", "takeback = \"maybe\"", "\"never\" or \"idle\" or \"now\""),
-        ("dscp = \"copy\"", "dscp = 64", "must be a whole number from 0 to 63, or \"copy\""),
-        ("hold_down_s = 60", "hold_down_s = 0", "must be a whole number from 1"),
+        ("takeback = \"never\"", "takeback = \"maybe\"", "\"never\", \"idle\" or \"now\""),
+        ("dscp = \"copy\"", "dscp = 64", "must be an integer from 0 to 63, or \"copy\""),
+        ("hold_down_s = 60", "hold_down_s = 0", "must be an integer from 1"),
         ("traversal_port = 4500", "traversal_port = 500", "nat_traversal_port: must not be 500"),
-        ("traversal_port = 4500", "traversal_port = 65536", "a whole number from 1 to 65535"),
-        ("idle_s = 10", "idle_s = \"10\"", "idle_s: must be a whole number"),
-        ("preference = 0", "preference = 256", "preference: must be a whole number from 0 to 255"),
+        ("traversal_port = 4500", "traversal_port = 65536", "an integer from 1 to 65535"),
+        ("idle_s = 10", "idle_s = \"10\"", "idle_s: must be an integer"),
+        ("preference = 0", "preference = 256", "preference: must be an integer from 0 to 255"),
         ("inside = \"192.0.2.100\"", "inside = \"192.0.2.300\"", "is not an IPv4 address"),
         (
             "outside_prefix = \"198.51.100.0/24\"",
             "outside_prefix = \"198.51.100.1/24\"",
-            "198.51.100.0/24 is meant?",
+            "did you mean 198.51.100.0/24?",
         ),
         (
             "address = \"10.99.0.2:7000\"",
             "address = \"10.99.0.2\"",
-            "is not an address with a port",
+            "is not an IP address with a port",
         ),
         (
-            "policy = \"renew\"",
+            "policy = \"rekey\"",
             "policy = \"wait\"",
-            "must be \"rekey\" or \"sync\" or \"strict\" or \"reestablish\"",
+            "must be \"rekey\", \"sync\", \"strict\" or \"reestablish\"",
         ),
         ("esn = \"allow\"", "esp_proposals = [\"rot13\"]", "rot13"),
         ("esn = \"allow\"", "ike_proposals = [\"aes256gcm16\"]", "pseudorandom function"),
-        ("level = \"info\"", "level = \"in=fo=\"", "is not a level"),
-        ("psk = \"swordfish-swordfish\"", "", "no key is given; give either psk or psk_file"),
+        ("level = \"info\"", "level = \"in=fo=\"", "is not a log level"),
+        ("psk = \"swordfish-swordfish\"", "", "has no pre-shared key; set psk or psk_file"),
         (
             "psk = \"swordfish-swordfish\"",
             "psk = \"a\"\npsk_file = \"b\"",
-            "both psk and psk_file are given",
+            "both psk and psk_file are set",
         ),
-        ("psk = \"swordfish-swordfish\"", "former_psk = \"a\"", "no key is given"),
+        ("psk = \"swordfish-swordfish\"", "former_psk = \"a\"", "has no pre-shared key"),
         (
             "esn = \"allow\"",
             "former_psk = \"a\"\nformer_psk_octets = \"0a\"",
-            "both former_psk and former_psk_octets are given; keep only one of them",
+            "both former_psk and former_psk_octets are set; keep only one of them",
         ),
-        ("esn = \"allow\"", "former_psk_octets = \"0a20\"", "nothing but white space"),
-        ("name = \"web2\"", "name = 2", "name: must be a text in quotes"),
-        ("name = \"web2\"", "", "[[target]] lacks the key \"name\""),
+        ("esn = \"allow\"", "former_psk_octets = \"0a20\"", "contains only whitespace"),
+        ("name = \"web2\"", "name = 2", "name: must be a string in quotes"),
+        ("name = \"web2\"", "", "[[target]] lacks the required option \"name\""),
     ] {
         let problems = problems_after(from, to);
         assert!(problems.iter().any(|p| p.contains(expected)), "{expected}\nnot in {problems:#?}");
@@ -383,8 +386,12 @@ fn values_that_cannot_be_are_refused() {
 #[test]
 fn values_that_contradict_each_other_are_refused_with_a_remedy() {
     for (from, to, expected) in [
-        ("id = 1  ", "id = 9  ", "member 9 is not in the list of members; add it"),
-        ("id = 2\n", "id = 3\n", "member id 3 is given twice"),
+        (
+            "id = 1  ",
+            "id = 9  ",
+            "member 9 is not in the list of members; add a [[cluster.member]]",
+        ),
+        ("id = 2\n", "id = 3\n", "member id 3 is used twice"),
         ("common = \"198.51.100.100\"", "common = \"203.0.113.1\"", "is not within outside_prefix"),
         ("inside = \"192.0.2.100\"", "inside = \"10.0.0.1\"", "is not within inside_prefix"),
         (
@@ -395,29 +402,37 @@ fn values_that_contradict_each_other_are_refused_with_a_remedy() {
         (
             "address = \"192.0.2.12\"",
             "address = \"192.0.2.11\"",
-            "target address 192.0.2.11 is given twice",
+            "target address 192.0.2.11 is used twice",
         ),
         (
             "address = \"192.0.2.12\"",
             "address = \"192.0.3.12\"",
             "192.0.3.12 is not within inside_prefix",
         ),
-        ("address = \"192.0.2.12\"", "address = \"192.0.2.100\"", "has the inside address itself"),
-        ("name = \"web2\"", "name = \"web1\"", "target name web1 is given twice"),
+        (
+            "address = \"192.0.2.12\"",
+            "address = \"192.0.2.100\"",
+            "has the same address as the cluster's inside address",
+        ),
+        ("name = \"web2\"", "name = \"web1\"", "target name web1 is used twice"),
         (
             "net_af_packet1,iface=in0",
             "net_af_packet0,iface=out0",
-            "both sides name the same device",
+            "use the same device and the same VLAN",
         ),
-        ("queues = 1   ", "queues = 2   ", "a worker serves one of each; make them equal"),
-        ("service = [", "service = [\"198.51.100.100\", ", "198.51.100.100 is given twice"),
+        (
+            "queues = 1   ",
+            "queues = 2   ",
+            "outside.queues is 2 but inside.queues is 1; set both to the same",
+        ),
+        ("service = [", "service = [\"198.51.100.100\", ", "198.51.100.100 is used twice"),
         ("service = [", "service = [\"192.0.2.100\", ", "which no target can serve"),
         (
             "inside_prefix",
             "inside_gateway = \"10.1.1.1\"\ninside_prefix",
             "must be another address",
         ),
-        ("queues = 1   ", "queues = 3   ", "a power of two is needed"),
+        ("queues = 1   ", "queues = 3   ", "is not a power of two"),
         ("mode = \"tunnel\"", "mode = \"host\"", "must be \"tunnel\" or \"transport\""),
         ("remote_ts = [\"10.77.0.0/16\"]", "remote_ts = []", "remote_ts is empty"),
         ("[[cluster.member]]\nid = 3\naddress = \"10.99.0.3:7000\"", "", "add a third"),
@@ -459,14 +474,17 @@ fn ipv6_is_served_at_one_address_and_answered_through_another() {
     let router = ("inside_prefix", "inside_gateway = \"192.0.2.1\"\ninside_prefix");
     for (changes, expected) in [
         (&[service, inside, remote, prefix, elsewhere][..], "not within inside_prefix_ipv6"),
-        (&[service, inside, remote, prefix, elsewhere, router], "behind 192.0.2.1 and gets clear"),
+        (
+            &[service, inside, remote, prefix, elsewhere, router],
+            "behind the router 192.0.2.1, which cannot forward",
+        ),
         (
             &[service, ("inside_prefix", "inside_ipv6 = \"fd01::1\"\ninside_prefix"), prefix],
             "inside_ipv6 fd01::1",
         ),
-        (&[service], "add inside_ipv6"),
-        (&[inside], "no IPv6 address is served"),
-        (&[remote], "names IPv6, which is not served"),
+        (&[service], "set inside_ipv6"),
+        (&[inside], "service has no IPv6 address"),
+        (&[remote], "IPv6 is not configured inside the tunnels"),
     ] {
         let problems: Vec<String> =
             with(changes).unwrap_err().iter().map(ToString::to_string).collect();
@@ -490,11 +508,15 @@ fn further_common_addresses_have_a_way_out_each_and_connections_name_none_that_i
     assert_eq!(carrying.connections[0].common, Some([203, 0, 113, 100].into()));
     for (further, common, what) in [
         ("\"203.0.113.100\"", "", "is not within the outside network"),
-        ("\"203.0.113.100/24 via 198.51.100.1\"", "", "must be another address in its network"),
-        ("\"198.51.100.100\"", "", "is another address of ours"),
-        ("\"2001:db8::9/64\"", "", "there is no common_ipv6"),
-        ("\"203.0.113.0 /24\"", "", "is not an address such as"),
-        (two, "common = \"203.0.113.7\"", "has the common address 203.0.113.7"),
+        (
+            "\"203.0.113.100/24 via 198.51.100.1\"",
+            "",
+            "must be another address in the same network",
+        ),
+        ("\"198.51.100.100\"", "", "is already a common address"),
+        ("\"2001:db8::9/64\"", "", "common_ipv6 is not set"),
+        ("\"203.0.113.0 /24\"", "", "is not an IP address such as"),
+        (two, "common = \"203.0.113.7\"", "is restricted to 203.0.113.7"),
     ] {
         let problems: Vec<String> =
             with(further, common).unwrap_err().iter().map(ToString::to_string).collect();
@@ -516,12 +538,12 @@ fn mapped_ports_lead_from_one_port_to_one() {
     );
     assert_eq!(two[1].service, Some([198, 51, 100, 100].into()));
     for (mapped, what) in [
-        ("\"443\"", "is not a port such as"),
-        ("\"0 -> 80\"", "is not a port such as"),
-        ("\"203.0.113.7:443 -> 8443\"", "which is no service address"),
-        ("\"443 -> 8443\", \"444 -> 8443\"", "beside another"),
-        ("\"443 -> 8443\", \"8443 -> 443\"", "stands on both sides"),
-        ("\"443 -> 443\"", "stands on both sides"),
+        ("\"443\"", "is not a port mapping such as"),
+        ("\"0 -> 80\"", "is not a port mapping such as"),
+        ("\"203.0.113.7:443 -> 8443\"", "which is not a service address"),
+        ("\"443 -> 8443\", \"444 -> 8443\"", "shares a port with another mapping"),
+        ("\"443 -> 8443\", \"8443 -> 443\"", "appears on both sides"),
+        ("\"443 -> 443\"", "appears on both sides"),
     ] {
         let problems: Vec<String> =
             with(mapped).unwrap_err().iter().map(ToString::to_string).collect();
@@ -562,9 +584,9 @@ fn peers_may_come_over_ipv6_where_its_network_is_told() {
     let ike = Config::parse(&unnamed, Path::new("/etc/holdfast")).unwrap().traffic.unwrap().ike;
     assert_eq!(ike.other_local_ids, [Identity::Ipv6("2001:db8::100".parse().unwrap())]);
     for (lines, expected) in [
-        (common.to_owned(), "add outside_prefix_ipv6"),
-        (network.to_owned(), "add common_ipv6"),
-        (gateway("fe80::1"), "add common_ipv6"),
+        (common.to_owned(), "set outside_prefix_ipv6"),
+        (network.to_owned(), "set common_ipv6"),
+        (gateway("fe80::1"), "set common_ipv6"),
         ([common, "outside_prefix_ipv6 = \"2001:db8:1::/64\""].join("\n"), "is not within"),
         ([common, "outside_prefix_ipv6 = \"10.0.0.0/8\""].join("\n"), "such as 2001:db8::/64"),
         ([common, network, &gateway("2001:db8::100")].join("\n"), "must be another address"),
@@ -589,7 +611,7 @@ fn a_missing_section_is_named() {
     let problems = Config::parse("", Path::new("/")).unwrap_err();
     let whats: Vec<_> = problems.iter().map(|p| p.what.as_str()).collect();
     for section in ["member", "cluster", "addresses", "outside", "inside"] {
-        let expected = format!("the section [{section}] is missing");
+        let expected = format!("the required section [{section}] is missing");
         assert!(whats.contains(&expected.as_str()), "{expected} not in {whats:?}");
     }
 }
@@ -630,9 +652,10 @@ fn a_key_file_that_can_be_read_in_several_ways_is_named_and_every_way_is_a_key()
     assert_eq!(connection.psk.as_bytes(), "\u{feff}\"swordfish\"".as_bytes());
     assert!(connection.other_keys.iter().any(|other| other.psk.as_bytes() == b"swordfish"));
     let said: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
-    for expected in
-        ["road.psk begins with a byte order mark; save it as UTF-8", "road.psk is in quotes"]
-    {
+    for expected in [
+        "road.psk begins with a byte order mark; save the key as UTF-8",
+        "road.psk is enclosed in quotes",
+    ] {
         assert!(said.iter().any(|line| line.contains(expected)), "{expected}: {said:?}");
     }
     assert!(!format!("{said:?}").contains("swordfish"));
@@ -641,7 +664,7 @@ fn a_key_file_that_can_be_read_in_several_ways_is_named_and_every_way_is_a_key()
 #[test]
 fn the_key_before_is_valid_beside_the_present_one_in_every_way_it_can_be_read() {
     let folder = tempfile::tempdir().unwrap();
-    let text = example_in(folder.path()).replace("# former_psk_file", "former_psk_file");
+    let text = example_in(folder.path()).replace("# previous_psk_file", "previous_psk_file");
     let old = folder.path().join("road-old.psk");
     fs::write(&old, "0x6162\n").unwrap();
     fs::set_permissions(&old, fs::Permissions::from_mode(0o600)).unwrap();
@@ -670,8 +693,12 @@ fn private_files_that_every_user_may_read_are_named() {
     }
     let warnings = Config::load(&file).unwrap().warnings;
     let [tls, psk] = &warnings[..] else { panic!("{warnings:?}") };
-    assert!(tls.to_string().contains("member-1.key; chmod 600"), "{tls}");
-    assert!(psk.to_string().contains("may read the key here; chmod 600 this file"), "{psk}");
+    assert!(
+        tls.to_string()
+            .contains("member-1.key is readable by every user of this machine; run `chmod 600"),
+        "{tls}"
+    );
+    assert!(psk.to_string().contains("pre-shared key and is readable by every user of this machine; run `chmod 600` on this file"), "{psk}");
 }
 
 #[test]
@@ -684,7 +711,7 @@ fn a_file_is_loaded_with_paths_relative_to_its_folder() {
     fs::write(&file, "[member]\nidd = 1\n").unwrap();
     let report = Config::load(&file).unwrap_err().to_string();
     let first =
-        format!("{}:2:1: unknown key \"idd\" in [member]; did you mean \"id\"?", file.display());
+        format!("{}:2:1: unknown option \"idd\" in [member]; did you mean \"id\"?", file.display());
     assert!(report.contains(&first), "{report}");
 
     let missing = Config::load(&folder.path().join("nowhere.toml")).unwrap_err().to_string();
@@ -730,12 +757,12 @@ fn a_witness_with_ports_or_of_two_minds_is_refused() {
     let with_port = format!("{WITNESS}\n[outside]\ndevice = \"net_null0\"\n");
     let problems = witness_problems(&with_port);
     assert!(
-        problems.iter().any(|p| p.contains("a witness has no section [outside]")),
+        problems.iter().any(|p| p.contains("a witness must not have the section [outside]")),
         "{problems:?}"
     );
     let elsewhere = WITNESS.replace(", role = \"witness\" }", " }");
     let problems = witness_problems(&elsewhere);
-    assert!(problems.iter().any(|p| p.contains("has another role in the list")), "{problems:?}");
+    assert!(problems.iter().any(|p| p.contains("the role of member 3 differs")), "{problems:?}");
     let all = WITNESS.replace(":7000\" }", ":7000\", role = \"witness\" }");
     let problems = witness_problems(&all);
     assert!(problems.iter().any(|p| p.contains("every member is a witness")), "{problems:?}");
@@ -772,10 +799,10 @@ fn the_manuals_connection_to_a_site_is_sound() {
     assert_eq!(connection.remote_addresses, [IpAddr::from([203, 0, 113, 9])]);
     let address = "remote_addresses = [\"203.0.113.9\"]";
     for (instead, expected) in [
-        ("", "does not say where its peer is"),
-        ("remote_addresses = [\"198.51.100.100\"]", "where no peer is"),
-        ("remote_addresses = [\"2001:db8::9\"]", "no common address of IPv6"),
-        ("remote_addresses = [\"site.example.org\"]", "is not an address such as"),
+        ("", "but no remote_addresses"),
+        ("remote_addresses = [\"198.51.100.100\"]", "cannot be the address of a peer"),
+        ("remote_addresses = [\"2001:db8::9\"]", "no IPv6 common address"),
+        ("remote_addresses = [\"site.example.org\"]", "is not an IP address such as"),
     ] {
         let problems = with(&site.replace(address, instead)).unwrap_err();
         assert!(problems.iter().any(|it| it.to_string().contains(expected)), "{problems:?}");

@@ -30,19 +30,19 @@ fn decode(octets: Vec<u8>) -> Result<String, Problem> {
     let wide = octets.starts_with(b"\xff\xfe") || octets.starts_with(b"\xfe\xff");
     // Of two octets for each letter one is zero, which no text of UTF-8 has.
     if wide || octets.contains(&0) {
-        return Err(problem((1, 1), "the file is in UTF-16, not in UTF-8"));
+        return Err(problem((1, 1), "the file is encoded in UTF-16 instead of UTF-8"));
     }
     String::from_utf8(octets).map_err(|error| {
         let valid = error.utf8_error().valid_up_to();
         let before = error.as_bytes().get(..valid).and_then(|part| std::str::from_utf8(part).ok());
-        problem(place(before.unwrap_or_default(), valid), "this letter is not in UTF-8")
+        problem(place(before.unwrap_or_default(), valid), "this character is not valid UTF-8")
     })
 }
 
 /// The tables of a text. What is wrong is told without the line itself, which may hold a key.
 pub(super) fn tables<'i>(text: &'i str, problems: &Problems<'_>) -> Option<Spanned<DeTable<'i>>> {
     if let Err((offset, what)) = check_size(text) {
-        problems.exceed(offset, what, "is this the right file?");
+        problems.exceed(offset, what, "check that this is a Holdfast configuration file");
         return None;
     }
     let error = match DeTable::parse(text) {
@@ -71,7 +71,9 @@ pub(super) fn check_size(text: &str) -> Result<(), (usize, String)> {
         let what = if openings > OPENINGS_MAX {
             format!("the file has more than {OPENINGS_MAX} tables and lists")
         } else if count > TOKENS_MAX {
-            format!("the file has more than {TOKENS_MAX} words, signs and line ends")
+            format!(
+                "the file has more than {TOKENS_MAX} TOML tokens (words, punctuation marks and line breaks)"
+            )
         } else {
             continue;
         };
@@ -84,28 +86,36 @@ pub(super) fn check_size(text: &str) -> Result<(), (usize, String)> {
 /// TOML's own complaint would not name it.
 fn foreign(text: &str) -> Option<(usize, &'static str, &'static str)> {
     if text.contains('\r') && !text.contains('\n') {
-        let what = "its lines end with a carriage return alone";
-        return Some((0, what, "save it with the line ends of Unix or Windows"));
+        let what = "the lines of this file end with a carriage return only";
+        return Some((0, what, "save the file with Unix (LF) or Windows (CRLF) line endings"));
     }
     let mut offset = 0_usize;
     for line in text.split_inclusive('\n') {
         if line.trim_start().starts_with("```") {
             return Some((
                 offset,
-                "this is the frame of a page, not a part of the file",
+                "this line is a Markdown code fence, not TOML",
                 "delete the line",
             ));
         }
         // Texts in quotes, and comments, may have any letter.
         let plain = line.split(['"', '\'', '#']).next().unwrap_or_default();
         if let Some(at) = plain.find(['“', '”', '„', '‘', '’']) {
-            let what = "this quote is a printer's, as word processors and pages have them";
-            return Some((offset.saturating_add(at), what, "type plain quotes"));
+            let what = "this is a typographic (curly) quotation mark, which TOML does not accept";
+            return Some((
+                offset.saturating_add(at),
+                what,
+                "replace it with a straight quotation mark (\")",
+            ));
         }
         let is_foreign = |c: char| c != '\t' && c != '\r' && c != '\n' && is_invisible(c);
         if let Some(at) = plain.find(is_foreign).filter(|at| offset.saturating_add(*at) > 0) {
-            let what = "here is a blank that only looks like one, as pages have them";
-            return Some((offset.saturating_add(at), what, "type it anew"));
+            let what = "this is a non-breaking space or an invisible character, probably copied from a web page";
+            return Some((
+                offset.saturating_add(at),
+                what,
+                "delete the character, or replace it with an ordinary space",
+            ));
         }
         offset = offset.saturating_add(line.len());
     }
@@ -125,9 +135,9 @@ mod tests {
     fn what_is_not_utf_8_is_named_with_its_place() {
         let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
         for (octets, expected) in [
-            (wide("\u{feff}[member]"), "1:1: the file is in UTF-16, not in UTF-8; save"),
-            (wide("[member]"), "1:1: the file is in UTF-16, not in UTF-8; save"),
-            (b"[member]\n# B\xfcro\n".to_vec(), "2:4: this letter is not in UTF-8; save"),
+            (wide("\u{feff}[member]"), "1:1: the file is encoded in UTF-16 instead of UTF-8; save"),
+            (wide("[member]"), "1:1: the file is encoded in UTF-16 instead of UTF-8; save"),
+            (b"[member]\n# B\xfcro\n".to_vec(), "2:4: this character is not valid UTF-8; save"),
         ] {
             let problem = decode(octets).unwrap_err().to_string();
             assert!(problem.starts_with(expected), "{problem}");
@@ -138,11 +148,17 @@ mod tests {
     #[test]
     fn what_came_along_with_a_copied_text_is_named() {
         for (text, expected) in [
-            ("```toml\n[member]\n```\n", "1:1: this is the frame of a page"),
-            ("[member]\nid\u{a0}= 1\n", "2:3: here is a blank that only looks like one"),
-            ("[member]\n\u{200b}id = 1\n", "2:1: here is a blank that only looks like one"),
-            ("[member]\nsocket = “/run/x”\n", "2:10: this quote is a printer's"),
-            ("[member]\rid = 1\r", "1:1: its lines end with a carriage return alone"),
+            ("```toml\n[member]\n```\n", "1:1: this line is a Markdown code fence"),
+            (
+                "[member]\nid\u{a0}= 1\n",
+                "2:3: this is a non-breaking space or an invisible character",
+            ),
+            (
+                "[member]\n\u{200b}id = 1\n",
+                "2:1: this is a non-breaking space or an invisible character",
+            ),
+            ("[member]\nsocket = “/run/x”\n", "2:10: this is a typographic (curly) quotation mark"),
+            ("[member]\rid = 1\r", "1:1: the lines of this file end with a carriage return only"),
             ("\u{feff}[member]\nid = \n", "2:6: "),
         ] {
             let problems = Problems::of(text);

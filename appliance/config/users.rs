@@ -36,10 +36,14 @@ pub(super) fn users(file: &Section<'_, '_>, home: Home<'_>) -> Option<Users> {
         match user(section, home) {
             Some((name, password)) => {
                 if users.insert(name.clone(), password).is_some() {
-                    problems.add(offset, format!("there are two users {name:?}"), "");
+                    problems.add(
+                        offset,
+                        format!("the user {name:?} is defined twice"),
+                        "remove or rename one of the [[user]] entries",
+                    );
                 } else if let Some(other) = spellings.insert(normal_name(&name), name.clone()) {
                     let what = format!("the users {other:?} and {name:?} count as the same name");
-                    let remedy = "remove or rename one: case and surrounding spaces are ignored";
+                    let remedy = "remove or rename one of the users, because case and surrounding spaces are ignored";
                     problems.fault(offset, what, remedy);
                 }
             }
@@ -51,9 +55,9 @@ pub(super) fn users(file: &Section<'_, '_>, home: Home<'_>) -> Option<Users> {
 
 fn user(s: Section<'_, '_>, home: Home<'_>) -> Option<(String, PasswordHash)> {
     let name = s.required("name", |value| match text(value)? {
-        name if name.contains('\\') => Err("leave the domain out: peers may send any".to_owned()),
+        name if name.contains('\\') => Err("must not contain a Windows domain; write only the user name, which matches with any domain".to_owned()),
         name if name.len() > NAME_BYTES_MAX => {
-            Err(format!("has more than {NAME_BYTES_MAX} octets"))
+            Err(format!("is longer than {NAME_BYTES_MAX} bytes"))
         }
         name => Ok(name),
     });
@@ -62,8 +66,9 @@ fn user(s: Section<'_, '_>, home: Home<'_>) -> Option<(String, PasswordHash)> {
     s.finish();
     let (name, At { value: password, offset }) = (name?.value, password?);
     if password.chars().count() > PASSWORD_CHARS_MAX {
-        let what = format!("user {name:?}: a password has at most {PASSWORD_CHARS_MAX} characters");
-        problems.add(offset, what, "");
+        let what =
+            format!("user {name:?}: the password is longer than {PASSWORD_CHARS_MAX} characters");
+        problems.add(offset, what, "choose a shorter password");
         return None;
     }
     Some((name, PasswordHash::of(&password)))
@@ -93,7 +98,7 @@ fn server(s: Section<'_, '_>, home: Home<'_>) -> Option<Server> {
 fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
     let text = text(value)?;
     let without = text.parse::<IpAddr>().map(|address| SocketAddr::new(address, PORT_ACCESS));
-    let form = "is no address such as 10.99.0.20, nor one with a port";
+    let form = "is not an IP address such as 10.99.0.20 or 10.99.0.20:1812";
     without.or_else(|_| text.parse()).map_err(|_| format!("{text:?} {form}"))
 }
 
@@ -105,23 +110,31 @@ fn line(
 ) -> Option<At<Zeroizing<String>>> {
     let direct = s.optional(as_text, |value| text(value).map(Zeroizing::new));
     let from_file = s.optional(in_file, |value| of_file(&path_in(home.folder)(value)?));
-    let remedy = format!("give either {as_text} or {in_file}");
+    let remedy = format!("set either {as_text} or {in_file}");
     match (s.has(as_text), s.has(in_file)) {
         (true, true) => {
-            s.problems().add(s.offset(), format!("both {as_text} and {in_file} are given"), remedy);
+            s.problems().add(s.offset(), format!("both {as_text} and {in_file} are set"), remedy);
             return None;
         }
-        (false, false) => s.problems().add(s.offset(), format!("no {as_text} is given"), remedy),
+        (false, false) => {
+            s.problems().add(s.offset(), format!("this entry has no {as_text}"), remedy)
+        }
         (true, false) if home.is_open => {
-            let what = format!("every user of this machine may read the {as_text} here");
-            let remedy = format!("chmod 600 this file, or put it into one of its own: {in_file}");
+            let what = format!(
+                "this file contains a {as_text} and is readable by every user of this machine"
+            );
+            let remedy = format!(
+                "run `chmod 600` on this file, or move the {as_text} to a separate file and set {in_file}"
+            );
             s.problems().warn(s.offset(), what, remedy);
         }
         _ => {}
     }
     if let Some(line) = from_file.as_ref().filter(|line| line.value.trim() != *line.value) {
-        let what = format!("the {as_text} in the file begins or ends with a blank, which counts");
-        s.problems().warn(line.offset, what, "delete the blank if it is not meant");
+        let what = format!(
+            "the {as_text} in {in_file} begins or ends with whitespace, which counts as part of the {as_text}"
+        );
+        s.problems().warn(line.offset, what, "delete the whitespace unless it is intended");
     }
     direct.or(from_file)
 }
@@ -137,14 +150,14 @@ fn of_file(path: &Path) -> Result<Zeroizing<String>, String> {
 /// Why it is none, in words that follow a name.
 pub(crate) fn line_of(octets: &[u8]) -> Result<Zeroizing<String>, &'static str> {
     let octets = as_saved_elsewhere(Zeroizing::new(octets.to_vec()));
-    let text = std::str::from_utf8(&octets).map_err(|_| "it is not UTF-8")?;
+    let text = std::str::from_utf8(&octets).map_err(|_| "the file is not valid UTF-8")?;
     let mut lines = text.lines();
     let line = lines.next().unwrap_or_default();
     // Lines behind it in which nobody sees anything are an editor's.
     let is_alone = lines.all(|line| line.trim().is_empty()) && !line.contains('\r');
     match line {
-        _ if !is_alone => Err("it has more than one line"),
-        "" => Err("there is nothing in it"),
+        _ if !is_alone => Err("the file has more than one line"),
+        "" => Err("the file is empty"),
         line => Ok(Zeroizing::new(line.to_owned())),
     }
 }
@@ -220,7 +233,7 @@ mod tests {
     fn a_gateway_that_every_user_can_pose_as_is_named() {
         let warned = |auth| {
             let warnings = parse(auth, ALICE).unwrap().warnings;
-            warnings.iter().any(|it| it.to_string().contains("the key that proves the gateway"))
+            warnings.iter().any(|it| it.to_string().contains("can impersonate the gateway"))
         };
         assert!(warned("eap") && !warned("psk"));
     }
@@ -228,13 +241,13 @@ mod tests {
     #[test]
     fn what_cannot_be_a_user_or_a_server_is_named() {
         for (auth, more, complaint) in [
-            ("eap", ALICE.repeat(2), "there are two users \"alice\""),
-            ("eap", ALICE.replace("alice", "OFFICE\\\\alice"), "leave the domain out"),
-            ("eap", ALICE.replace("password", "# password"), "no password is given"),
+            ("eap", ALICE.repeat(2), "the user \"alice\" is defined twice"),
+            ("eap", ALICE.replace("alice", "OFFICE\\\\alice"), "must not contain a Windows domain"),
+            ("eap", ALICE.replace("password", "# password"), "this entry has no password"),
             ("eap", format!("{ALICE}password_file = \"a\""), "both password and password_file"),
-            ("eap", ALICE.replace("hush", &"x".repeat(257)), "at most 256 characters"),
-            ("radius", String::new(), "there is no RADIUS server to ask"),
-            ("radius", SERVER.replace("10.0.0.2", "directory"), "is no address such as"),
+            ("eap", ALICE.replace("hush", &"x".repeat(257)), "longer than 256 characters"),
+            ("radius", String::new(), "no RADIUS server is configured"),
+            ("radius", SERVER.replace("10.0.0.2", "directory"), "is not an IP address such as"),
         ] {
             let problems = parse(auth, &more).unwrap_err();
             assert!(problems.iter().any(|it| it.to_string().contains(complaint)), "{problems:?}");

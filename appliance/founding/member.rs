@@ -13,16 +13,20 @@ use zeroize::Zeroizing;
 pub(super) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
     let Member { id, name, ports, .. } = member;
     let mut text = format!(
-        "# Member {id} of the cluster {cluster}: {name}. Every key: docs/configure.md\n\
-         # After a change: holdfast config check /etc/holdfast/holdfast.toml\n\n[member]\nid = {id}\n",
+        "# Member {id} ({name}) of the cluster {cluster}. All options are described in docs/options.md.\n\
+         # After editing this file, run: holdfast config check /etc/holdfast/holdfast.toml\n\n[member]\nid = {id}\n",
         cluster = plan.name
     );
     if ports.is_none() {
-        explained(&mut text, "role = \"witness\"", "it votes and owns nothing");
+        explained(&mut text, "role = \"witness\"", "Votes in elections, but carries no traffic.");
     }
-    explained(&mut text, "data_dir = \"/var/lib/holdfast\"", "the replicated log and its key");
+    explained(
+        &mut text,
+        "data_dir = \"/var/lib/holdfast\"",
+        "Stores the replicated log and its encryption key.",
+    );
     text += "\n[cluster]\n";
-    explained(&mut text, "ca = \"ca.pem\"", "beside this file");
+    explained(&mut text, "ca = \"ca.pem\"", "Paths are relative to this file.");
     let _ = write!(text, "certificate = \"member-{id}.pem\"\nkey = \"member-{id}.key\"\n");
     text += &members(plan);
     let Some(ports) = ports else { return Zeroizing::new(text) };
@@ -31,7 +35,7 @@ pub(super) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
             text += &addresses(service);
             text += &devices(ports);
             text += "\n[tunnel]\n";
-            let fail_open = "if every target fails its health check, all get new flows";
+            let fail_open = "If all targets fail their health checks, use them anyway.";
             explained(&mut text, "fail_open = true", fail_open);
             text += &connections(&plan.name, service);
             text += &targets(service);
@@ -40,7 +44,8 @@ pub(super) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
         Shared::Former(settings) => {
             text += &devices(ports);
             text += &notices(member.address, settings);
-            text += "\n# What all members share, as the cluster before had it, with its keys.\n";
+            text +=
+                "\n# The cluster-wide configuration of the previous cluster, including its keys.\n";
             Zeroizing::new([text.as_str(), shared::render(settings).trim_end(), "\n"].concat())
         }
     }
@@ -58,7 +63,11 @@ fn notices(own: SocketAddr, settings: &SettingMap) -> String {
     }
     let address = SocketAddr::new(own.ip(), own.port().saturating_add(1));
     let mut text = "\n[targets]\n".to_owned();
-    explained(&mut text, &format!("listen = \"{address}\""), "where holdfast-target comes to");
+    explained(
+        &mut text,
+        &format!("listen = \"{address}\""),
+        "The holdfast-target agents connect to this address.",
+    );
     text
 }
 
@@ -80,15 +89,19 @@ fn members(plan: &Plan) -> String {
 fn addresses(service: &Service) -> String {
     let (common, inside) = (service.common, service.inside);
     let mut text = "\n[addresses]\n".to_owned();
-    explained(&mut text, &format!("common = \"{}\"", common.address), "what peers connect to");
-    let way_back = "the targets' route to the peers' inner addresses";
+    explained(
+        &mut text,
+        &format!("common = \"{}\"", common.address),
+        "The common address (cluster VIP) that peers connect to.",
+    );
+    let way_back = "The targets' next hop for replies to peers.";
     explained(&mut text, &format!("inside = \"{}\"", inside.address), way_back);
     let _ = writeln!(text, "outside_prefix = \"{}\"", common.network);
     let gateway = match service.gateway {
         Some(gateway) => format!("outside_gateway = \"{gateway}\""),
         None => "# outside_gateway = \"...\"".to_owned(),
     };
-    explained(&mut text, &gateway, "next hop to peers beyond that network");
+    explained(&mut text, &gateway, "The router for peers that are not on that network.");
     let _ = writeln!(text, "inside_prefix = \"{}\"", inside.network);
     text
 }
@@ -103,7 +116,11 @@ fn devices([outside, inside]: &[String; 2]) -> String {
     // Only cards are fast enough for it to matter.
     if outside.parse::<Device>().is_ok_and(|device| !device.is_virtual()) {
         text += "\n[dpdk]\n";
-        explained(&mut text, "cpus = []", "one for each worker, such as [2]; empty: any");
+        explained(
+            &mut text,
+            "cpus = []",
+            "One CPU per worker, such as [2]. Empty means no pinning.",
+        );
     }
     text
 }
@@ -115,10 +132,14 @@ fn connections(cluster: &str, service: &Service) -> String {
         let inner: Vec<_> = connection.inner.iter().map(|one| format!("\"{one}\"")).collect();
         let _ = write!(text, "\n[[connection]]\nname = \"{name}\"\n");
         let identity = format!("remote_id = \"{}\"", peer::identity(cluster, connection));
-        explained(&mut text, &identity, "who the peer says it is");
-        explained(&mut text, &format!("psk_file = \"{name}.psk\""), "the key it has, too");
+        explained(&mut text, &identity, "The peer's IKE identity.");
+        explained(
+            &mut text,
+            &format!("psk_file = \"{name}.psk\""),
+            "The file with the pre-shared key.",
+        );
         let inner = format!("remote_ts = [{}]", inner.join(", "));
-        explained(&mut text, &inner, "its inner addresses");
+        explained(&mut text, &inner, "The peer's networks inside the tunnel.");
     }
     text
 }

@@ -21,8 +21,8 @@ pub(super) fn swanctl(
     let inner: Vec<_> = connection.inner.iter().map(ToString::to_string).collect();
     let key = swanctl::quoted(&connection.key);
     let about = format!(
-        "strongSwan at {}, a peer of the cluster {cluster}: /etc/swanctl/conf.d/{name}.conf
-After `swanctl --load-all` the first packet to {common} brings the tunnel up.",
+        "strongSwan configuration for the peer {} of the cluster {cluster}. Install it as /etc/swanctl/conf.d/{name}.conf.
+After `swanctl --load-all`, the first packet to {common} brings up the tunnel.",
         connection.name
     );
     let common = common.to_string();
@@ -47,7 +47,8 @@ pub(super) fn targets(cluster: &str, service: &Service) -> String {
     let (common, inside) = (service.common.address, service.inside.address);
     let mut text = format!(
         "#!/bin/sh
-# Makes a host a target of the cluster {cluster}, until it is restarted. Run it as root, again after each start.
+# Configures this host as a target (backend server) of the cluster {cluster}.
+# Run this script as root after every boot: the settings are not persistent.
 set -e
 sysctl -q -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2
 ip address replace {common}/32 dev lo

@@ -155,7 +155,7 @@ fn every_problem_is_told_at_once_and_nothing_is_written() {
         "m2 has no ports; write --ports OUTSIDE,INSIDE for all, or --ports m2=OUTSIDE,INSIDE",
         "--target web1: 192.0.3.1 is not within 192.0.2.0/24; ",
         "--target web2: 192.0.2.100 is another's; ",
-        "10.77.0.0/16 is meant?; ",
+        "did you mean 10.77.0.0/16?",
         "--connection six: fd77::/64 is of IPv6; ",
         "--psk-file other: no such connection; ",
         "NEXT ACTION: ",
@@ -211,7 +211,7 @@ fn a_key_that_a_peer_has_already_is_taken_from_its_file() {
     let doubtful = new_cluster(&home.path().join("other"), &words);
     assert_eq!(doubtful.exit, Exit::Ok);
     assert!(
-        doubtful.complaints.contains("m1/road.psk begins with 0x; it is tried as"),
+        doubtful.complaints.contains("m1/road.psk begins with 0x; the key is tried both as"),
         "{}",
         doubtful.complaints
     );

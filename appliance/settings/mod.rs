@@ -165,7 +165,7 @@ impl SettingsReader {
     /// Gives the thread something to do. Never waits.
     pub fn give(&mut self, task: Task) {
         let Err(TrySendError::Full(task)) = self.tasks.try_send(task) else { return };
-        let why = "too many changes at once".to_owned();
+        let why = "too many configuration changes are waiting; try again in a moment".to_owned();
         self.overruns.extend(match task {
             Task::Read(purpose, _) => Some(News::Read(purpose, Err(why))),
             Task::LookAtFile(_) => Some(News::File(Err(why))),
@@ -261,8 +261,7 @@ fn look_at_file(
     let edits = taken.edits_of(file, in_force, &held).map_err(|names| {
         let names: Vec<String> = names.iter().map(|name| shown_name(name)).collect();
         format!(
-            "{} changed for all members since this file was last read: write it as `holdfast config show` has it, \
-             or change it by a command",
+            "the file edits settings that were also changed cluster-wide since the file was last read ({}); copy their current values from `holdfast config show` into the file, or make the change with `holdfast config apply`",
             in_one_line(names.iter().map(String::as_str))
         )
     })?;
@@ -275,7 +274,7 @@ fn look_at_file(
 
 fn note(outcome: io::Result<()>) {
     if let Err(error) = outcome {
-        tracing::warn!(event = "configuration", %error, "what was read of the file is not noted");
+        tracing::warn!(event = "configuration", %error, "cannot record the state of the configuration file in the data directory");
     }
 }
 
@@ -286,7 +285,8 @@ fn read(
     settings: &SettingMap,
     config: Result<Config, String>,
 ) -> Result<SharedConfig, String> {
-    const WITNESS: &str = "a witness has no such configuration";
+    const WITNESS: &str =
+        "this member is a witness, which does not use the cluster-wide configuration";
     let (started, used) = origin.started.traffic.as_ref().zip(used).ok_or(WITNESS)?;
     let Config { cluster, traffic, .. } = config?;
     let config = traffic.ok_or(WITNESS)?;

@@ -96,7 +96,7 @@ impl Check<'_, '_> {
         if !has_names && !has_wildcard {
             let what = format!(
                 "no certificate has a subjectAltName for local_id ({}) or the common address, so the gateway \
-                 identifies itself as {:?}, and peers that expect another name reject it",
+                 identifies itself as {:?}, and peers that expect another name reject the gateway",
                 self.traffic.ike.local_id,
                 self.credentials().next().map(first_name).unwrap_or_default()
             );
@@ -115,7 +115,7 @@ impl Check<'_, '_> {
                 self.problems.warn(
                     offset,
                     what,
-                    "add a [[credential]] for it, or remove it from local_id",
+                    "add a [[credential]] for that name, or remove the name from local_id",
                 );
             }
         }
@@ -131,7 +131,7 @@ impl Check<'_, '_> {
         for credential in self.credentials() {
             let what = match credential.chain_problem(store) {
                 Some(ChainProblem::Broken { issuer, unrelated }) => format!(
-                    "its issuer \"{issuer}\" is missing, and \"{unrelated}\" in the same file does not take its place"
+                    "its issuer \"{issuer}\" is missing, and \"{unrelated}\" in the same file did not issue it"
                 ),
                 Some(ChainProblem::Incomplete { issuer }) => format!(
                     "the certificate of its issuer \"{issuer}\" is not in the file, so clients that know only the root \
@@ -167,11 +167,10 @@ impl Check<'_, '_> {
             // Without the extension every purpose is allowed, but Windows insists on it.
             if !credential.is_for_servers().unwrap_or(!is_eap(connection)) {
                 let what = format!(
-                    "the certificate for {:?} lacks the extended key usage serverAuth, so Windows rejects it, and \
-                     other built-in clients may",
+                    "the certificate for {:?} lacks the extended key usage serverAuth, so Windows rejects it, and other built-in clients may reject it too",
                     first_name(credential)
                 );
-                warn(&what, "have it issued again with serverAuth");
+                warn(&what, "have the certificate issued again with serverAuth");
             }
         }
         let has_rsa = shown.iter().any(|it| it.is_rsa());

@@ -69,10 +69,10 @@ impl Item {
         }
         if is_needed && !s.has(as_text) && !s.has(in_file) {
             let remedy = match wanted {
-                Wanted::Keys => "give key_file, which may name the same file as certificate_file",
-                _ => "give certificate_file",
+                Wanted::Keys => "set key_file, which may name the same file as certificate_file",
+                _ => "set certificate_file",
             };
-            s.problems().add(s.offset(), format!("no {as_text} is given"), remedy);
+            s.problems().add(s.offset(), format!("this entry has no {as_text}"), remedy);
         }
         let At { value: (bytes, file), offset } = direct.or(from_file)?;
         match plain_pem(&bytes, wanted, passphrase) {
@@ -93,8 +93,8 @@ impl Item {
 fn is_given_twice(s: &Section<'_, '_>, as_text: &'static str, in_file: &'static str) -> bool {
     let is_twice = s.has(as_text) && s.has(in_file);
     if is_twice {
-        let what = format!("both {as_text} and {in_file} are given");
-        s.problems().add(s.offset(), what, "give one of them");
+        let what = format!("both {as_text} and {in_file} are set");
+        s.problems().add(s.offset(), what, "keep only one of them");
     }
     is_twice
 }
@@ -102,7 +102,7 @@ fn is_given_twice(s: &Section<'_, '_>, as_text: &'static str, in_file: &'static 
 /// Returns the fix for a file that cannot be converted to plain PEM.
 fn remedy(error: PkiError, file: Option<&Path>) -> String {
     match error {
-        PkiError::Passphrase => "give passphrase_file in its [[credential]]".to_owned(),
+        PkiError::Passphrase => "set passphrase_file in the [[credential]]".to_owned(),
         PkiError::WrongPassphrase => "correct passphrase or passphrase_file".to_owned(),
         _ => crate::pki::conversion_remedy(error, file.unwrap_or(Path::new("FILE"))),
     }
@@ -115,8 +115,8 @@ pub(super) fn passphrase(s: &Section<'_, '_>, home: Home<'_>) -> Option<Zeroizin
         s.optional(PASSPHRASE_FILE, |value| read_passphrase(&path_in(home.folder)(value)?));
     is_given_twice(s, PASSPHRASE, PASSPHRASE_FILE);
     if let Some(At { offset, .. }) = direct.as_ref().filter(|_| home.is_open) {
-        let what = "every user of this machine may read the passphrase";
-        s.problems().warn(*offset, what, "chmod 600 this file, or use passphrase_file");
+        let what = "this file contains a passphrase and is readable by every user of this machine";
+        s.problems().warn(*offset, what, "run `chmod 600` on this file, or use passphrase_file");
     }
     direct.or(from_file).map(|it| it.value)
 }
@@ -124,7 +124,8 @@ pub(super) fn passphrase(s: &Section<'_, '_>, home: Home<'_>) -> Option<Zeroizin
 /// Returns the first line of a file, as OpenSSL's `-passin file:` does.
 fn read_passphrase(path: &Path) -> Result<Zeroizing<String>, String> {
     let bytes = as_saved_elsewhere(read_secret(path, SECRET_BYTES_MAX)?);
-    let text = str::from_utf8(&bytes).map_err(|_| format!("{} is not UTF-8", path.display()))?;
+    let text =
+        str::from_utf8(&bytes).map_err(|_| format!("{} is not valid UTF-8", path.display()))?;
     Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
 }
 

@@ -19,7 +19,7 @@ fn example() -> String {
     let mut text = String::new();
     let mut is_meant = false;
     for line in EXAMPLE.lines() {
-        is_meant |= line.starts_with("# [[credential]]") || line.starts_with("# [[authority]]");
+        is_meant |= line.starts_with("# [[credential]]") || line.starts_with("# [[ca]]");
         is_meant &= !line.is_empty();
         text.push_str(if is_meant { line.trim_start_matches("# ") } else { line });
         text.push('\n');
@@ -64,7 +64,7 @@ fn certificates_prove_both_sides_where_a_connection_says_so() {
     let ours =
         example().replace("auth = \"certificate\"", "auth = \"psk\"\nlocal_auth = \"certificate\"");
     let missing = problems(&ours, folder.path());
-    assert!(missing.iter().any(|problem| problem.contains("no key is given")), "{missing:?}");
+    assert!(missing.iter().any(|problem| problem.contains("has no pre-shared key")), "{missing:?}");
     let ours = ours.replace("\n[[connection]]\n", "\n[[connection]]\npsk = \"swordfish\"\n");
     let config = Config::parse(&ours, folder.path()).unwrap();
     assert_eq!(config.carrying().connections[0].local_auth, LocalAuth::Certificate);
@@ -84,15 +84,19 @@ fn each_mistake_has_its_place_and_a_remedy() {
     write("leaf.pem", CLIENT);
     write("locked.key", "-----BEGIN ENCRYPTED PRIVATE KEY-----");
     for (from, to, expected) in [
-        ("gateway.key", "other.key", "no certificate is for this private key; give the key that"),
+        (
+            "gateway.key",
+            "other.key",
+            "no certificate is for this private key; use the private key that",
+        ),
         ("gateway.key", "locked.key", "the private key has a passphrase"),
         ("gateway.key", "nowhere.key", "nowhere.key: No such file"),
-        ("key_file = \"gateway.key\"", "", "no key is given; give key_file"),
+        ("key_file = \"gateway.key\"", "", "this entry has no key; set key_file"),
         ("company.pem", "leaf.pem", "authority \"company\": not the certificate of an authority"),
-        ("# authorities = [\"company\"]", "authorities = [\"x\"]", "there is no authority \"x\""),
-        ("[[authority]]", "[[target]]", "nobody's certificates would be believed"),
-        ("[[credential]]", "[[target]]", "there is no certificate to show to peers"),
-        ("gateway.key\"", "gateway.key\"\nkey_digest = \"00\"", "unknown key \"key_digest\""),
+        ("# cas = [\"company\"]", "cas = [\"x\"]", "there is no CA named \"x\""),
+        ("[[ca]]", "[[target]]", "but trusts no CA"),
+        ("[[credential]]", "[[target]]", "but no certificate is configured"),
+        ("gateway.key\"", "gateway.key\"\nkey_digest = \"00\"", "unknown option \"key_digest\""),
     ] {
         let said = after(from, to);
         assert!(said.contains(expected), "{to}: {said}");
@@ -147,9 +151,9 @@ fn a_certificate_that_ends_is_named_before_and_after() {
     let end = Config::parse(&text, folder.path()).unwrap().carrying().credentials[0].validity().1;
     assert!(said_at(end - 40 * 86_400).is_empty());
     let soon = said_at(end - 10 * 86_400);
-    assert!(soon.iter().any(|(is_fault, said)| !is_fault && said.contains("for 10 more days")));
+    assert!(soon.iter().any(|(is_fault, said)| !is_fault && said.contains("expires in 10 days")));
     let late = said_at(end + 1);
-    assert!(late.iter().any(|(is_fault, said)| *is_fault && said.contains("the time of the")));
+    assert!(late.iter().any(|(is_fault, said)| *is_fault && said.contains("has expired")));
 }
 
 #[test]
@@ -181,17 +185,17 @@ fn users_with_certificates_are_those_of_the_same_authorities_everywhere() {
     assert_eq!(connection.local_auth, LocalAuth::Certificate);
     let other = |authorities: &str| {
         format!(
-            "{users}\n[[authority]]\nname = \"other\"\ncertificate_file = \"company.pem\"\n\
+            "{users}\n[[ca]]\nname = \"other\"\ncertificate_file = \"company.pem\"\n\
              [[connection]]\nname = \"guests\"\nauth = \"eap-tls\"\n{authorities}\n\
              remote_ts = [\"10.79.0.0/16\"]\n"
         )
     };
     assert_eq!(problems(&other(""), folder.path()), Vec::<String>::new());
-    let said = problems(&other("authorities = [\"other\"]"), folder.path()).join("\n");
-    assert!(said.contains("believes other authorities"), "{said}");
+    let said = problems(&other("cas = [\"other\"]"), folder.path()).join("\n");
+    assert!(said.contains("trusts different CAs"), "{said}");
     let without = users.replace("[[credential]]", "[[target]]");
     let said = problems(&without, folder.path()).join("\n");
-    assert!(said.contains("there is no certificate to show"), "{said}");
+    assert!(said.contains("but no certificate is configured"), "{said}");
 }
 
 /// Returns the warnings and faults of a file that a member starts with.
@@ -224,7 +228,7 @@ fn a_bundle_is_shared_as_plain_pem_and_its_passphrase_is_not() {
         assert_eq!(again.carrying().credentials, expected.carrying().credentials);
     }
     for (option, expected) in
-        [("", "give passphrase_file"), ("passphrase = \"trout\"", "passphrase is wrong")]
+        [("", "set passphrase_file"), ("passphrase = \"trout\"", "passphrase is wrong")]
     {
         let said = problems(&with(option), folder.path()).join("\n");
         assert!(said.contains(expected) && !said.contains("trout"), "{said}");
@@ -253,7 +257,7 @@ fn a_crl_of_no_configured_ca_fails_the_check_but_not_the_start() {
         findings(&example().replace("\"company.pem\"", &lines), folder.path())
     };
     fs::write(folder.path().join("other.pem"), certificate).unwrap();
-    let other = "[[authority]]\nname = \"other\"\ncertificate_file = \"other.pem\"\n";
+    let other = "[[ca]]\nname = \"other\"\ncertificate_file = \"other.pem\"\n";
     for (more, expected) in
         [("", "not signed by any configured CA"), (other, "has no revocation list")]
     {
