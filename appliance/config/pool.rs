@@ -18,8 +18,8 @@ const TOLD_MAX: usize = 16;
 const DEVICES_MAX: u64 = 256;
 /// The number of entries in `reserved`, each of which every login looks at.
 const RESERVED_MAX: usize = 64;
-/// The number of entries in `addresses`, each of which is compared with every fixed address.
-const RANGES_MAX: usize = 4_096;
+/// The number of entries in `addresses`, each of which a login compares with every entry of `reserved`.
+const RANGES_MAX: usize = 65_536;
 const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-10.9.0.99";
 
 /// Reads one pool.
@@ -178,8 +178,10 @@ mod tests {
     #[test]
     fn too_many_ranges_are_refused_before_they_are_read() {
         let pool = |count| format!("name = \"p\"\naddresses = [{}]", "0,".repeat(count));
-        assert!(problems(&pool(4_097), "pool = \"p\"").contains("4097 entries, but at most 4096"));
-        assert!(problems(&pool(4_096), "pool = \"p\"").contains("must be a string"));
+        assert!(
+            problems(&pool(65_537), "pool = \"p\"").contains("65537 entries, but at most 65536")
+        );
+        assert!(problems(&pool(65_536), "pool = \"p\"").contains("must be a string"));
     }
 
     #[test]
