@@ -148,7 +148,7 @@ impl Checker {
                 News::LocalFault(reason) => self.set_fault(id, reason),
                 News::Ended => {
                     if !self.faults.contains_key(&id) {
-                        self.set_fault(id, Some("its thread has ended".into()));
+                        self.set_fault(id, Some("the health check thread has exited".into()));
                     }
                     self.restarts.push_back((Instant::now() + PAUSE, id));
                 }
@@ -167,7 +167,7 @@ impl Checker {
     pub fn local_fault(&self) -> Option<String> {
         let (id, reason) = self.faults.first_key_value()?;
         let name = &self.asked.get(id)?.0.name;
-        Some(format!("the health check of target {name} cannot be run: {reason}"))
+        Some(format!("this member cannot run the health check of target {name}: {reason}"))
     }
 
     fn start(&mut self, target: TargetConfig) {
@@ -179,7 +179,8 @@ impl Checker {
         let weak = Arc::downgrade(&token);
         self.asked.insert(id, (target, token));
         let Some(own) = self.own else {
-            let reason = "the member was started without inside.address and inside.kernel";
+            let reason = "the daemon was started without inside.address and inside.kernel; set both and restart \
+                holdfastd";
             return self.set_fault(id, Some(reason.into()));
         };
         let reporter =
@@ -192,7 +193,7 @@ impl Checker {
             }
         };
         if let Err(error) = (self.spawn)(Box::new(body)) {
-            self.set_fault(id, Some(format!("no thread can be started: {error}")));
+            self.set_fault(id, Some(format!("cannot start a thread: {error}")));
         }
     }
 
@@ -205,7 +206,9 @@ impl Checker {
         // A shortage hits the checks of all targets at once, and is logged once.
         match self.local_fault() {
             Some(fault) if !had_fault => tracing::warn!(event = "check", "{fault}"),
-            None if had_fault => tracing::info!(event = "check", "health checks can be run again"),
+            None if had_fault => {
+                tracing::info!(event = "check", "this member can run health checks again")
+            }
             _ => {}
         }
     }
@@ -256,9 +259,13 @@ impl Watch {
         let Some(serves) = self.judge.hear(answer.is_ok()) else { return };
         match answer {
             Err(error) => {
-                tracing::warn!(event = "check", target = name, %error, "the target does not serve");
+                tracing::warn!(event = "check", target = name, %error, "target {name} failed its health check");
             }
-            Ok(()) => tracing::info!(event = "check", target = name, "the target serves"),
+            Ok(()) => tracing::info!(
+                event = "check",
+                target = name,
+                "target {name} passed its health check"
+            ),
         }
         report(News::Serves(serves));
     }
@@ -342,7 +349,7 @@ fn ask_for_page(mut stream: DeadlineStream<'_>, host: Ipv4Addr, path: &str) -> i
     stream.write_all(request.as_bytes())?;
     match final_status(stream)? {
         200..400 => Ok(()),
-        status => Err(io::Error::other(format!("it answers with status {status}"))),
+        status => Err(io::Error::other(format!("the target returned HTTP status {status}"))),
     }
 }
 
@@ -359,7 +366,7 @@ fn final_status(stream: impl Read) -> io::Result<u16> {
             // After 101 the connection no longer speaks HTTP.
             Some(100 | 102..200) => skip_headers(&mut reader)?,
             Some(status) => return Ok(status),
-            None => return Err(io::Error::other("its answer is no HTTP")),
+            None => return Err(io::Error::other("the target's response is not HTTP/1.x")),
         }
     }
 }
@@ -374,7 +381,7 @@ fn skip_headers(reader: &mut impl BufRead) -> io::Result<()> {
         }
         line.clear();
     }
-    Err(io::Error::other("its interim response is incomplete or too long"))
+    Err(io::Error::other("the target's interim (1xx) HTTP response is incomplete or too long"))
 }
 
 /// A whole handshake, in which the server shows a certificate with this name. Who has signed that is for clients to know.
@@ -620,7 +627,7 @@ mod tests {
     fn a_thread_that_does_not_start_or_dies_is_a_local_fault_and_is_started_again() {
         let failures: [(Spawn, &str); 2] = [
             (|_| Err(Errno::AGAIN.into()), "no thread can be started"),
-            (|_| Ok(()), "its thread has ended"),
+            (|_| Ok(()), "the health check thread has exited"),
         ];
         for (failing, reason) in failures {
             let (mut checker, wait) = checker(Some(HERE));

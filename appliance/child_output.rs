@@ -19,7 +19,9 @@ pub(crate) fn collect(mut child: Child) -> io::Result<Output> {
     let outputs = thread::scope(|scope| {
         let errors = thread::Builder::new().spawn_scoped(scope, || read(stderr))?;
         let stdout = read(stdout);
-        let stderr = errors.join().map_err(|_| io::Error::other("its errors could not be read"))?;
+        let stderr = errors
+            .join()
+            .map_err(|_| io::Error::other("cannot read the program's standard error"))?;
         io::Result::Ok((stdout?, stderr?))
     });
     let status = child.wait()?;
@@ -28,8 +30,9 @@ pub(crate) fn collect(mut child: Child) -> io::Result<Output> {
 
 fn read(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {
     let Some(pipe) = pipe else { return Ok(Vec::new()) };
-    let mut bytes = read_stream(pipe, OUTPUT_BYTES_MAX)
-        .map_err(|error| io::Error::new(error.kind(), format!("its output: {error}")))?;
+    let mut bytes = read_stream(pipe, OUTPUT_BYTES_MAX).map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot read the program's output: {error}"))
+    })?;
     Ok(std::mem::take(&mut bytes))
 }
 

@@ -209,7 +209,8 @@ fn request_for(name: &str) -> io::Result<libc::ifreq> {
     // The last byte stays zero: it ends the name.
     let room = request.ifr_name.len().saturating_sub(1);
     if name.is_empty() || name.len() > room {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a device's name"));
+        let message = format!("{name:?} is not a valid interface name: use 1 to {room} bytes");
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
     }
     for (to, from) in request.ifr_name.iter_mut().zip(name.bytes()) {
         *to = libc::c_char::from_ne_bytes([from]);

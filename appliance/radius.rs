@@ -133,7 +133,8 @@ impl RadiusSockets {
                 asked.map_err(|error| error.to_string())
             });
         if let Err(error) = asked {
-            tracing::warn!(event = "radius", %error, "a user cannot be asked about");
+            tracing::warn!(event = "radius", %error, "cannot create a RADIUS Access-Request, so the user's login \
+                fails");
             self.unanswerable.push_back(ike.0);
         }
         self.send();
@@ -227,7 +228,7 @@ impl RadiusSockets {
             if let Err(error) = self.send_one(&datagram) {
                 // It is repeated, perhaps to another server.
                 let server = datagram.server;
-                tracing::warn!(event = "radius", %server, %error, "the server cannot be asked");
+                tracing::warn!(event = "radius", %server, %error, "cannot send a request to the RADIUS server");
             }
         }
     }

@@ -101,7 +101,8 @@ impl RouteKeeper {
                     if let Err(error) =
                         change(&interface, |index| request(order, *to, index, metric))
                     {
-                        tracing::error!(event = "route", common = %to, interface, %error, "the kernel's route is not what it should be");
+                        tracing::error!(event = "route", common = %to, interface, %error, "cannot update the kernel \
+                            route for the common address");
                     }
                 }
             });
@@ -133,7 +134,7 @@ fn keep_address(
                 tracing::warn!(
                     event = "route",
                     interface,
-                    "the interface's address was removed and has been restored"
+                    "another program removed the address of interface {interface}; Holdfast has restored the address"
                 );
                 // Without the route thread there are no routes to restore.
                 let _sent = routes.send(Order::Restore);
@@ -145,7 +146,8 @@ fn keep_address(
         };
         let had_failed = std::mem::replace(&mut has_failed, outcome.is_err());
         if !had_failed && let Err(error) = outcome {
-            tracing::warn!(event = "route", interface, %error, "cannot check or repeat the interface's address");
+            tracing::warn!(event = "route", interface, %error, "cannot verify or restore the address of interface \
+                {interface}");
         }
     });
 }

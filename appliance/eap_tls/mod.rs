@@ -104,7 +104,7 @@ impl TlsServer {
         self.terms = trust.and_then(|trust| match parties::terms(&trust, credentials, &self.identities) {
             Ok(terms) => Some((trust, Arc::new(terms))),
             Err(error) => {
-                tracing::error!(event = "eap_tls", %error, "nobody can log in with a certificate");
+                tracing::error!(event = "eap_tls", %error, "cannot set up TLS, so all EAP-TLS logins will fail");
                 None
             }
         });
@@ -232,7 +232,7 @@ impl Handshake {
     fn take(&mut self, peer: SocketAddr, octets: &[u8]) -> Result<(), CertificateFault> {
         let outcome = self.feed(octets);
         if let Err(error) = &outcome {
-            tracing::info!(event = "eap_tls", %peer, %error, "a user with a certificate is refused");
+            tracing::info!(event = "eap_tls", %peer, %error, "an EAP-TLS login failed during the TLS handshake");
             self.fault = Some(fault_of(error));
         }
         let mut said = Vec::new();

@@ -116,7 +116,9 @@ impl Ward {
     /// What the system says, or that a thread has no lock: then no proof would be one.
     pub fn tell(&mut self, others: BTreeMap<u64, Vec<SocketAddr>>) -> io::Result<()> {
         if self.locks.held() != self.threads {
-            return Err(io::Error::other("a thread has no lock"));
+            return Err(io::Error::other(
+                "not every thread of the daemon is registered with the guardian (crash monitor)",
+            ));
         }
         if self.told.others == others && self.told.locks == self.threads {
             return Ok(());

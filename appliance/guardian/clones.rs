@@ -15,7 +15,7 @@ use std::path::Path;
 pub enum WithoutCloneDetection {
     /// Report crashes. Use this only if the machine is never cloned with its memory.
     Report,
-    /// Report nothing. After a crash, the other members wait for the lease to end.
+    /// Do not report crashes. After a crash, failover waits until the ownership lease expires.
     Silent,
 }
 
@@ -40,16 +40,19 @@ impl CloneCheck {
         let obstacle = match &log {
             _ if policy == WithoutCloneDetection::Report || is_physical(root) => None,
             _ if !has_generation_id(root) => Some("has no generation ID device".to_owned()),
-            Err(error) => Some(format!("does not let it read /dev/kmsg ({error})")),
+            Err(error) => Some(format!("does not let the guardian read /dev/kmsg ({error})")),
             Ok(_) => None,
         };
         let Some(obstacle) = obstacle else { return log.map_or(Self::Unchecked, Self::Log) };
         Self::Silent(Problem {
             what: format!(
-                "the guardian does not report crashes: this virtual machine {obstacle}, so a clone would go unnoticed"
+                "the guardian does not report crashes: this virtual machine {obstacle}, so the guardian cannot detect \
+                 whether the machine was cloned"
             ),
-            next_action: "fix that, or, if the machine is never cloned with its memory, set \
-                WITHOUT_CLONE_DETECTION=report in /etc/default/holdfast-guardian and restart holdfast-guardian"
+            next_action: "give the virtual machine a generation ID device and let the guardian read /dev/kmsg; or, if \
+                the \
+                machine is never cloned with its memory, set WITHOUT_CLONE_DETECTION=report in \
+                /etc/default/holdfast-guardian and restart holdfast-guardian"
                 .to_owned(),
         })
     }
@@ -61,7 +64,8 @@ impl CloneCheck {
             Ok(false) => return true,
             Ok(true) => {
                 *self = Self::Silent(Problem {
-                    what: "the guardian does not report crashes: this virtual machine was cloned or restored"
+                    what: "the guardian does not report crashes: this virtual machine was cloned or restored from a \
+                        snapshot"
                         .to_owned(),
                     next_action: "restart holdfastd".to_owned(),
                 });

@@ -39,14 +39,19 @@ pub(super) fn keep(way: Way, proof: &Proof, death: &Death) {
         match connect(way, proof) {
             Ok(mut connection) => {
                 pause_ms = REDIAL_MS.0;
-                tracing::info!(event = "connected", member = way.to, "it would be told");
+                tracing::info!(
+                    event = "connected",
+                    member = way.to,
+                    "connected to member {}; ready to report a crash of the local daemon",
+                    way.to
+                );
                 // Whatever ended it, it proves nothing.
                 if let Ok(true) = connection.attend(way, death) {
                     return;
                 }
             }
             Err(error) => {
-                tracing::debug!(member = way.to, %error, "not reached");
+                tracing::debug!(member = way.to, %error, "cannot connect to the member");
                 pause_ms = pause_ms.saturating_mul(2).min(REDIAL_MS.1);
             }
         }

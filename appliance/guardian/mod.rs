@@ -96,7 +96,7 @@ impl Death {
             tracing::info!(
                 event = "died",
                 process = format!("{:x}", self.process),
-                "the daemon has ended"
+                "holdfastd has exited; notifying the other members"
             );
             thread::sleep(TELL);
         }
@@ -161,7 +161,7 @@ fn look_at(
             event = "watching",
             process = charge.process,
             locks = charge.locks,
-            "a daemon has started"
+            "monitoring a new holdfastd process for crashes"
         );
         *awaited = Some(Arc::clone(&death));
         death

@@ -49,7 +49,8 @@ impl Ledger {
             self.due.remove(&older);
         }
         if self.messages.len() >= MESSAGES_MAX {
-            tracing::warn!(event = "radius", %session, "too many sessions wait to be accounted for");
+            tracing::warn!(event = "radius", %session, "dropped a RADIUS accounting record because {MESSAGES_MAX} \
+                records are already queued; check that the accounting servers respond");
             return;
         }
         self.last = self.last.wrapping_add(1);

@@ -102,10 +102,11 @@ impl Files {
 
     /// The file to append to; only the one created last is ever asked for.
     fn segment(&mut self, name: &str) -> io::Result<&mut Current> {
-        self.current
-            .as_mut()
-            .filter(|current| current.name == name)
-            .ok_or_else(|| io::Error::other(format!("{name} is not the segment in use")))
+        self.current.as_mut().filter(|current| current.name == name).ok_or_else(|| {
+            io::Error::other(format!(
+                "cannot write to {name}: the file is not the current segment of the replicated log"
+            ))
+        })
     }
 
     fn sync_if_owed(&mut self) -> io::Result<()> {

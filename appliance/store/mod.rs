@@ -47,7 +47,8 @@ use zeroize::Zeroizing;
 
 /// A member that forgot what it promised could vote twice and let numbers be used twice, so an
 /// emptied directory is no remedy under the same number: the others notice and it ends.
-const REPLACE: &str = "replace this member by one with a new id; the others carry on meanwhile";
+const REPLACE: &str = "replace this member with a new member that has a new ID (`holdfast cluster replace`); the \
+    other members keep running meanwhile";
 
 const LOCK: &str = "lock";
 const INCARNATION: &str = "incarnation";
@@ -59,7 +60,7 @@ const MEMBER: &str = "member";
 const CACHE_TAG: (&str, &str) = (
     "CACHEDIR.TAG",
     "Signature: 8a477f597d28d172789f06886806bc55\n\
-     # Replicated by Holdfast: the other members have all of this. A copy is of no use and holds keys.\n",
+     # Do not back up this directory. Holdfast replicates it to the other members, and it contains secret keys.\n",
 );
 
 /// Why the data directory cannot be used. The operator or the disk is at fault.
@@ -74,12 +75,14 @@ pub enum StoreError {
         source: io::Error,
     },
     /// Another daemon uses the directory.
-    #[error("{0} is in use by another daemon")]
+    #[error(
+        "the data directory {0} is in use by another process; stop the holdfastd that uses this directory first"
+    )]
     Locked(PathBuf),
     /// The directory is another member's.
     #[error(
-        "{folder} is the directory of {found}, and this is {wanted}: name its own in `data_dir`, or remove {folder}/{MEMBER} \
-         if only the cluster's authority was exchanged"
+        "the data directory {folder} belongs to {found}, but this is {wanted}; set `data_dir` to this member's own \
+         directory, or, if you only replaced the cluster CA, delete {folder}/{MEMBER}"
     )]
     Foreign {
         /// The data directory.
@@ -100,7 +103,9 @@ pub enum StoreError {
         remedy: &'static str,
     },
     /// The log cannot be made that of a survivor.
-    #[error("the log in {folder}: {source}; nothing was changed")]
+    #[error(
+        "cannot force a quorum with the replicated log in {folder}: {source}; nothing was changed"
+    )]
     Force {
         /// The data directory.
         folder: PathBuf,
@@ -108,7 +113,9 @@ pub enum StoreError {
         source: ReplicaError,
     },
     /// The log does not check.
-    #[error("the log in {folder} is refused: {source}; nothing was changed. {REPLACE}")]
+    #[error(
+        "cannot use the replicated log in {folder}: {source}; nothing was changed. To recover, {REPLACE}"
+    )]
     Log {
         /// The data directory.
         folder: PathBuf,
@@ -237,8 +244,9 @@ pub fn force_quorum(folder: &Path, config: &Config) -> Result<Forced, StoreError
     expect_member(folder, config.id.0)?;
     let logs = log_files(folder)?;
     if logs.is_empty() {
-        let (path, what) = (folder.to_owned(), "holds no log");
-        return Err(StoreError::Unusable { path, what, remedy: "name the survivor's own" });
+        let (path, what) = (folder.to_owned(), "the directory contains no replicated log");
+        let remedy = "set `data_dir` to the data directory of the surviving member";
+        return Err(StoreError::Unusable { path, what, remedy });
     }
     let key = seal_key(folder, true)?;
     let recovery = read_log(folder, &WalKey::new(&key), &logs)?;
@@ -370,7 +378,11 @@ fn read_incarnation(folder: &Path) -> Result<Option<u64>, StoreError> {
         Err(source) => return Err(StoreError::Io { path, source }),
     };
     let number = text.trim_end().parse().ok();
-    number.map(Some).ok_or(StoreError::Unusable { path, what: "not a number", remedy: REPLACE })
+    number.map(Some).ok_or(StoreError::Unusable {
+        path,
+        what: "the file is corrupt (expected a number)",
+        remedy: REPLACE,
+    })
 }
 
 /// The boot counter of this process, on the disk when this returns.
@@ -380,7 +392,7 @@ fn raise_incarnation(folder: &Path, log_exists: bool) -> Result<u64, StoreError>
     if earlier.is_none() && log_exists {
         return Err(StoreError::Unusable {
             path,
-            what: "missing, although there is a log",
+            what: "the file is missing, although the directory contains a replicated log",
             remedy: REPLACE,
         });
     }
@@ -401,7 +413,7 @@ fn seal_key(folder: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, Stor
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(StoreError::Unusable {
                 path,
-                what: "missing, although there is a log that it seals",
+                what: "the key that decrypts the replicated log is missing",
                 remedy: REPLACE,
             });
         }
@@ -409,7 +421,7 @@ fn seal_key(folder: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, Stor
     };
     let key = <[u8; 32]>::try_from(bytes.as_slice()).map_err(|_| StoreError::Unusable {
         path,
-        what: "not 32 bytes long",
+        what: "the key file is corrupt (expected 32 bytes)",
         remedy: REPLACE,
     })?;
     Ok(Zeroizing::new(key))

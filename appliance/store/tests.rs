@@ -150,7 +150,10 @@ fn a_corrupt_log_is_refused_with_file_and_offset_and_left_alone() {
 
 #[test]
 fn a_log_without_its_key_or_its_incarnation_is_refused() {
-    for (file, expected) in [(SEAL_KEY, "seals"), (INCARNATION, "although there is a log")] {
+    for (file, expected) in [
+        (SEAL_KEY, "key that decrypts the replicated log is missing"),
+        (INCARNATION, "although the directory contains a replicated log"),
+    ] {
         let folder = tempfile::tempdir().unwrap();
         three_entries(folder.path());
         fs::remove_file(folder.path().join(file)).unwrap();
@@ -239,7 +242,7 @@ fn an_empty_or_foreign_directory_is_not_forced() {
         holdfast_cluster::Incarnation(1),
     );
     let refused = force_quorum(folder.path(), &config).unwrap_err().to_string();
-    assert!(refused.contains("holds no log"), "{refused}");
+    assert!(refused.contains("contains no replicated log"), "{refused}");
     // Entries that are no commands: a log of something else.
     three_entries(folder.path());
     let refused = force_quorum(folder.path(), &config).unwrap_err().to_string();
@@ -375,7 +378,9 @@ fn a_snapshot_without_room_is_put_off_and_costs_nothing_but_length() {
         }
     };
     three_entries_and_a_checkpoint().into_iter().for_each(|batch| thread.write(batch));
-    wait_for(|news| matches!(news, Stored::Room(Err(why)) if why.contains("cannot be stored")));
+    wait_for(
+        |news| matches!(news, Stored::Room(Err(why)) if why.contains("cannot write a snapshot")),
+    );
     thread.write(WriteBatch { number: 5, ..batch(4, "four") });
     wait_for(|news| matches!(news, Stored::Persisted(5)));
     assert!(log_files(folder.path()).unwrap().iter().all(|name| name.starts_with("log-")));
@@ -410,7 +415,7 @@ fn an_encoder_that_panics_ends_the_thread_with_the_reason_and_nothing_reported_i
             None => rings.recv_timeout(PATIENCE).unwrap(),
         }
     };
-    assert_eq!(reason, "the thread that encodes snapshots has ended");
+    assert_eq!(reason, "the thread that writes snapshots has exited unexpectedly");
     assert!(persisted >= 4, "the checkpoint itself was taken: {persisted}");
     drop(thread);
 

@@ -200,7 +200,8 @@ impl StorageThread {
             Overrun::Told => None,
             Overrun::Untold => {
                 self.overrun.set(Overrun::Told);
-                let reason = format!("the disk stands still: {WAITING_BATCHES_MAX} writes wait");
+                let reason =
+                    format!("the disk has stalled: {WAITING_BATCHES_MAX} writes are pending");
                 Some(Stored::Failed(reason))
             }
         }
@@ -262,7 +263,7 @@ fn start_encoder(
 }
 
 fn encoder_ended() -> io::Error {
-    io::Error::other("the thread that encodes snapshots has ended")
+    io::Error::other("the thread that writes snapshots has exited unexpectedly")
 }
 
 /// Stores the snapshot of a task; its index.
@@ -282,7 +283,9 @@ impl Room {
             return Ok(());
         }
         let [free, needed] = [self.free_bytes, needed].map(|bytes| bytes >> 20);
-        Err(format!("the log's disk has {free} MiB left and should have {needed}"))
+        Err(format!(
+            "the disk of the data directory has {free} MiB free, but needs at least {needed} MiB"
+        ))
     }
 }
 
@@ -320,7 +323,7 @@ impl<W: Fn()> Storage<W> {
     fn run(mut self) {
         // Votes and commits wait for this thread, and it does little but wait for the disk.
         if let Err(error) = schedule_first_in_first_out(REAL_TIME_PRIORITY) {
-            tracing::debug!(%error, "the storage thread has no real-time scheduling");
+            tracing::debug!(%error, "cannot enable real-time scheduling for the storage thread");
         }
         let mut outcome = self.look_for_room();
         let looks = tick(ROOM_PAUSE);
@@ -465,7 +468,9 @@ impl<W: Fn()> Storage<W> {
             self.figures.free_bytes.store(room.free_bytes, Ordering::Relaxed);
         }
         let room = match (&self.put_off, found) {
-            (Some(reason), _) => Err(format!("a snapshot of the log cannot be stored: {reason}")),
+            (Some(reason), _) => {
+                Err(format!("cannot write a snapshot of the replicated log: {reason}"))
+            }
             (None, Ok(room)) => room.verdict(),
             // Who writes there hears more.
             (None, Err(_)) => return,

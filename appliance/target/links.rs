@@ -212,7 +212,7 @@ impl Links {
             }
             link.pause_ms = REDIAL_MS.0;
             self.joined.push(link.member);
-            tracing::info!(member = link.member, "connected");
+            tracing::info!(member = link.member, "connected to member {}", link.member);
         }
         outcome
     }
@@ -228,10 +228,19 @@ impl Links {
         let member = link.member;
         match end {
             End::Refused(refusal) => {
-                tracing::warn!(member, reason = refusal.name(), "member refused");
+                tracing::warn!(
+                    member,
+                    reason = refusal.name(),
+                    "cannot use the TLS connection to member {member}: {}",
+                    refusal.description()
+                );
             }
-            End::Lost(error) if was_up => tracing::warn!(member, %error, "connection lost"),
-            End::Lost(error) => tracing::debug!(member, %error, "member not reached"),
+            End::Lost(error) if was_up => {
+                tracing::warn!(member, %error, "lost the connection to member {member}; reconnecting")
+            }
+            End::Lost(error) => {
+                tracing::debug!(member, %error, "cannot connect to member {member}")
+            }
         }
     }
 }

@@ -55,6 +55,7 @@ const EVENTS_MAX: usize = 64;
 
 /// How often members are told how this host is, and the state file is written.
 const REPORT_MS: u64 = 1_000;
+const EVENT_LOOP_FAILED: &str = "cannot set up the event loop";
 
 /// Why the program did not start or could not go on.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +86,7 @@ pub fn run(config: &TargetProgram) -> Result<(), TargetError> {
     let mut program = Program::start(config)?;
     let outcome = program.turns();
     program.host.restore();
-    outcome.map_err(io("poll"))
+    outcome.map_err(io("cannot wait for network events"))
 }
 
 /// Undoes what a program that crashed has left behind.
@@ -117,14 +118,18 @@ struct Program<'a> {
 impl<'a> Program<'a> {
     fn start(config: &'a TargetProgram) -> Result<Self, TargetError> {
         let credentials = Credentials::load(&config.ca, &config.certificate, &config.key)?;
-        let poll = Poll::new().map_err(io("poll"))?;
-        let registry = || poll.registry().try_clone().map_err(io("poll"));
-        state::make_folder(&config.state).map_err(io(config.state.display().to_string()))?;
+        let poll = Poll::new().map_err(io(EVENT_LOOP_FAILED))?;
+        let registry = || poll.registry().try_clone().map_err(io(EVENT_LOOP_FAILED));
+        let what = format!("cannot create the directory for {}", config.state.display());
+        state::make_folder(&config.state).map_err(io(what))?;
         let marks = match &config.marks {
             Some(marks) => {
                 let served = &config.network.service;
                 let opened = Marks::open(marks.address, &marks.device, served, &registry()?, MARKS);
-                let what = format!("marks at {} on {}", marks.address, marks.device);
+                let what = format!(
+                    "cannot set up GUE reception on address {} with TUN device {}",
+                    marks.address, marks.device
+                );
                 Some(opened.map_err(io(what))?)
             }
             None => None,
@@ -132,21 +137,23 @@ impl<'a> Program<'a> {
         let mut host = Host::new(config);
         host.prepare().map_err(|error| {
             host.restore();
-            io("the host")(error)
+            io("cannot configure this host's routes, interfaces and nftables filter")(error)
         })?;
-        let waker = Waker::new(poll.registry(), WAKE).map_err(io("poll"))?;
+        let waker = Waker::new(poll.registry(), WAKE).map_err(io(EVENT_LOOP_FAILED))?;
         let wake = move || drop(waker.wake());
         let marked = config.marks.is_some();
         let clear_dropped = move || if marked { system::clear_dropped() } else { Some(0) };
-        let health = health::watch(&config.health, clear_dropped, wake).map_err(io("health"))?;
-        let signals = Signals::new(poll.registry(), SIGNALS).map_err(io("signals"))?;
+        let health = health::watch(&config.health, clear_dropped, wake)
+            .map_err(io("cannot start the health checks"))?;
+        let signals = Signals::new(poll.registry(), SIGNALS)
+            .map_err(io("cannot install the signal handlers"))?;
         let links =
             Links::new(&config.name, &config.members, credentials, registry()?, LINKS_FIRST);
         tracing::info!(
             version = env!("HOLDFAST_VERSION"),
             target = config.name,
             marked = marks.is_some(),
-            "started"
+            "holdfast-target started"
         );
         let state = StateFile {
             name: config.name.clone(),
@@ -218,10 +225,12 @@ impl<'a> Program<'a> {
         let config = self.config;
         match Credentials::load(&config.ca, &config.certificate, &config.key) {
             Ok(credentials) => {
-                tracing::info!("SIGHUP: the certificates were read again");
+                tracing::info!("reloaded the certificates after SIGHUP");
                 self.links.renew(clock::now(), credentials);
             }
-            Err(error) => tracing::error!(%error, "the certificates of before stay in use"),
+            Err(error) => {
+                tracing::error!(%error, "cannot reload the certificates; the previous certificates remain in use")
+            }
         }
     }
 
@@ -241,13 +250,21 @@ impl<'a> Program<'a> {
     fn take_notice(&mut self, from: u64, message: &ToTarget) {
         let Some(notice) = Notice::read(from, message) else {
             self.state.notices_malformed = self.state.notices_malformed.saturating_add(1);
-            tracing::warn!(member = from, "malformed notice refused");
+            tracing::warn!(
+                member = from,
+                "rejected a malformed owner announcement from member {from}"
+            );
             return;
         };
         let epoch = notice.owner.epoch.0;
         match self.book.hear(notice.clone(), clock::unix_ms()) {
             Verdict::Stale { known } => {
-                tracing::warn!(member = from, epoch, known_epoch = known.0, "stale notice refused");
+                tracing::warn!(
+                    member = from,
+                    epoch,
+                    known_epoch = known.0,
+                    "rejected a stale owner announcement from member {from}: a newer owner is already known"
+                );
                 let stale = StaleNotice { epoch, known_epoch: known.0 };
                 self.links.send(clock::now(), from, FromTargetBody::Stale(stale));
             }
@@ -282,11 +299,13 @@ impl<'a> Program<'a> {
             marks.follow(notice, own);
         }
         let outcome = match &self.marks {
-            Some(_) if notice.key.is_none() => {
-                Err(io::Error::other("the members do not mark packets for this target"))
-            }
+            Some(_) if notice.key.is_none() => Err(io::Error::other(
+                "this agent requires GUE, but the cluster sends this target plain packets; set `delivery = \"gue\"` \
+                 for the target in the cluster's configuration",
+            )),
             _ if notice.inside != self.config.network.inside => Err(io::Error::other(format!(
-                "the members' inside address is {}, not {}",
+                "the cluster's inside address is {}, but `network.inside` in the agent's configuration is {}; correct \
+                 `network.inside`",
                 notice.inside, self.config.network.inside
             ))),
             _ => self.host.follow(notice),
@@ -294,13 +313,19 @@ impl<'a> Program<'a> {
         self.unfollowed = outcome.err().map(|error| error.to_string());
         let owner = notice.owner;
         match &self.unfollowed {
-            None => tracing::info!(member = owner.member.0, epoch = owner.epoch.0, "new owner"),
+            None => tracing::info!(
+                member = owner.member.0,
+                epoch = owner.epoch.0,
+                "member {} is the new owner",
+                owner.member.0
+            ),
             Some(problem) => {
                 tracing::error!(
                     member = owner.member.0,
                     epoch = owner.epoch.0,
                     problem,
-                    "new owner"
+                    "member {} is the new owner, but this target cannot switch to that member",
+                    owner.member.0
                 );
             }
         }
@@ -310,9 +335,10 @@ impl<'a> Program<'a> {
         let Ok(health) = self.health.lock().map(|health| health.clone()) else { return };
         let changed = health.failed != self.told.failed;
         if changed && !health.failed.is_empty() {
-            tracing::warn!(failed = ?health.failed, "services accept no connection");
+            tracing::warn!(failed = ?health.failed, "health check failed: local services do not accept TCP \
+                connections");
         } else if changed {
-            tracing::info!("all services accept connections");
+            tracing::info!("health check passed: all local services accept TCP connections");
         }
         self.told = health;
         if changed {
@@ -333,8 +359,12 @@ impl<'a> Program<'a> {
             return;
         }
         match &lacking {
-            Some(problem) => tracing::error!(problem, "replies have no way back"),
-            None => tracing::info!("replies have their way back again"),
+            Some(problem) => tracing::error!(
+                problem,
+                "cannot restore the return route, neighbour entry or nftables filter; reporting this target as \
+                 unhealthy"
+            ),
+            None => tracing::info!("the return path to the owner works again"),
         }
         self.lacking = lacking;
         self.next_report = Nanos::ZERO;
@@ -384,7 +414,8 @@ impl<'a> Program<'a> {
             self.state.set_marks(marks.counts(), self.told.clear_dropped);
         }
         if let Err(error) = self.state.write(&self.config.state) {
-            tracing::warn!(path = %self.config.state.display(), %error, "state not written");
+            tracing::warn!(path = %self.config.state.display(), %error, "cannot write the state file; \
+                `holdfast-target status` will be out of date");
         }
     }
 }

@@ -5,6 +5,7 @@ use super::marks::MarkCounts;
 use super::owner::OwnerBook;
 use crate::clock;
 use crate::config::files::{STATE_BYTES_MAX, read_plain};
+use crate::plural::counted;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
@@ -139,16 +140,33 @@ impl StateFile {
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         if self.is_stale() {
-            problems.push(format!("process {} has not written lately; is it gone?", self.process));
+            problems.push(format!(
+                "the agent (process {}) has stopped updating its state file; check that \
+                holdfast-target is running",
+                self.process
+            ));
         }
         if self.owner.is_none() {
-            problems.push("no owner is known yet".to_owned());
+            problems.push(
+                "no member has announced itself as the owner yet; run `holdfast status` on a \
+                member"
+                    .to_owned(),
+            );
         }
         if self.connected.is_empty() {
-            problems.push("no member is connected".to_owned());
+            problems.push("the agent is not connected to any member; check the member addresses, the firewall and the \
+                certificates".to_owned());
         }
-        problems.extend(self.problem.iter().map(|problem| format!("cannot follow: {problem}")));
-        problems.extend(self.failed_checks.iter().map(|at| format!("{at} accepts no connection")));
+        problems.extend(
+            self.problem
+                .iter()
+                .map(|problem| format!("cannot exchange traffic with the owner: {problem}")),
+        );
+        problems.extend(
+            self.failed_checks
+                .iter()
+                .map(|at| format!("the service at {at} does not accept TCP connections")),
+        );
         problems
     }
 
@@ -169,37 +187,39 @@ impl StateFile {
         let now = clock::unix_ms();
         lines.push(match &self.owner {
             Some(owner) => format!(
-                "Owner     member {}, epoch {}, at {}, for {} s{}",
+                "Owner     member {}, epoch {}, MAC address {}, for {} s{}",
                 owner.member,
                 owner.epoch,
                 owner.inside_mac,
                 now.saturating_sub(owner.since_unix_ms) / 1_000,
-                if owner.local { "; its connections here are local" } else { "" }
+                if owner.local { "; the owner runs on this host" } else { "" }
             ),
-            None => "Owner     not known".to_owned(),
+            None => "Owner     unknown".to_owned(),
         });
         let members: Vec<String> = self.connected.iter().map(ToString::to_string).collect();
-        lines.push(format!("Members   connected: {}", members.join(", ")));
+        let members = if members.is_empty() { "none".to_owned() } else { members.join(", ") };
+        lines.push(format!("Members   connected: {members}"));
         lines.push(format!(
-            "Notices   {} acknowledged, {} refused as stale, {} malformed",
+            "Notices   owner announcements: {} acknowledged, {} rejected as stale, {} malformed",
             self.notices_acknowledged, self.notices_refused_stale, self.notices_malformed
         ));
         lines.push(format!(
-            "Health    {}; load {} %, {} TCP sockets",
-            if self.healthy { "well" } else { "not well" },
+            "Health    {}; load {} %, {}",
+            if self.healthy { "healthy" } else { "unhealthy" },
             self.load_percent,
-            self.connections
+            counted(self.connections, "TCP socket")
         ));
         if let Some(marks) = &self.marks {
             let reasons = marks.refused.iter().filter(|(_, count)| **count > 0);
             let reasons: Vec<String> = reasons.map(|(name, n)| format!("{name} {n}")).collect();
-            lines.push(format!(
-                "Marks     {} accepted, {} refused ({}), {} undelivered; {} dropped in clear",
-                marks.accepted,
-                marks.refused_total,
-                reasons.join(", "),
-                marks.undelivered,
-                marks.clear_dropped
+            let reasons = if reasons.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", reasons.join(", "))
+            };
+            lines.push(format!("GUE       packets: {} accepted, {} rejected{reasons}, {} undelivered, {} dropped for \
+                arriving without GUE",
+marks.accepted, marks.refused_total, marks.undelivered, marks.clear_dropped
             ));
         }
         lines.extend(self.problems().into_iter().map(|problem| format!("Problem   {problem}")));
@@ -229,6 +249,6 @@ mod tests {
         assert_eq!(StateFile::read(&path).unwrap(), state);
         assert!(!state.is_stale());
         state.updated_unix_ms = state.updated_unix_ms.saturating_sub(STALE_MS + 1_000);
-        assert!(state.text().contains("is it gone?"));
+        assert!(state.text().contains("has stopped updating its state file"));
     }
 }

@@ -63,7 +63,7 @@ impl<'a> Host<'a> {
             is_mended = true;
         }
         if is_mended {
-            tracing::warn!("the return route or its neighbour was gone and is made again");
+            tracing::warn!("restored a missing return route or neighbour entry for the owner");
             self.ready_devices()?;
         }
         Ok(())
@@ -158,7 +158,8 @@ impl<'a> Host<'a> {
         if told == self.told {
             return Ok(());
         }
-        tracing::warn!(services = ?told, "members serve addresses that [network] service does not name");
+        tracing::warn!(services = ?told, "the cluster serves addresses that are missing from `network.service` in the \
+            agent's configuration");
         self.told = told;
         self.install_filter()
     }
@@ -313,7 +314,7 @@ pub(super) fn clear_dropped() -> Option<u64> {
 
 fn best_effort<T>(outcome: io::Result<T>) {
     if let Err(error) = outcome {
-        tracing::warn!(%error, "not put back");
+        tracing::warn!(%error, "cannot undo a change to this host's network configuration");
     }
 }
 
@@ -330,7 +331,8 @@ fn run(program: &str, arguments: &[&str], input: Option<&str>) -> io::Result<Str
     let mut command = Command::new(program);
     command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
-    let named = |error: io::Error| io::Error::new(error.kind(), format!("{program}: {error}"));
+    let named =
+        |error: io::Error| io::Error::new(error.kind(), format!("cannot run {program}: {error}"));
     let mut child = command.spawn().map_err(named)?;
     if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
         stdin.write_all(input.as_bytes()).map_err(named)?;
@@ -340,5 +342,5 @@ fn run(program: &str, arguments: &[&str], input: Option<&str>) -> io::Result<Str
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let said = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("{program} {}: {}", arguments.join(" "), said.trim())))
+    Err(io::Error::other(format!("`{program} {}` failed: {}", arguments.join(" "), said.trim())))
 }

@@ -114,7 +114,8 @@ impl<W: Copy + Eq> Arrivals<W> {
         // The socket is writable, so an event follows even if the channel already holds all that was sent.
         let interest = Interest::READABLE | Interest::WRITABLE;
         if let Err(error) = self.registry.register(channel.stream_mut(), token, interest) {
-            tracing::warn!(kind = self.kind, %from, %error, "cannot take a connection");
+            tracing::warn!(kind = self.kind, %from, %error, "cannot register an incoming TLS connection with the \
+                event loop");
             return true;
         }
         // The time starts again, because the connection may have waited for a controller that was still starting.

@@ -255,7 +255,7 @@ impl Acceptor {
                 self.accept_failures = self.accept_failures.saturating_add(1);
                 if self.accept_failures.is_power_of_two() {
                     let count = self.accept_failures;
-                    tracing::warn!(kind = self.kind, %error, count, "cannot accept a connection");
+                    tracing::warn!(kind = self.kind, %error, count, "cannot accept an incoming TCP connection");
                 }
             }
         }

@@ -574,13 +574,22 @@ impl Transport {
             End::Refused(refusal) => {
                 dialled.state = DialState::Waiting { until: now.plus_ms(REFUSED_REDIAL_MS) };
                 if let Some(count) = self.refusals().add(refusal) {
-                    tracing::warn!(member, reason = refusal.name(), count, "member refused");
+                    tracing::warn!(
+                        member,
+                        reason = refusal.name(),
+                        count,
+                        "cannot use the TLS connection to member {member}: {}",
+                        refusal.description()
+                    );
                 }
             }
             End::Lost(error) if was_up => {
-                tracing::info!(member, lane = ?dialled.lane, %error, "connection lost");
+                tracing::info!(member, lane = ?dialled.lane, %error, "lost a cluster connection to member {member}; \
+                    reconnecting");
             }
-            End::Lost(error) => tracing::trace!(member, %error, "member not reached"),
+            End::Lost(error) => {
+                tracing::trace!(member, %error, "cannot connect to member {member}");
+            }
         }
         if was_up {
             self.events.push_back(TransportEvent::Down(member));
@@ -631,8 +640,8 @@ impl Transport {
                 let member = greeting.from;
                 tracing::warn!(
                     member,
-                    "it was removed from the cluster and is refused; empty its data directory and \
-                     add it under a new id"
+                    "refused member {member}, which was removed from the cluster; to use that machine again, empty \
+                     its data directory and add it with a new member ID"
                 );
             }
             return Err(Refusal::RetiredMember);
@@ -668,7 +677,11 @@ impl Transport {
 
     fn arrived_end(&mut self, token: Token, end: &End) {
         if let Some((member, Purpose::Lane(lane))) = self.arrivals.end(token, end) {
-            tracing::debug!(member, ?lane, "connection of a member ended");
+            tracing::debug!(
+                member,
+                ?lane,
+                "an incoming cluster connection from member {member} was closed"
+            );
             self.events.push_back(TransportEvent::Down(member));
         }
     }

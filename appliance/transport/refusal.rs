@@ -6,18 +6,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 holdfast_packet::counted! {
     /// Why a connection from or to a member was refused or given up. The other side is at fault.
     pub enum Refusal {
-        ForeignCertificate, "foreign_certificate", "Its certificate is not of this cluster's authority.";
-        CertificateNotValidNow, "certificate_not_valid_now", "A certificate, its or ours, has ended or not begun by the clock of who looks at it.";
-        NoCertificate, "no_certificate", "It showed no certificate.";
-        OurCertificateRefused, "our_certificate_refused", "It does not accept *our* certificate.";
-        WrongMember, "wrong_member", "Its certificate is another member's, or it wants another member.";
-        WrongTarget, "wrong_target", "Its certificate is not that of the target it says it is, or there is no such target.";
-        RetiredMember, "retired_member", "It was removed from the cluster for good.";
-        TlsMalformed, "tls_malformed", "What it sends is not TLS 1.3 as expected.";
-        GreetingMalformed, "greeting_malformed", "The first message is not a greeting of this protocol.";
-        MessageTooLong, "message_too_long", "A message longer than its lane allows.";
-        GreetingLate, "greeting_late", "It did not finish its greeting in time.";
-        TooManyStrangers, "too_many_strangers", "Too many connections at once that have not greeted yet.";
+        ForeignCertificate, "foreign_certificate", "The remote certificate was not issued by this cluster's CA.";
+        CertificateNotValidNow, "certificate_not_valid_now", "The local or the remote certificate has expired or is \
+            not yet valid, or a clock is wrong.";
+        NoCertificate, "no_certificate", "The remote host presented no certificate.";
+        OurCertificateRefused, "our_certificate_refused", "The remote host rejected this host's certificate.";
+        WrongMember, "wrong_member", "The remote certificate belongs to a different member, or the remote host \
+            expected a different member here.";
+        WrongTarget, "wrong_target", "The target is not configured, its certificate has a different name, or it \
+            expected a different member here.";
+        RetiredMember, "retired_member", "The remote member was permanently removed from the cluster.";
+        TlsMalformed, "tls_malformed", "The remote host did not send valid TLS 1.3.";
+        GreetingMalformed, "greeting_malformed", "The remote host did not send a valid Holdfast hello message.";
+        MessageTooLong, "message_too_long", "The remote host sent a message that exceeds the size limit.";
+        GreetingLate, "greeting_late", "The remote host did not complete the TLS handshake and hello message in time.";
+        TooManyStrangers, "too_many_strangers", "Too many incoming connections have not yet identified themselves.";
     }
 }
 
@@ -27,7 +30,8 @@ impl Refusal {
     pub const fn next_action(self) -> &'static str {
         match self {
             Self::CertificateNotValidNow => {
-                "check this machine's clock, then the other one's, then how long their certificates last"
+                "check this machine's clock, then the remote machine's clock, then the validity dates of both \
+                 certificates"
             }
             _ => "",
         }
@@ -84,7 +88,8 @@ impl RefusalCounters {
     /// Counts the refusal of an incoming connection, and logs it when [`Self::add`] says so.
     pub(super) fn report(&self, kind: &str, from: SocketAddr, refusal: Refusal) {
         if let Some(count) = self.add(refusal) {
-            tracing::warn!(kind, %from, reason = refusal.name(), count, "connection refused");
+            tracing::warn!(kind, %from, reason = refusal.name(), count, "refused a connection to the {kind} port: \
+                {}", refusal.description());
         }
     }
 

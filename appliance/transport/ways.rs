@@ -61,7 +61,7 @@ impl Ways {
         registry: Registry,
         first_token: usize,
     ) -> io::Result<Self> {
-        let no_address = || io::Error::other("no own address");
+        let no_address = || io::Error::other("this member has no cluster address to listen on");
         let second = second.own.and_then(|address| {
             let (others, keys) = (second.others, credentials.clone());
             let doors = registry.try_clone().ok()?;
@@ -72,7 +72,8 @@ impl Ways {
                     Some(Second { transport, addresses: others, reached: BTreeSet::new() })
                 }
                 Err(error) => {
-                    tracing::error!(event = "second_way", %address, %error, "members are met on one way alone");
+                    tracing::error!(event = "second_way", %address, %error, "cannot listen on `second_address`; \
+                        cluster traffic uses only the first link");
                     None
                 }
             }
@@ -210,11 +211,15 @@ impl Ways {
             tracing::info!(
                 event = "second_way",
                 member,
-                "the member is met on the second way as well"
+                "the second cluster link to member {member} is up"
             );
         }
         for member in reached.difference(&now) {
-            tracing::warn!(event = "second_way", member, "the second way to the member has failed");
+            tracing::warn!(
+                event = "second_way",
+                member,
+                "the second cluster link to member {member} is down"
+            );
         }
         *reached = now;
     }

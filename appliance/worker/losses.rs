@@ -15,17 +15,18 @@ struct Loss {
 const LOSSES: [Loss; 5] = [
     Loss {
         name: "rx_missed",
-        description: "The port had no receive descriptor free for a frame: the workers do not keep up.",
+        description: "The port dropped an incoming frame because its receive ring was full. The workers are not \
+            keeping up.",
         frames: |port| port.rx_missed,
     },
     Loss {
         name: "rx_no_buffer",
-        description: "The port's driver got no buffer for a frame: the packet pool was empty.",
+        description: "The port's driver could not allocate a receive buffer because the packet buffer pool was empty.",
         frames: |port| port.rx_no_buffer,
     },
     Loss {
         name: "rx_too_long",
-        description: "No buffer holds the received frame: it is longer than the ports' mtu allows.",
+        description: "The port received a frame that is too long for a packet buffer. Check the `mtu` option.",
         frames: |port| port.rx_too_long,
     },
     Loss {
@@ -35,7 +36,7 @@ const LOSSES: [Loss; 5] = [
     },
     Loss {
         name: "tx_errors",
-        description: "The port's driver took a frame and could not send it.",
+        description: "The port's driver accepted a frame but failed to transmit it.",
         frames: |port| port.tx_errors,
     },
 ];
@@ -43,7 +44,7 @@ const LOSSES: [Loss; 5] = [
 /// The name and description of the last counter, which counts outgoing frames that never reached a worker.
 const UNSENT: (&str, &str) = (
     "control_tx_full",
-    "The controller made IKE, ARP, ND or kernel port frames faster than a worker sent them.",
+    "An outgoing IKE, ARP, ND or kernel interface frame was dropped because the queue to the workers was full.",
 );
 
 /// How many numbers tell the losses of all ports.

@@ -91,7 +91,7 @@ pub enum WorkerError {
     Dpdk(#[from] DpdkError),
     /// A worker needs a queue on both sides.
     #[error(
-        "both ports need the same number of queues, at least 1: outside {outside}, inside {inside}"
+        "outside.queues is {outside} and inside.queues is {inside}; set both to the same number, at least 1"
     )]
     QueuesDiffer {
         /// Queues of the outside port.
@@ -100,7 +100,7 @@ pub enum WorkerError {
         inside: u16,
     },
     /// The host's end of the way to the target on this host is not there.
-    #[error("local.interface {interface}: {source}")]
+    #[error("cannot read the MAC address of {interface} (local.interface): {source}")]
     LocalInterface {
         /// The interface.
         interface: String,
@@ -108,7 +108,10 @@ pub enum WorkerError {
         source: io::Error,
     },
     /// The packet pool does not fit.
-    #[error("dpdk.memory_mb is {memory_mb}; this many queues need {needed_mb}")]
+    #[error(
+        "dpdk.memory_mb is {memory_mb}, but the configured queues need {needed_mb} MiB; raise dpdk.memory_mb, or use \
+         fewer queues or descriptors"
+    )]
     TooLittleMemory {
         /// What is needed.
         needed_mb: u64,
@@ -116,16 +119,18 @@ pub enum WorkerError {
         memory_mb: u32,
     },
     /// A worker cannot be bound to its CPU.
-    #[error("dpdk.cpus names CPU {cpu}, which this process may not use")]
+    #[error(
+        "dpdk.cpus lists CPU {cpu}, which does not exist or is not available to this process; choose another CPU"
+    )]
     NoSuchCpu {
         /// The CPU.
         cpu: usize,
     },
     /// The system starts no thread.
-    #[error("a worker thread cannot be started: {0}")]
+    #[error("cannot start a worker thread: {0}")]
     Thread(io::Error),
     /// A worker thread ended before it polled.
-    #[error("worker {worker} ended while it was set up")]
+    #[error("worker thread {worker} exited during startup")]
     Died {
         /// The worker.
         worker: u32,

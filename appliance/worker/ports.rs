@@ -84,12 +84,14 @@ impl OpenPort {
         }
         let Steering { plain, in_udp } = self.handle.steer_esp(workers, udp_port);
         if plain == [true; 2] && in_udp == [true; 2] {
-            tracing::info!("the outside port brings ESP to the workers of its SAs");
+            tracing::info!(
+                "the outside NIC steers each ESP packet to the worker that handles its SA"
+            );
         } else {
             tracing::info!(
                 esp = ?plain,
                 esp_in_udp = ?in_udp,
-                "the outside port does not bring all ESP to the workers of its SAs: they hand it over"
+                "the outside NIC cannot steer all ESP packets by SPI; the workers redistribute them in software"
             );
         }
     }
@@ -242,7 +244,8 @@ fn warn_of_far_cpus(cpus: &[usize], node: Option<u16>) {
     };
     let far: Vec<&usize> = cpus.iter().filter(is_far).collect();
     if !far.is_empty() {
-        tracing::warn!(cpus = ?far, node, "the outside port is on another NUMA node than these CPUs");
+        tracing::warn!(cpus = ?far, node, "some CPUs in dpdk.cpus are on a different NUMA node than the outside NIC, \
+            which reduces throughput; choose CPUs on node {node}");
     }
 }
 
@@ -267,8 +270,8 @@ fn start(
 ) -> Result<(OpenPort, Vec<QueuePair>), WorkerError> {
     let (handle, queues) = port.start(options, pool)?;
     for refusal in handle.refusals() {
-        let without =
-            "the port may bring frames to its own station alone: IPv6 needs those to groups";
+        let without = "the NIC refused promiscuous or all-multicast mode, so it may receive only frames for its own \
+            MAC address; IPv6 needs multicast frames";
         tracing::warn!(port = handle.name(), %refusal, "{without}");
     }
     let mac = queues.first().map_or(MacAddr::ZERO, |queue| queue.mac());

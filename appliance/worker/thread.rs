@@ -205,7 +205,8 @@ impl fmt::Debug for Bell {
 fn set_up_this_thread(eal: Eal, options: &ThreadOptions) -> Result<RegisteredThread, WorkerError> {
     // Before it can send anything. Without it the guardian gets no charge, and all else goes on.
     if let Some(Err(error)) = options.locks.map(LifeLocks::hold) {
-        tracing::warn!(worker = options.worker, %error, "the guardian could not see this thread die");
+        tracing::warn!(worker = options.worker, %error, "cannot register this worker thread with the guardian, so the \
+            guardian will not report a crash of this daemon");
     }
     if let Some(cpu) = options.cpu {
         let mut cpus = CpuSet::new();

@@ -149,7 +149,7 @@ impl Eal {
         // only call in the process.
         let code = unsafe { sys::rte_eal_init(argc, argv.as_mut_ptr()) };
         if code < 0 {
-            return Err(refused(Errno::last(), "rte_eal_init", "the environment"));
+            return Err(refused(Errno::last(), "rte_eal_init", "DPDK initialization"));
         }
         Ok(Self { _started: () })
     }

@@ -9,36 +9,43 @@ use std::fmt;
 #[non_exhaustive]
 pub enum DpdkError {
     /// The caller's fault: the environment starts once in a process, even when it failed.
-    #[error("DPDK's environment was started before in this process")]
+    #[error("DPDK can be initialized only once per process")]
     AlreadyStarted,
     /// The caller's fault: somebody else holds, or held, this port.
-    #[error("port {name} was opened before in this process")]
+    #[error(
+        "DPDK port {name} was already opened by this process; each port can be opened only once"
+    )]
     AlreadyOpen {
         /// The port's name.
         name: String,
     },
     /// The configuration's fault: neither a virtual device nor a PCI address.
     #[error(
-        "{text:?} is no device: give a virtual one (net_af_packet0,iface=eth0) or a PCI address (0000:01:00.0)"
+        "{text:?} is not a DPDK device; use a PCI address (0000:01:00.0) or a virtual device \
+         (net_af_packet0,iface=eth0)"
     )]
     BadDevice {
         /// What was given.
         text: String,
     },
     /// The configuration's fault: text with a zero byte cannot reach DPDK.
-    #[error("{text:?} contains a zero byte")]
+    #[error("{text:?} contains a NUL byte, which DPDK does not accept")]
     ZeroByte {
         /// What was given.
         text: String,
     },
     /// The configuration's fault: no device of this name is attached.
-    #[error("no port is named {name}: is its device among those given to the environment?")]
+    #[error(
+        "DPDK has no port named {name}; check that the device exists and is bound to a driver that DPDK supports"
+    )]
     NoSuchPort {
         /// The port's name.
         name: String,
     },
     /// The configuration's fault: the device has fewer queues.
-    #[error("port {name} has {available} queue pairs, {asked} were asked for")]
+    #[error(
+        "`queues` is {asked}, but DPDK port {name} supports at most {available}; lower `queues`"
+    )]
     TooFewQueues {
         /// The port's name.
         name: String,
@@ -48,11 +55,11 @@ pub enum DpdkError {
         available: u16,
     },
     /// The system's or the driver's fault: a call into DPDK was refused.
-    #[error("{call} for {subject}: {errno}")]
+    #[error("{call} failed for {subject}: {errno}")]
     Refused {
         /// The function of DPDK.
         call: &'static str,
-        /// The port or pool it was called for, or `the environment`.
+        /// The port or pool it was called for, or `DPDK initialization`.
         subject: String,
         /// Its reason.
         errno: Errno,
