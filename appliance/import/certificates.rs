@@ -120,10 +120,12 @@ impl Certificates {
             let Some(octets) = files.octets(&certificate) else { continue };
             let why = match (Trust::new(&[&octets], &[]), facts_of(&octets)) {
                 (Err(error), _) => error.to_string(),
-                (_, None) => "its subject cannot be read".to_owned(),
-                (Ok(trust), _) if trust.ends().0 < now_unix_s => "it has expired".to_owned(),
+                (_, None) => "the subject of this CA certificate cannot be read".to_owned(),
+                (Ok(trust), _) if trust.ends().0 < now_unix_s => {
+                    "this CA certificate has expired".to_owned()
+                }
                 _ if found.authorities.len() >= AUTHORITIES_MAX => {
-                    format!("there are more than {AUTHORITIES_MAX} CAs")
+                    format!("a configuration can have at most {AUTHORITIES_MAX} CAs")
                 }
                 (Ok(_), Some(facts)) => {
                     let name =
@@ -198,9 +200,11 @@ impl Certificates {
             named => named.iter().filter_map(|name| self.place_of(name)).collect(),
         };
         let mut problem = match (named, identity) {
-            ([], Some(identity)) => format!("no certificate for {identity} with its key"),
-            ([], None) => "no certificate with its key".to_owned(),
-            (named, _) => format!("no certificate {}", named.join(", ")),
+            ([], Some(identity)) => {
+                format!("no gateway certificate for {identity} was found with its private key")
+            }
+            ([], None) => "no gateway certificate was found with its private key".to_owned(),
+            (named, _) => format!("the gateway certificate {} was not found", named.join(", ")),
         };
         for certificate in candidates {
             if let Some(own) =
@@ -214,7 +218,9 @@ impl Certificates {
             };
             match self.key_of(&certificate, files) {
                 Ok(_) if self.own.len() >= CREDENTIALS_MAX => {
-                    return Err(format!("more than {CREDENTIALS_MAX} certificates of ours"));
+                    return Err(format!(
+                        "a configuration can have at most {CREDENTIALS_MAX} gateway certificates"
+                    ));
                 }
                 Ok(key) => {
                     let name = new_name(&certificate, self.own.iter().map(|it| it.name.as_str()));
@@ -241,14 +247,17 @@ impl Certificates {
 
     fn search_key(&mut self, certificate: &Path, files: &mut Files) -> Result<PathBuf, String> {
         let place = certificate.display();
-        let octets = files.octets(certificate).ok_or_else(|| format!("{place} cannot be read"))?;
+        let octets = files
+            .octets(certificate)
+            .ok_or_else(|| format!("the certificate {place} cannot be read"))?;
         let mut fault = PkiError::OtherKey;
         let namesakes = self.keys.iter().filter(|key| key.file_stem() == certificate.file_stem());
         for key in namesakes.chain(&self.keys) {
             self.key_trials = self.key_trials.saturating_add(1);
             if self.key_trials > KEY_TRIALS_MAX {
                 return Err(format!(
-                    "{place}: there are too many private keys to find the right one"
+                    "the private key of the certificate {place} was not found in {KEY_TRIALS_MAX} \
+                     attempts"
                 ));
             }
             let Some(private) = files.octets(key) else { continue };
@@ -260,11 +269,16 @@ impl Certificates {
             }
         }
         Err(match fault {
-            PkiError::OtherKey => format!("{place}: its private key is not in these files"),
-            PkiError::Passphrase => {
-                format!("{place}: a private key has a passphrase: `openssl pkey` writes it without")
+            PkiError::OtherKey => {
+                format!("the private key of the certificate {place} was not found")
             }
-            fault => format!("{place}: {fault}"),
+            PkiError::Passphrase => {
+                format!(
+                    "the private key of the certificate {place} may be one that has a passphrase \
+                     (`openssl pkey` removes a passphrase)"
+                )
+            }
+            fault => format!("the certificate {place} cannot be used: {fault}"),
         })
     }
 
@@ -288,7 +302,12 @@ impl Certificates {
                     || it.facts.names.iter().any(|own| subject.exactly() == Some(own))
             };
             let mut fitting = self.authorities.iter().filter(fits).peekable();
-            fitting.peek().ok_or_else(|| format!("no authority {name}"))?;
+            fitting.peek().ok_or_else(|| {
+                format!(
+                    "the CA {name} was not found: add a [[ca]], name it in cas, and uncomment the \
+                     section"
+                )
+            })?;
             found.extend(fitting.filter(|it| !found.contains(it)).collect::<Vec<_>>());
         }
         while let Some(below) = self.authorities.iter().find(|it| {

@@ -70,23 +70,30 @@ impl Daemon {
             let host = server.get("server").or(server.get("address")).unwrap_or(name);
             let port = server.get("auth_port").or(server.get("port")).or(plugin.get("port"));
             let port = port.and_then(|port| port.parse().ok());
-            let fault =
-                match (host.parse::<IpAddr>(), server.get("secret").or(plugin.get("secret"))) {
-                    (Err(_), _) => "names are not resolved; add a [[radius]] with its address",
-                    (_, None) => "it has no secret",
-                    _ if self.servers.len() >= RADIUS_MAX => "only two servers are supported",
-                    (Ok(address), Some(secret)) => {
-                        self.servers.push(Server {
-                            name: name.to_owned(),
-                            address: port.map_or(address.to_string(), |port| {
-                                SocketAddr::new(address, port).to_string()
-                            }),
-                            secret: Zeroizing::new(secret.to_owned()),
-                            accounting: plugin.get("accounting").is_some_and(is_on),
-                        });
-                        continue;
-                    }
-                };
+            let fault = match (
+                host.parse::<IpAddr>(),
+                server.get("secret").or(plugin.get("secret")),
+            ) {
+                (Err(_), _) => {
+                    "host names are not resolved; add a [[radius]] section with the server's IP \
+                     address"
+                }
+                (_, None) => "strongswan.conf has no secret for this server",
+                _ if self.servers.len() >= RADIUS_MAX => {
+                    "Holdfast supports at most two RADIUS servers"
+                }
+                (Ok(address), Some(secret)) => {
+                    self.servers.push(Server {
+                        name: name.to_owned(),
+                        address: port.map_or(address.to_string(), |port| {
+                            SocketAddr::new(address, port).to_string()
+                        }),
+                        secret: Zeroizing::new(secret.to_owned()),
+                        accounting: plugin.get("accounting").is_some_and(is_on),
+                    });
+                    continue;
+                }
+            };
             self.unusable_servers.push(format!("RADIUS server {host}: {fault}"));
         }
     }

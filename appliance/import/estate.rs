@@ -82,19 +82,28 @@ fn nss_export(nickname: &str) -> String {
 impl Estate {
     /// Adds a user for each owner of a secret, or returns why one is left out.
     pub(super) fn add_users(&mut self, owners: &[Who], secret: &[u8]) -> Result<(), &'static str> {
-        let password = std::str::from_utf8(secret).map_err(|_| "the password is not UTF-8")?;
+        let password =
+            std::str::from_utf8(secret).map_err(|_| "the password is not valid UTF-8")?;
         let names: Vec<String> =
             owners.iter().filter_map(Who::exactly).filter_map(user_name).collect();
-        let mut result =
-            if names.is_empty() { Err("a password needs the name of one user") } else { Ok(()) };
+        let mut result = if names.is_empty() {
+            Err("the password has no user name, or only a wildcard")
+        } else {
+            Ok(())
+        };
         for name in names {
             match self.user_names.get(&normal_name(&name)).and_then(|at| self.users.get(*at)) {
                 Some(known) if known.name == name && *known.password == password => {}
                 Some(_) => {
-                    result = Err("an earlier user has the same name, apart from case and domain")
+                    result = Err(
+                        "an earlier user has the same name, apart from case and domain; rename \
+                         one of the two",
+                    )
                 }
                 None if self.users.len() >= USERS_MAX => {
-                    return Err("there are too many users; use RADIUS");
+                    return Err(
+                        "there are more users than a configuration can have; use a RADIUS server",
+                    );
                 }
                 None => {
                     self.user_names.insert(normal_name(&name), self.users.len());
@@ -113,13 +122,17 @@ impl Estate {
         if (source.local.way, source.remote.way) == (Way::EapTls, Way::EapTls) {
             source.local.way = Way::Certificate;
             source.remark(
-                "the gateway authenticated with EAP-TLS alone; clients need auth = pubkey for the gateway \
-                 if an eap or radius connection exists",
+                "the gateway authenticated with EAP-TLS alone; clients need auth = pubkey for the \
+                 gateway if any connection has auth = \"eap\" or \"radius\"",
             );
         }
         let mut own = None;
         if source.local.way.is_eap() {
-            source.stop(Obstacle::Eap, "the gateway would log in at its peers");
+            source.stop(
+                Obstacle::Eap,
+                "the gateway authenticates to its peer as an EAP client, which Holdfast does not \
+                 support",
+            );
         } else if source.local.way == Way::Certificate || source.remote.way == Way::EapTls {
             own = self.own_certificate(source, files);
         }
@@ -133,15 +146,19 @@ impl Estate {
         if let Some(name) =
             unused.into_iter().next().filter(|_| !source.remote.way.has_certificate())
         {
-            source
-                .dropped
-                .push(format!("{name}: no certificate is checked with this authentication method"));
+            source.dropped.push(format!(
+                "{name} is ignored, because peers of this connection do not authenticate with a \
+                 certificate"
+            ));
         }
         for name in source.pools.clone().iter().flat_map(|list| items(list)) {
             if !self.pools.contains_key(name) {
                 source.stop(
                     Obstacle::VirtualAddresses,
-                    format!("pools = {name}: {name} is not in these files"),
+                    format!(
+                        "pools = {name}: the pool {name} was not found; add a [[pool]], and \
+                         uncomment the section"
+                    ),
                 );
             }
         }
@@ -169,7 +186,8 @@ impl Estate {
         if source.local.way == Way::Certificate && !is_confirmed && is_replaced {
             if let Some(id) = source.local.who.exactly().filter(|_| source.local.is_named) {
                 source.remark(format!(
-                    "the certificate does not contain {id}, so the gateway uses its subject"
+                    "the gateway's certificate does not contain the identity {id}, so the gateway \
+                     uses the certificate's subject"
                 ));
             }
             source.local.who = Who::Exactly(Identity::Distinguished(own.facts.subject.clone()));
@@ -189,13 +207,19 @@ impl Estate {
     fn log_in(&self, source: &mut Source) {
         let name = source.remote.who.exactly().and_then(user_name);
         if self.users.is_empty() {
-            source.stop(Obstacle::NoKey, "no user with a password in these files");
+            source.stop(
+                Obstacle::NoKey,
+                "no user with a password was found: add a [[user]], and uncomment the section",
+            );
         } else if let Some(name) =
             name.filter(|name| !self.user_names.contains_key(&normal_name(name)))
         {
             source.stop(
                 Obstacle::NoKey,
-                format!("the connection is for the user {name}, who is not in these files"),
+                format!(
+                    "the connection is for the user {name}, whose password was not found: add a \
+                     [[user]], and uncomment the section"
+                ),
             );
         }
     }
@@ -203,9 +227,11 @@ impl Estate {
     fn relay(&self, source: &mut Source) {
         let Daemon { servers, unusable_servers, .. } = &self.daemon;
         match (servers.is_empty(), unusable_servers.first()) {
-            (true, None) => {
-                source.stop(Obstacle::Eap, "no RADIUS server in strongswan.conf beside these files")
-            }
+            (true, None) => source.stop(
+                Obstacle::Eap,
+                "no RADIUS server was found in strongswan.conf: add a [[radius]] section, and \
+                 uncomment the connection",
+            ),
             (true, Some(why)) => source.stop(Obstacle::Eap, why),
             (false, Some(why)) => source.remark(format!("left out: {why}")),
             (false, None) => {}
@@ -215,7 +241,8 @@ impl Estate {
     /// Finds the CAs that issue the peers' certificates.
     fn trust(&mut self, source: &mut Source, own: Option<&Own>, files: &mut Files) {
         if self.certificates.authorities.is_empty() {
-            let what = "no authority for its peers in these files: add an [[authority]], and uncomment the section";
+            let what = "no CA certificate for the peers was found: add a [[ca]], and uncomment \
+                the section";
             return source.stop(Obstacle::Certificates, what);
         }
         let mut named = source.remote.authorities.clone();
@@ -230,7 +257,10 @@ impl Estate {
             && source.dialect == Some(Dialect::Libreswan)
             && self.certificates.authorities.len() > 1
         {
-            source.remark("every CA in these files is trusted; set authorities if only the gateway's own CA was");
+            source.remark(
+                "this connection trusts every imported CA; if libreswan trusted only the \
+                 gateway's own CA, name that CA in cas",
+            );
         }
         self.pin(source, files);
         self.revocation(source);
@@ -241,12 +271,14 @@ impl Estate {
         let Some(name) = source.remote.certificates.first().cloned() else { return };
         let list = source.remote.certificates.join(", ");
         source.dropped.push(format!(
-            "pinned certificate {list}: any certificate of the CAs with that identity is accepted"
+            "pinned certificate {list}: Holdfast accepts any certificate with the same identity \
+             from a trusted CA"
         ));
         let Some(facts) = self.certificates.facts(&name, files) else {
             if !source.remote.is_named || source.remote.who.exactly().is_none() {
                 let what = format!(
-                    "the peer's certificate {name} is not in these files: set remote_id to its subject"
+                    "the peer's certificate {name} was not found: set remote_id to its subject, \
+                     and uncomment the section"
                 );
                 source.stop(Obstacle::Certificates, what);
             }
@@ -254,7 +286,8 @@ impl Estate {
         };
         if !self.certificates.authorities.iter().any(|ca| ca.facts.subject == facts.issuer) {
             let what = format!(
-                "the CA of the peer's certificate {name} is not in these files: add an [[authority]]"
+                "the CA of the peer's certificate {name} was not found: add a [[ca]], and \
+                 uncomment the section"
             );
             source.stop(Obstacle::Certificates, what);
         }
@@ -265,17 +298,18 @@ impl Estate {
     }
 
     fn revocation(&self, source: &mut Source) {
-        const FIX: &str = "keep crl_file of the [[authority]] up to date";
+        const FIX: &str = "set crl_file in the [[ca]] and keep that file up to date";
         if let Some(option) = self.revocation_sources.first() {
             source
                 .wider
-                .push(format!("{option}: no CRL is downloaded and OCSP is not used; {FIX}"));
+                .push(format!("{option}: Holdfast does not download CRLs or use OCSP; {FIX}"));
         }
         if let Some(path) = self.certificates.unused_crls.first() {
             let path = path.display();
-            source
-                .wider
-                .push(format!("{path}: this CRL belongs to no imported CA, so it revokes nothing"));
+            source.wider.push(format!(
+                "{path}: this CRL cannot be read or belongs to no imported CA, so the \
+                 certificates that it revokes are accepted"
+            ));
         }
         let is_trusted = |ca: &&Authority| {
             source.authorities.is_empty() || source.authorities.contains(&ca.name)
@@ -286,9 +320,12 @@ impl Estate {
             return;
         };
         match &source.strict_revocation {
-            Some(option) => source.wider.push(format!("{option}: nothing is revoked until {name} has a crl_file")),
+            Some(option) => source.wider.push(format!(
+                "{option}: revoked certificates are accepted until the CA {name} has a crl_file"
+            )),
             None => source.remark(format!(
-                "nothing is revoked until {name} has a crl_file; CRL and OCSP addresses in certificates are not used"
+                "revoked certificates are accepted until the CA {name} has a crl_file; Holdfast \
+                 does not use the CRL and OCSP URLs in certificates"
             )),
         }
     }

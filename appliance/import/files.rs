@@ -57,7 +57,7 @@ impl Files {
                 Err("the files exceed the limit of 200000 options and sections")
             }
             () if name.len() > NAME_BYTES_MAX => {
-                Err("this name is longer than the limit of 256 bytes")
+                Err("an option or section name is longer than the limit of 256 bytes")
             }
             () => Ok(()),
         }
@@ -94,7 +94,7 @@ impl Files {
     ) -> Option<T> {
         // Opening a named pipe would wait for a writer.
         let bytes = match std::fs::metadata(path) {
-            Ok(file) if !file.is_file() => Err(io::Error::other("it is not a regular file")),
+            Ok(file) if !file.is_file() => Err(io::Error::other("this is not a regular file")),
             _ => self.bytes(path),
         };
         bytes
@@ -130,14 +130,19 @@ impl Files {
         let is_absolute = pattern.starts_with('/');
         let pattern = from.parent().unwrap_or(Path::new(".")).join(pattern);
         if depth >= DEPTH_MAX {
-            self.left_out.push(format!("{}: files include each other", pattern.display()));
+            self.left_out.push(format!(
+                "{}: the files include each other, or includes are nested more than {DEPTH_MAX} deep",
+                pattern.display()
+            ));
             return Vec::new();
         }
         let paths = self.matching(&pattern);
         // The configuration may have been copied from the gateway without these files.
         if paths.is_empty() && is_absolute {
-            self.left_out
-                .push(format!("include {}: no file on this machine matches", pattern.display()));
+            self.left_out.push(format!(
+                "include {}: no file on this machine matches this path",
+                pattern.display()
+            ));
         }
         paths.into_iter().filter_map(|path| self.optional(&path).map(|text| (path, text))).collect()
     }
@@ -201,8 +206,9 @@ impl Files {
 }
 
 fn decoded(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
-    text::decode(bytes)
-        .ok_or_else(|| io::Error::other("it is not text, or has a rare encoding: save it as UTF-8"))
+    text::decode(bytes).ok_or_else(|| {
+        io::Error::other("the file is not text, or its encoding is not supported; save it as UTF-8")
+    })
 }
 
 /// Whether a name fits a pattern of the shell's.

@@ -18,8 +18,9 @@ pub(super) enum Who {
     Unusable(&'static str),
 }
 
-const CERTIFICATE: &str = "any name of a certificate may be meant";
-const WORDLESS: &str = "this kind of identity cannot be written";
+const CERTIFICATE: &str =
+    "an identity that comes from a certificate cannot be imported here; write the identity itself";
+const WORDLESS: &str = "Holdfast does not support this type of identity";
 
 impl Who {
     /// Reads an identity.
@@ -131,7 +132,7 @@ fn untyped(text: &str) -> Who {
         return exactly(of_address(address));
     }
     let own = String::from_utf8(text::octets(text).to_vec());
-    let Ok(own) = own else { return Who::Unusable("it is not in UTF-8") };
+    let Ok(own) = own else { return Who::Unusable("the identity is not valid UTF-8") };
     if let Some(name) = own.strip_prefix('@') {
         if let Some(id) = name.strip_prefix('#') {
             let octets = super::keys::from_hex(id);

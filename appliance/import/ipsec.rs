@@ -9,8 +9,8 @@ use super::ranges::{self, Selector};
 use super::sections::{Resolved, Settings};
 use super::sides::{Dialect, Gateway, LEFT, Sides};
 use super::source::{
-    DROP_POLICY, End, IKEV1_TOO, Limits, NO_NETWORK, Obstacle, Source, Uniqueness, Way, is_name,
-    is_off, is_on, items,
+    DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Source, Uniqueness, Way,
+    is_name, is_off, is_on, items,
 };
 use holdfast_ike::Start;
 use std::net::IpAddr;
@@ -105,7 +105,9 @@ impl Reader<'_> {
             sections.iter().partition(|it| is_loaded(&it.settings));
         for Resolved { name, settings, .. } in others {
             let auto = settings.get("auto").map_or("ignore by default", String::as_str);
-            files.left_out.push(format!("{name}: its auto is {auto}, so it is not loaded"));
+            files.left_out.push(format!(
+                "conn {name}: auto is {auto}, so the original gateway did not load this connection"
+            ));
         }
         let mut gateway = Gateway::new(
             dialect,
@@ -126,7 +128,7 @@ impl Reader<'_> {
             for name in missing {
                 source.stop(
                     Obstacle::Kind,
-                    format!("also = {name}: that section is missing, or nested too deeply"),
+                    format!("also = {name}: that section is missing or nested too deeply"),
                 );
             }
             let conn = Conn { settings, dialect, sides };
@@ -196,7 +198,7 @@ impl Conn<'_> {
     fn kind(&self, source: &mut Source) {
         for (key, values) in [("keyexchange", &["ikev1"][..]), ("ikev2", &["no", "never"])] {
             if let Some(value) = self.get(key).filter(|value| values.contains(value)) {
-                source.stop(Obstacle::Ikev1, format!("{key} = {value}"));
+                source.stop(Obstacle::Ikev1, format!("{key} = {value}: {NO_IKEV1}"));
             }
         }
         let has_both = match self.dialect {
@@ -213,7 +215,10 @@ impl Conn<'_> {
         match self.get("type").unwrap_or("tunnel") {
             "tunnel" => {}
             "transport" => source.options.transport = true,
-            other => source.stop(Obstacle::Kind, format!("type = {other}")),
+            other => source.stop(
+                Obstacle::Kind,
+                format!("type = {other}: Holdfast supports only tunnel and transport mode"),
+            ),
         }
     }
 
@@ -256,7 +261,8 @@ impl Conn<'_> {
         }
         if self.is_libreswan() && is_name(id) && !id.contains(['@', '=']) {
             source.remark(format!(
-                "{side}id = {id}: imported as a name; libreswan may have used the address of that name instead"
+                "{side}id = {id}: imported as a domain name; libreswan may have used that name's \
+                 IP address as the identity"
             ));
         }
         // A `%` before an identity only keeps strongSwan from sending it as IDr.
@@ -270,9 +276,10 @@ impl Conn<'_> {
             Ok(address) if !address.is_unspecified() => Who::Exactly(identity::of_address(address)),
             // Libreswan uses the address of a name, which is not known here.
             _ if hosts.starts_with('%') || self.is_libreswan() => Who::Anybody,
-            _ if hosts.contains(',') => {
-                Who::Unusable("an end with several addresses needs leftid or rightid")
-            }
+            _ if hosts.contains(',') => Who::Unusable(
+                "left or right lists several addresses, so the identity is unknown; set leftid or \
+                 rightid",
+            ),
             _ => Who::of(hosts),
         }
     }
@@ -286,9 +293,9 @@ impl Conn<'_> {
                     format!("{side}protoport = {port}: L2TP is not supported"),
                 );
             }
-            Some(port) => {
-                source.wider.push(format!("{side}protoport = {port}: every protocol and port"))
-            }
+            Some(port) => source
+                .wider
+                .push(format!("{side}protoport = {port}: Holdfast allows every protocol and port")),
             None => {}
         }
         let mut selectors = Vec::new();
@@ -304,11 +311,14 @@ impl Conn<'_> {
                 };
                 if is_virtual {
                     source.remark(format!(
-                        "{side}{key}: add the addresses of peers behind a NAT to remote_ts"
+                        "{side}{key}: vhost and vnet ranges are not imported; add the private \
+                         addresses of peers behind a NAT to remote_ts"
                     ));
                 }
                 if selector.is_narrow {
-                    source.wider.push(format!("{side}{key} = {item}: every protocol and port"));
+                    source.wider.push(format!(
+                        "{side}{key} = {item}: Holdfast allows every protocol and port"
+                    ));
                 }
                 selectors.push(selector);
             }
@@ -324,7 +334,7 @@ impl Conn<'_> {
         if let Some(method) = self.of(side, "auth2") {
             source.stop(
                 Obstacle::Kind,
-                format!("{side}auth2 = {method}: a second authentication round"),
+                format!("{side}auth2 = {method}: a second authentication round is not supported"),
             );
         }
         if self.of(side, "autheap") == Some("tls") {
@@ -336,7 +346,8 @@ impl Conn<'_> {
         let Some(methods) = self.get("authby") else { return Way::Certificate };
         if !self.is_libreswan() && self.get("leftauth").or(self.get("rightauth")).is_some() {
             source.remark(format!(
-                "authby: strongSwan ignores it beside leftauth or rightauth, so {side} uses a certificate"
+                "authby: strongSwan ignores this option if leftauth or rightauth is set, so \
+                 {side} uses a certificate"
             ));
             return Way::Certificate;
         }
@@ -358,7 +369,13 @@ impl Conn<'_> {
                 |value: &&str| *value != "%cert" && *value != "%none" && end.way.has_certificate();
             if let Some(value) = self.of(side, key).filter(is_used) {
                 let value: String = value.chars().take(KEY_SHOWN).collect();
-                source.stop(Obstacle::Certificates, format!("{side}{key} = {value}"));
+                source.stop(
+                    Obstacle::Certificates,
+                    format!(
+                        "{side}{key} = {value}: raw public keys and keys that are selected by \
+                         CKAID are not supported; use certificate files"
+                    ),
+                );
             }
         }
         end.certificates =
@@ -386,13 +403,20 @@ impl Conn<'_> {
             if let Some(value) =
                 self.of(side, name).filter(|value| !is_off(value) && list.is_none())
             {
-                source.stop(Obstacle::VirtualAddresses, format!("{side}{name} = {value}"));
+                source.stop(
+                    Obstacle::VirtualAddresses,
+                    format!(
+                        "{side}{name} = {value}: Holdfast cannot request a virtual IP address \
+                         from its peer"
+                    ),
+                );
             }
         }
         if let Some(value) = self.of(local, "sourceip").filter(|value| !is_off(value)) {
             if self.is_libreswan() {
                 source.remark(format!(
-                    "{local}sourceip = {value}: ignored, because it only sets the source of the host's own packets"
+                    "{local}sourceip = {value}: ignored, because this option only sets the source \
+                     address of the host's own packets"
                 ));
             } else if list.is_some() {
                 source.remark(format!(
@@ -417,20 +441,28 @@ impl Conn<'_> {
         {
             match item.parse() {
                 Ok(address) => dns.push(address),
-                Err(_) => source
-                    .remark(format!("DNS server {item}: left out, because it is not an address")),
+                Err(_) => source.remark(format!(
+                    "DNS server {item}: left out, because it is not an IP address"
+                )),
             }
         }
         for item in items(list) {
             let Some(addresses) = ranges::pool(item) else {
-                source.stop(Obstacle::VirtualAddresses, format!("{remote}{pool} = {item}"));
+                source.stop(
+                    Obstacle::VirtualAddresses,
+                    format!(
+                        "{remote}{pool} = {item}: only address ranges and prefixes can be \
+                         imported; add a [[pool]], and uncomment the section"
+                    ),
+                );
                 continue;
             };
             let new =
                 || Pool { name: item.to_owned(), addresses: vec![addresses], dns: dns.clone() };
             if estate.pools.entry(item.to_owned()).or_insert_with(new).dns != dns {
                 source.remark(format!(
-                    "pool {item}: it has the DNS servers of the first connection that uses it"
+                    "the pool {item} has the DNS servers of the first connection that uses it, \
+                     which differ from this connection's"
                 ));
             }
         }
@@ -467,7 +499,8 @@ impl Conn<'_> {
             && !proposals::require_pfs(&source.options.esp)
         {
             source.wider.push(
-                "pfs = yes: rekeys without PFS are accepted; name a group in esp_proposals"
+                "pfs = yes: rekeying without PFS is accepted; to require PFS, add a \
+                 Diffie-Hellman group to each of esp_proposals"
                     .to_owned(),
             );
         }

@@ -28,10 +28,10 @@ const UNNAMED_COMPARED: usize = 8;
 
 /// What is said of a key that is none.
 pub(super) const BROKEN: &str =
-    "its secret is missing, or not the hexadecimal (0x) or base64 (0s) that it says it is";
+    "the secret is missing, or is not valid hexadecimal (after 0x) or base64 (after 0s)";
 
 /// The explanation for a secret that Holdfast has no use for.
-pub(super) const OTHER_KIND: &str = "this kind of secret is not imported";
+pub(super) const OTHER_KIND: &str = "this type of secret cannot be imported";
 /// The number of keys whose owner is a pattern, each of which is compared with every peer.
 pub(super) const PATTERNS_MAX: usize = 256;
 

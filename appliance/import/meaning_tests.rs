@@ -129,7 +129,7 @@ fn mirrored_connections_have_the_same_gateway() {
             AS_WRITTEN,
             "remote_addresses = [\"203.0.113.9\"]",
             "!remote_addresses = [\"203.0.113.1\"]",
-            "# this includes b",
+            "# this section includes the connection b",
         ],
     );
 }
@@ -334,7 +334,10 @@ fn libreswan_defaults_and_keywords_keep_their_meaning() {
     let text = conf(&format!("{SITE}; ikev2=insist; left=192.0.2.1; right=203.0.113.9"));
     let files =
         [("ipsec.conf", text.as_str()), ("ipsec.secrets", "192.0.2.1 203.0.113.77 : PSK other\n")];
-    expect(&try_import(&files, &Choices::default()).unwrap(), &["REFUSED no key for 203.0.113.9"]);
+    expect(
+        &try_import(&files, &Choices::default()).unwrap(),
+        &["REFUSED no pre-shared key for 203.0.113.9"],
+    );
 }
 
 #[test]
@@ -428,13 +431,16 @@ fn connections_are_joined_only_if_they_served_the_same_peers() {
     expect(&same_site, &["remote_ts = [\"10.2.0.0/16\", \"10.3.0.0/16\"]", "!WIDER 2 connections"]);
     expect(
         &swanctl(&(north + &site("more", "203.0.113.9", "4", "3")), ""),
-        &["WIDER 2 connections are one"],
+        &["WIDER 2 connections were merged"],
     );
 
     let groups = ipsec(&format!(
         "{PEOPLE}; rightgroups=admins; conn b; also=a; rightgroups=guests; leftsubnet=10.4.0.0/16"
     ));
-    expect(&groups, &[AS_WRITTEN, "WIDER peers of b get", "REFUSED peers that initiate get a"]);
+    expect(
+        &groups,
+        &[AS_WRITTEN, "WIDER peers of b get", "REFUSED peers that initiate get the connection a"],
+    );
 }
 
 #[test]

@@ -39,6 +39,7 @@ mod write;
 pub use sides::Dialect;
 pub use source::{Obstacle, Reason};
 
+use crate::plural::counted;
 use certificates::{Certificates, Folders};
 use daemon::Daemon;
 use estate::Estate;
@@ -143,7 +144,7 @@ pub enum ImportError {
         limit: String,
     },
     /// There is nothing in it.
-    #[error("{0}: there is no connection in it")]
+    #[error("{0}: the file contains no connections")]
     Empty(PathBuf),
 }
 
@@ -164,19 +165,18 @@ impl Import {
         Obstacle::ALL.into_iter().map(count).filter(|(_, count)| *count > 0).collect()
     }
 
-    /// "14 of 37 connections came through; not: 12 with certificates, ..."
+    /// Returns a line such as "14 of 37 connections imported; not imported: 23 using IKEv1".
     #[must_use]
     pub fn summary(&self) -> String {
         let obstacles = self.obstacles().into_iter();
         let obstacles: Vec<String> =
             obstacles.map(|(kind, count)| format!("{count} {}", kind.of_many())).collect();
         let (usable, all) = (self.usable(), self.connections.len());
-        let plural = if all == 1 { "" } else { "s" };
-        let through = format!("{usable} of {all} connection{plural} came through");
+        let through = format!("{usable} of {} imported", counted(all, "connection"));
         if obstacles.is_empty() {
             through
         } else {
-            format!("{through}; not: {}", obstacles.join(", "))
+            format!("{through}; not imported: {}", obstacles.join(", "))
         }
     }
 }
@@ -219,8 +219,9 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
     }
     files.within_limits()?;
     let keys = Keys::new(&estate.keys, all.dialect == Some(Dialect::Libreswan));
-    let keys =
-        keys.ok_or_else(|| too_large(path, keys::PATTERNS_MAX, "keys with wildcard identities"))?;
+    let keys = keys.ok_or_else(|| {
+        too_large(path, keys::PATTERNS_MAX, "pre-shared keys with wildcard identities")
+    })?;
     let sections = plan::sections(&mut sources, &keys);
     let mut sections =
         sections.map_err(|limit| ImportError::TooLarge { path: path.to_owned(), limit })?;
@@ -367,7 +368,11 @@ impl Reading<'_> {
         let resolved = |kind| {
             let resolved = sections.resolved(kind, dialect);
             resolved.ok_or_else(|| {
-                too_large(path, EXPANDED_BYTES_MAX >> 20, "MiB of options, with inherited ones")
+                too_large(
+                    path,
+                    EXPANDED_BYTES_MAX >> 20,
+                    "MiB of options, including inherited ones",
+                )
             })
         };
         let setup: sections::Settings =
@@ -398,7 +403,10 @@ impl Reading<'_> {
         let sources = reader.connections(&resolved(Kind::Conn)?);
         let needs_key = |source: &Source| [source.local.way, source.remote.way].contains(&Way::Key);
         if estate.keys.is_empty() && sources.iter().any(needs_key) {
-            files.left_out.push(format!("{}: no pre-shared key", beside.display()));
+            files.left_out.push(format!(
+                "{}: no pre-shared key was found, although a connection needs one",
+                beside.display()
+            ));
         }
         Ok(sources)
     }

@@ -65,34 +65,41 @@ enum Effect {
     /// The option selects peers, so more peers get in without it. It has no effect on the gateway's own side.
     Restriction(&'static str),
     /// The connection cannot work without the option.
-    Unsupported(When, Obstacle),
+    Unsupported(When, Obstacle, &'static str),
 }
 
 const GROUPS: Effect =
-    Restriction("groups are not checked; every peer that authenticates gets this connection");
+    Restriction("groups are not checked; every peer that authenticates can use this connection");
 const POLICY: Effect = Restriction("certificate policies are not checked");
 const ROUTED: Effect = Widening(
     On,
-    "marks, interfaces and their routes do not limit the tunnel; only its selectors do",
+    "marks, interfaces and their routes do not restrict the tunnel; only its traffic selectors do",
 );
-const NO_POLICIES: Effect = Widening(Off, "all traffic within the selectors passes");
-const SCRIPT: Effect = Noted(On, "no script is run");
-const COMPRESSION: Effect = Noted(On, "nothing is compressed");
-const INACTIVITY: Effect = Noted(On, "an idle Child SA is not closed");
-const PADDING: Effect = Noted(On, "packets are not padded");
-const IKE_DSCP: Effect = Noted(On, "IKE packets get no DSCP value");
-const TUNNEL: Effect = Noted(On, "set this in [tunnel], which applies to all connections");
+const NO_POLICIES: Effect =
+    Widening(Off, "Holdfast forwards all traffic that matches the traffic selectors");
+const SCRIPT: Effect = Noted(On, "Holdfast does not run updown scripts");
+const COMPRESSION: Effect = Noted(On, "IPComp compression is not supported");
+const INACTIVITY: Effect = Noted(On, "Holdfast does not close idle Child SAs");
+const PADDING: Effect = Noted(On, "Holdfast does not add TFC padding");
+const IKE_DSCP: Effect = Noted(On, "Holdfast does not set a DSCP value on IKE packets");
+const TUNNEL: Effect = Noted(
+    On,
+    "not imported; set the equivalent option in [tunnel], which applies to all connections",
+);
 const ENCAPSULATION: Effect =
-    Noted(Is(&["yes", "true", "1"]), "ESP is sent in UDP only if there is a NAT");
-const MOBIKE: Effect = Noted(Off, "peers may use MOBIKE to change their address");
-const PORT: Effect =
-    Noted(On, "IKE uses port 500 and nat_traversal_port of [ike]; peers may use any port");
+    Noted(Is(&["yes", "true", "1"]), "Holdfast encapsulates ESP in UDP only if it detects a NAT");
+const MOBIKE: Effect = Noted(Off, "Holdfast always lets peers change their address with MOBIKE");
+const PORT: Effect = Noted(
+    On,
+    "Holdfast listens on UDP port 500 and on ike.nat_traversal_port; peers may use any port",
+);
 const REAUTHENTICATION: Effect =
-    Widening(On, "the IKE SA is rekeyed, and the peer does not have to authenticate again");
-const NOT_SENT: Effect = Noted(On, "this is not sent to clients");
-const PPK: Effect = Noted(On, "no post-quantum pre-shared key is used");
-const IKEV1_MODE: Effect = Noted(On, "this is an IKEv1 mode, and IKEv1 peers cannot connect");
-const KIND: Effect = Unsupported(On, Obstacle::Kind);
+    Widening(On, "Holdfast rekeys the IKE SA without making the peer authenticate again");
+const NOT_SENT: Effect = Noted(On, "Holdfast does not send this attribute to clients");
+const PPK: Effect = Noted(On, "post-quantum pre-shared keys (PPKs) are not supported");
+const IKEV1_MODE: Effect =
+    Noted(On, "aggressive mode is part of IKEv1, which Holdfast does not support");
+const KIND: Effect = Unsupported(On, Obstacle::Kind, "Holdfast does not support this option");
 
 /// Each row has the names of options, separated by spaces.
 #[rustfmt::skip]
@@ -121,29 +128,29 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Conn, Both, MOBIKE, "mobike"),
     (Place::Conn, Both, IKEV1_MODE, "aggressive"),
     (Place::Conn, Libreswan, IKEV1_MODE, "aggrmode"),
-    (Place::Conn, Both, Noted(Off, "the gateway rekeys SAs before their lifetimes end"), "rekey"),
+    (Place::Conn, Both, Noted(Off, "Holdfast always rekeys SAs before their lifetimes end"), "rekey"),
     (Place::Conn, StrongSwan, INACTIVITY, "inactivity"),
     (Place::Conn, StrongSwan, IKE_DSCP, "ikedscp"),
     (Place::Conn, Libreswan, TUNNEL, "decap-dscp encap-dscp nopmtudisc"),
     (Place::Conn, Libreswan, NOT_SENT, "modecfgbanner modecfgwins1 modecfgwins2"),
-    (Place::Conn, Libreswan, Noted(On, "add these to domains of the [[pool]]"), "modecfgdomain modecfgdomains"),
-    (Place::Conn, Libreswan, Noted(On, "this is not imported; see metric and mtu in the example configuration"), "metric mtu"),
-    (Place::Conn, Libreswan, Noted(On, "see per_worker"), "clones"),
-    (Place::Conn, Libreswan, Noted(On, "peers cannot share an inner address"), "overlapip"),
+    (Place::Conn, Libreswan, Noted(On, "not imported; add these domains to the domains option of the [[pool]]"), "modecfgdomain modecfgdomains"),
+    (Place::Conn, Libreswan, Noted(On, "not imported; see the options metric and mtu in docs/options.md"), "metric mtu"),
+    (Place::Conn, Libreswan, Noted(On, "not imported; set per_worker = true to get a Child SA for each worker"), "clones"),
+    (Place::Conn, Libreswan, Noted(On, "Holdfast does not let two peers use the same inner address"), "overlapip"),
     (Place::Conn, Libreswan, Noted(On, "IKE and ESP over TCP are not supported"), "enable-tcp"),
-    (Place::Conn, Libreswan, Noted(Off, "a peer's certificate must contain its identity"), "require-id-on-certificate"),
+    (Place::Conn, Libreswan, Noted(Off, "Holdfast always requires a peer's certificate to contain the peer's identity"), "require-id-on-certificate"),
     (Place::Conn, Both, REAUTHENTICATION, "reauth"),
     (Place::Conn, Both, ROUTED, "mark mark-in mark-out"),
     (Place::Conn, Libreswan, ROUTED, "vti-interface ipsec-interface"),
     (Place::Conn, StrongSwan, NO_POLICIES, "installpolicy"),
-    (Place::Conn, Libreswan, Widening(On, "PAM is not asked whether a peer may connect"), "pam-authorize"),
-    (Place::Conn, Libreswan, Widening(On, "identities are not checked in the DNS"), "dns-match-id"),
-    (Place::Conn, Libreswan, Widening(On, "peers are served here instead of being redirected"), "send-redirect"),
+    (Place::Conn, Libreswan, Widening(On, "Holdfast does not ask PAM whether a peer may connect"), "pam-authorize"),
+    (Place::Conn, Libreswan, Widening(On, "Holdfast does not check identities against the DNS"), "dns-match-id"),
+    (Place::Conn, Libreswan, Widening(On, "Holdfast accepts peers instead of redirecting them"), "send-redirect"),
     (Place::Conn, Both, KIND, "ah"),
     (Place::Conn, StrongSwan, KIND, "sha256-96 mediation mediated-by"),
     (Place::Conn, Libreswan, KIND, "sha2-truncbug policy-label sec-label labeled-ipsec iptfs"),
-    (Place::Conn, Libreswan, Unsupported(Is(&["ah", "ah+esp"]), Obstacle::Kind), "phase2"),
-    (Place::Conn, Libreswan, Unsupported(Is(&["insist"]), Obstacle::Kind), "ppk"),
+    (Place::Conn, Libreswan, Unsupported(Is(&["ah", "ah+esp"]), Obstacle::Kind, "AH is not supported"), "phase2"),
+    (Place::Conn, Libreswan, Unsupported(Is(&["insist"]), Obstacle::Kind, "post-quantum pre-shared keys (PPKs) are not supported"), "ppk"),
 
     (Place::End, Both, Translated, "subnet protoport sourceip auth id cert ca rsasigkey"),
     (Place::End, StrongSwan, Translated, "subnetwithin allowany dns auth2 sigkey"),
@@ -158,7 +165,7 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::End, StrongSwan, GROUPS, "groups"),
     (Place::End, StrongSwan, POLICY, "certpolicy"),
     (Place::End, Libreswan, KIND, "cat"),
-    (Place::End, Libreswan, Unsupported(On, Obstacle::Eap), "xauthclient xauthserver"),
+    (Place::End, Libreswan, Unsupported(On, Obstacle::Eap, "XAuth is not supported"), "xauthclient xauthserver"),
 
     (Place::Setup, Both, Translated, "uniqueids strictcrlpolicy crlcheckinterval"),
     (Place::Setup, Libreswan, Translated, "crl-strict ocsp-enable ocsp-strict secretsfile listen"),
@@ -177,7 +184,7 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
         syslog xfrmlifetime"),
     (Place::Setup, Libreswan, PORT, "ikeport nat-ikeport"),
     (Place::Setup, Libreswan, Noted(On, "IKE and ESP over TCP are not supported"), "listen-tcp"),
-    (Place::Setup, Libreswan, Widening(On, "peers are served here instead of being redirected"), "global-redirect"),
+    (Place::Setup, Libreswan, Widening(On, "Holdfast accepts peers instead of redirecting them"), "global-redirect"),
 
     (Place::Ca, StrongSwan, Translated, "also auto cacert crluri crluri1 crluri2 ocspuri ocspuri1 ocspuri2"),
     (Place::Ca, StrongSwan, Harmless, "certuribase ldaphost ldapbase"),
@@ -195,14 +202,14 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Connection, StrongSwan, REAUTHENTICATION, "reauth_time"),
     (Place::Connection, StrongSwan, ROUTED, "if_id_in if_id_out"),
     (Place::Connection, StrongSwan, KIND, "ppk_required mediation mediated_by"),
-    (Place::Connection, StrongSwan, Unsupported(Is(&["force"]), Obstacle::Kind), "childless"),
-    (Place::Connection, StrongSwan, Unsupported(On, Obstacle::VirtualAddresses), "vips"),
+    (Place::Connection, StrongSwan, Unsupported(Is(&["force"]), Obstacle::Kind, "Holdfast cannot require childless IKE SAs"), "childless"),
+    (Place::Connection, StrongSwan, Unsupported(On, Obstacle::VirtualAddresses, "Holdfast cannot request a virtual IP address from its peer"), "vips"),
 
     (Place::Round, StrongSwan, Translated, "auth id eap_id certs cacerts ca_id revocation"),
     (Place::Round, StrongSwan, Harmless, "round aaa_id xauth_id"),
     (Place::Round, StrongSwan, GROUPS, "groups"),
     (Place::Round, StrongSwan, POLICY, "cert_policy"),
-    (Place::Round, StrongSwan, Unsupported(On, Obstacle::Certificates), "pubkeys"),
+    (Place::Round, StrongSwan, Unsupported(On, Obstacle::Certificates, "raw public keys are not supported; use certificates"), "pubkeys"),
 
     (Place::Child, StrongSwan, Translated, "local_ts remote_ts esp_proposals rekey_time life_time rekey_bytes life_bytes \
         rekey_packets life_packets mode replay_window per_cpu_sas start_action"),
@@ -212,16 +219,16 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Child, StrongSwan, COMPRESSION, "ipcomp"),
     (Place::Child, StrongSwan, INACTIVITY, "inactivity"),
     (Place::Child, StrongSwan, PADDING, "tfc_padding"),
-    (Place::Child, StrongSwan, Noted(On, "ICMP errors pass if the selectors allow them"), "icmp"),
-    (Place::Child, StrongSwan, Noted(Off, "set this in [tunnel], which applies to all connections"), "copy_df copy_ecn"),
-    (Place::Child, StrongSwan, Noted(Is(&["in", "yes", "no"]), "set this in [tunnel], which applies to all connections"), "copy_dscp"),
+    (Place::Child, StrongSwan, Noted(On, "Holdfast forwards ICMP errors if the traffic selectors allow them"), "icmp"),
+    (Place::Child, StrongSwan, Noted(Off, "not imported; set the equivalent option in [tunnel], which applies to all connections"), "copy_df copy_ecn"),
+    (Place::Child, StrongSwan, Noted(Is(&["in", "yes", "no"]), "not imported; set the equivalent option in [tunnel], which applies to all connections"), "copy_dscp"),
     (Place::Child, StrongSwan, ROUTED, "mark_in mark_out set_mark_in set_mark_out if_id_in if_id_out interface"),
     (Place::Child, StrongSwan, NO_POLICIES, "policies"),
     (Place::Child, StrongSwan, KIND, "ah_proposals label sha256_96"),
 
     (Place::Authority, StrongSwan, Translated, "cacert file crl_uris ocsp_uris"),
     (Place::Authority, StrongSwan, Harmless, "cert_uri_base slot module"),
-    (Place::Authority, StrongSwan, Noted(On, "a CA certificate on a token is not imported"), "handle"),
+    (Place::Authority, StrongSwan, Noted(On, "a CA certificate on a hardware token cannot be imported"), "handle"),
 
     (Place::Daemon, StrongSwan, Translated, "dns1 dns2 plugins.attr.dns plugins.stroke.allow_swap \
         plugins.stroke.secrets_file plugins.eap-radius.server plugins.eap-radius.port plugins.eap-radius.secret \
@@ -229,18 +236,18 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Daemon, StrongSwan, PORT, "port port_nat_t"),
     (Place::Daemon, StrongSwan, NOT_SENT, "nbns1 nbns2 plugins.attr.nbns plugins.attr.subnet plugins.attr.split-include \
         plugins.attr.split-exclude"),
-    (Place::Daemon, StrongSwan, Noted(Is(&["reordered", "relaxed"]), "subjects must match in full and in order"), "rdn_matching"),
-    (Place::Daemon, StrongSwan, Noted(On, "user names are sent to the server without a prefix"), "plugins.eap-radius.id_prefix"),
-    (Place::Daemon, StrongSwan, Noted(On, "the server sees another NAS-Identifier"), "plugins.eap-radius.nas_identifier"),
-    (Place::Daemon, StrongSwan, Widening(On, "peers are accepted at every common address"), "interfaces_use interfaces_ignore"),
-    (Place::Daemon, StrongSwan, Widening(On, "peers may initiate"), "initiator_only"),
-    (Place::Daemon, StrongSwan, Widening(On, "this check of peers is not made"), "plugins.whitelist.enable \
+    (Place::Daemon, StrongSwan, Noted(Is(&["reordered", "relaxed"]), "Holdfast requires certificate subjects to match in full and in order"), "rdn_matching"),
+    (Place::Daemon, StrongSwan, Noted(On, "Holdfast sends user names to the RADIUS server without a prefix"), "plugins.eap-radius.id_prefix"),
+    (Place::Daemon, StrongSwan, Noted(On, "not imported, so the RADIUS server sees a different NAS-Identifier"), "plugins.eap-radius.nas_identifier"),
+    (Place::Daemon, StrongSwan, Widening(On, "Holdfast accepts peers at every common address"), "interfaces_use interfaces_ignore"),
+    (Place::Daemon, StrongSwan, Widening(On, "Holdfast also accepts peers that initiate"), "initiator_only"),
+    (Place::Daemon, StrongSwan, Widening(On, "Holdfast does not perform this plugin's check of peers"), "plugins.whitelist.enable \
         plugins.ext-auth.script plugins.coupling.file plugins.addrblock.strict"),
-    (Place::Daemon, StrongSwan, Widening(On, "the RADIUS server cannot end sessions this way"), "plugins.eap-radius.dae.enable \
+    (Place::Daemon, StrongSwan, Widening(On, "Holdfast does not end sessions on a Disconnect-Request, or when the RADIUS server stops answering"), "plugins.eap-radius.dae.enable \
         plugins.eap-radius.close_all_on_timeout"),
-    (Place::Daemon, StrongSwan, Widening(On, "EAP-TLS accepts TLS 1.2 and 1.3 with all its cipher suites"), "tls.cipher \
+    (Place::Daemon, StrongSwan, Widening(On, "Holdfast accepts all of its TLS 1.2 and 1.3 cipher suites for EAP-TLS"), "tls.cipher \
         tls.key_exchange tls.mac tls.suites tls.ke_group tls.signature"),
-    (Place::Daemon, StrongSwan, Widening(Is(&["1.3"]), "EAP-TLS accepts TLS 1.2 too"), "tls.version_min"),
+    (Place::Daemon, StrongSwan, Widening(Is(&["1.3"]), "Holdfast also accepts TLS 1.2 for EAP-TLS"), "tls.version_min"),
 ];
 
 type Index<'a> = HashMap<(Place, &'a str), (Program, Effect)>;
@@ -301,7 +308,7 @@ impl<'a> Setting<'a> {
         let line = || format!("{label} = {}", value.chars().take(VALUE_SHOWN).collect::<String>());
         match find(self.place, self.name).map(|(_, effect)| effect) {
             // The value is not repeated, because it may be a misplaced secret.
-            None => source.remark(format!("{label}: unknown option, which is not imported")),
+            None => source.remark(format!("{label}: unknown option, which was not imported")),
             Some(Noted(when, text)) if applies(when) => source.remark(format!("{label}: {text}")),
             Some(Widening(when, text)) if applies(when) => {
                 source.wider.push(format!("{}: {text}", line()));
@@ -309,7 +316,9 @@ impl<'a> Setting<'a> {
             Some(Restriction(text)) if !self.is_local => {
                 source.dropped.push(format!("{}: {text}", line()));
             }
-            Some(Unsupported(when, kind)) if applies(when) => source.stop(kind, line()),
+            Some(Unsupported(when, kind, text)) if applies(when) => {
+                source.stop(kind, format!("{}: {text}", line()));
+            }
             Some(_) => {}
         }
     }

@@ -22,8 +22,9 @@ const TEXT_BYTES_MAX: usize = 16 << 20;
 /// The number of subnet pairs that are compared. With more, a join is assumed to add some.
 const PAIRS_COMPARED: usize = 4_096;
 
-pub(super) const PAIRS: &str = "the peer may use every pair of their local and remote subnets";
-pub(super) const ALGORITHMS: &str = "the algorithms of each are accepted for the subnets of all";
+pub(super) const PAIRS: &str =
+    "the peer may combine any of their local subnets with any of their remote subnets";
+pub(super) const ALGORITHMS: &str = "the algorithms of each are accepted for all of their subnets";
 
 /// The local and the remote subnets of one child or connection.
 pub(super) type Tunnel = (BTreeSet<String>, BTreeSet<String>);
@@ -120,10 +121,12 @@ impl Section {
 
     fn join(&mut self, other: Self) {
         let name = &other.name;
-        self.remarks.push(format!("this includes {name}, which served the same peers"));
+        self.remarks.push(format!(
+            "this section includes the connection {name}, which served the same peers"
+        ));
         if self.tunnels.first() != other.tunnels.first() {
             if (&self.options.ike, &self.options.esp) != (&other.options.ike, &other.options.esp) {
-                self.wider.push(format!("joined with {name}: {ALGORITHMS}"));
+                self.wider.push(format!("this connection and {name} were merged: {ALGORITHMS}"));
             }
             self.options.per_subnet_pair |= !self.options.remote_addresses.is_empty();
         }
@@ -151,11 +154,13 @@ impl Section {
     fn hide(&mut self, later: &mut Self) {
         let first = &self.name;
         self.wider.push(format!(
-            "peers of {} get this connection when they initiate; set remote_id in both",
+            "peers of {} get this connection when they initiate, because both have the same \
+             credentials; set a different remote_id in each",
             later.name
         ));
         let what = format!(
-            "peers that initiate get {first}, which has the same credentials; set remote_id in both"
+            "peers that initiate get the connection {first}, which has the same credentials; set \
+             a different remote_id in each"
         );
         if later.options.remote_addresses.is_empty() {
             later.stop(Obstacle::Identity, what);
@@ -165,8 +170,8 @@ impl Section {
     }
 }
 
-const RIVAL_KEY: &str = "psk: several keys fit this peer equally well, and only the preferred one is imported; \
-                         if the peer uses another, add it as former_psk";
+const RIVAL_KEY: &str = "psk: several keys match this peer equally well, and only the one that \
+    the original gateway prefers was imported; if the peer uses another key, add it as previous_psk";
 const OWN_ADDRESS: &str = "local_ts: add the gateway's own address if peers still need to reach it";
 
 /// Returns whether the union of all local subnets and the union of all remote subnets form a pair that no tunnel had.
@@ -205,10 +210,12 @@ pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Se
         let peers = peers(source, keys, &known);
         peers_left = peers_left
             .checked_sub(peers.len())
-            .ok_or_else(|| format!("{PEERS_MAX} pairs of a connection and a key"))?;
+            .ok_or_else(|| format!("{PEERS_MAX} pairs of a connection and a pre-shared key"))?;
         if peers.len() > 1 {
             if source.options.start != Start::Never {
-                source.remark("the peer has to initiate, because several keys fit this connection");
+                source.remark(
+                    "the peer has to initiate, because several pre-shared keys match this connection",
+                );
             }
             source.wait_for_peer();
         }
@@ -261,11 +268,13 @@ fn finish(sections: &mut [Section]) {
         if place >= CONNECTIONS_MAX {
             section.stop(
                 Obstacle::Check,
-                format!("a configuration has at most {CONNECTIONS_MAX} connections"),
+                format!("a configuration can have at most {CONNECTIONS_MAX} connections"),
             );
         }
         if adds_pairs(&section.tunnels) {
-            section.wider.push(format!("{} connections are one: {PAIRS}", section.tunnels.len()));
+            section
+                .wider
+                .push(format!("{} connections were merged: {PAIRS}", section.tunnels.len()));
         }
         if let Some(own) = section
             .local_addresses
@@ -273,18 +282,21 @@ fn finish(sections: &mut [Section]) {
             .filter(|_| section.local_addresses.len() < addresses.len())
         {
             section.wider.push(format!(
-                "peers are accepted at every common address, not only at {own}; see common"
+                "peers are accepted at every common address, not only at {own}; set the \
+                 connection's option common to restrict them"
             ));
         }
         if section.local_ids.is_empty() && !first_id.is_empty() {
             section.remarks.push(
-                "the gateway's identity was its address; add the common address to local_id"
+                "the gateway's identity was its IP address; add the common address to local_id in \
+                 [ike]"
                     .to_owned(),
             );
         }
         if let Some(own) = section.local_ids.first().filter(|own| **own != first_id) {
             section.remarks.push(format!(
-                "the gateway sends the identity {own} only to a peer that asks for it"
+                "the gateway uses the identity {own} only if the peer asks for it (IDr); other \
+                 peers get the first local_id"
             ));
         }
     }
@@ -309,7 +321,7 @@ fn peers<'a>(source: &mut Source, keys: &Keys<'a>, known: &HashSet<Identity>) ->
     for (side, who) in [("local", source.local.who.clone()), ("remote", source.remote.who.clone())]
     {
         if let Who::Unusable(why) = who {
-            source.stop(Obstacle::Identity, format!("{side} id: {why}"));
+            source.stop(Obstacle::Identity, format!("{side} identity: {why}"));
         }
     }
     let named = source.remote.who.exactly().cloned();
@@ -322,10 +334,10 @@ fn peers<'a>(source: &mut Source, keys: &Keys<'a>, known: &HashSet<Identity>) ->
         peers.retain(|(peer, _)| !is_known(peer));
     }
     if source.reasons.is_empty() && peers.is_empty() {
-        let whom = named.as_ref().map_or("its peers".to_owned(), ToString::to_string);
+        let whom = named.as_ref().map_or("the peers".to_owned(), ToString::to_string);
         source.stop(
             Obstacle::NoKey,
-            format!("no key for {whom} in these files: add psk, and uncomment the section"),
+            format!("no pre-shared key for {whom} was found: add psk, and uncomment the section"),
         );
     }
     let mut peers = peers.into_iter().map(|(remote, key)| (remote, Some(key)));
@@ -368,13 +380,14 @@ fn section(
             section.remote = Some(pattern.clone())
         }
         (Who::Like(pattern), None) => {
-            section
-                .dropped
-                .push(format!("every peer that authenticates gets in, not only {pattern}"));
+            section.dropped.push(format!(
+                "every peer that authenticates is accepted, because remote_id cannot express the \
+                 pattern {pattern}"
+            ));
         }
-        (Who::Anybody, Some(peer)) => {
-            section.remarks.push(format!("remote_id: the key is stored for {peer}"))
-        }
+        (Who::Anybody, Some(peer)) => section.remarks.push(format!(
+            "remote_id is set to {peer}, because the pre-shared key is stored for that identity"
+        )),
         _ => {}
     }
     select(source, peer, &mut section);
@@ -394,14 +407,16 @@ fn select(source: &Source, peer: Option<&Identity>, section: &mut Section) {
             section.remarks.push(OWN_ADDRESS.to_owned());
         }
     } else if !source.options.transport {
-        let what = "local_ts: peers reached only the gateway's own address, and now reach every service address";
+        let what = "local_ts: peers could reach only the gateway's own address, and can now reach \
+            every service address";
         section.wider.push(what.to_owned());
     }
     if section.pool.is_some() {
         if has(&source.remote, false) {
-            section
-                .remarks
-                .push("remote_ts: a peer may use only its address from the pool".to_owned());
+            section.remarks.push(
+                "remote_ts is left out, because a peer may use only its address from the pool"
+                    .to_owned(),
+            );
         }
         return;
     }
@@ -413,7 +428,8 @@ fn select(source: &Source, peer: Option<&Identity>, section: &mut Section) {
         let is_v6 = !source.local.addresses.is_empty()
             && source.local.addresses.iter().all(IpAddr::is_ipv6);
         section.remote_ts.push(if is_v6 { "::/0" } else { "0.0.0.0/0" }.to_owned());
-        let what = "remote_ts: a peer could use only its own outer address; list the peers' addresses if you know them";
+        let what = "remote_ts: a peer could use only its own outer address, and can now use any \
+            address; list the peers' addresses if you know them";
         section.wider.push(what.to_owned());
     }
 }

@@ -58,7 +58,7 @@ impl<'a> Scanner<'a> {
         let before = self.rest.len();
         loop {
             if before.saturating_sub(self.rest.len()) > VALUE_BYTES_MAX {
-                return Err(self.broken("this value is longer than the limit of 64 KiB"));
+                return Err(self.broken("a value is longer than the limit of 64 KiB"));
             }
             self.skip_blanks();
             let sign = self.take_prefix(sign);
@@ -122,7 +122,7 @@ impl<'a> Scanner<'a> {
 
     /// A text in double quotes, which may go over several lines; the first quote was taken already.
     pub(super) fn quoted(&mut self) -> Result<String, Broken> {
-        let begun = self.broken("a text in quotes begins here and does not end");
+        let begun = self.broken("the quoted string that starts on this line has no closing quote");
         let mut text = String::new();
         loop {
             let escaped = match self.advance() {

@@ -144,7 +144,7 @@ fn entry(mut words: impl Iterator<Item = Word>) -> Result<Secret, &'static str> 
     let mut owners = Vec::new();
     loop {
         let Some(Word { text, is_quoted }) = words.next() else {
-            return Err("an entry without a colon before its secret");
+            return Err("the entry has no colon before its secret");
         };
         // The colon may hang on the last identity, or on the kind behind it.
         match text.strip_suffix(':').filter(|_| !is_quoted) {

@@ -89,14 +89,17 @@ impl Sections {
             files.count_statement(word).map_err(|what| fault(text.broken(what)))?;
             match (word, text.peek()) {
                 ("", None) => return Ok(()),
-                ("", _) => return Err(fault(text.broken("here a section or a key is expected"))),
+                ("", _) => {
+                    return Err(fault(text.broken("expected a section header or an option name")));
+                }
                 (key, Some('=')) => {
                     text.advance();
                     let value = value(&mut text).map_err(fault)?;
                     if self.set(key, &value).is_none() {
-                        files
-                            .left_out
-                            .push(format!("{}: {key} is outside of any section", path.display()));
+                        files.left_out.push(format!(
+                            "{}: the option {key} is outside any section",
+                            path.display()
+                        ));
                     }
                 }
                 ("include", _) => {
@@ -109,7 +112,7 @@ impl Sections {
                 ("ca", _) => self.begin(Kind::Ca, value(&mut text).map_err(fault)?),
                 ("config", _) => self.begin(Kind::Setup, value(&mut text).map_err(fault)?),
                 ("version", _) => drop(value(&mut text).map_err(fault)?),
-                _ => return Err(fault(text.broken("behind a key, = is expected"))),
+                _ => return Err(fault(text.broken("expected = after the option name"))),
             }
         }
     }

@@ -98,7 +98,8 @@ pub(super) fn parse(text: &str, path: &Path, files: &mut Files) -> Result<Sectio
     resolved(&root, &root, NESTED_MAX, (&mut left, &mut files.left_out)).ok_or_else(|| ImportError::Syntax {
         path: path.to_owned(),
         line: 1,
-        what: "its sections refer to each other in a loop, or expand to more than the limit of 32 MiB",
+        what: "the sections refer to each other in a loop, or expand to more than the limit of 32 \
+            MiB",
     })
 }
 
@@ -133,10 +134,11 @@ fn statements(
         if name.is_empty() {
             return match text.peek() {
                 None if place.open == 0 => Ok(()),
-                None => Err(place.fault(text.broken("the file ends within a section"))),
+                None => Err(place
+                    .fault(text.broken("the file ends inside a section; a closing } is missing"))),
                 Some('}') if place.open > 0 => Ok(()),
                 Some(_) => {
-                    Err(place.fault(text.broken("here the name of a key or a section is expected")))
+                    Err(place.fault(text.broken("expected an option name or a section name")))
                 }
             };
         }
@@ -158,7 +160,7 @@ fn statements(
                 into.set(name, text.value("#}", "").map_err(|broken| place.fault(broken))?)
             }
             Some(c @ ('{' | ':')) => section(text, (name, c == ':'), into, place, files)?,
-            _ => return Err(place.fault(text.broken("behind a name, = or { is expected"))),
+            _ => return Err(place.fault(text.broken("expected = or { after the name"))),
         }
     }
 }
@@ -172,7 +174,7 @@ fn section(
     files: &mut Files,
 ) -> Result<(), ImportError> {
     if place.nested >= NESTED_MAX {
-        return Err(place.fault(text.broken("too many sections are within each other")));
+        return Err(place.fault(text.broken("the sections are nested too deeply")));
     }
     // A section that was there is extended.
     let mut section = into.sections.get_mut(name).map(std::mem::take).unwrap_or_default();
@@ -182,13 +184,15 @@ fn section(
         let names = lines.flat_map(|line| line.split(',')).map(str::trim);
         section.references.extend(names.filter(|name| !name.is_empty()).map(str::to_owned));
         if text.advance().is_none() {
-            return Err(place.fault(text.broken("behind a name, = or { is expected")));
+            return Err(place.fault(text.broken("expected = or { after the name")));
         }
     }
     let (nested, open) = (place.nested.saturating_add(1), place.open.saturating_add(1));
     statements(text, &mut section, Place { nested, open, ..place }, files)?;
     if text.advance() != Some('}') {
-        return Err(place.fault(text.broken("the file ends within a section")));
+        return Err(
+            place.fault(text.broken("the file ends inside a section; a closing } is missing"))
+        );
     }
     into.sections.put(name, section);
     Ok(())
@@ -221,9 +225,8 @@ fn resolved(
     for reference in &section.references {
         match reference.split('.').try_fold(root, |at, name| at.section(name)) {
             Some(target) => whole.inherit(resolved(root, target, deeper, (left, left_out))?),
-            None => {
-                left_out.push(format!("the reference to {reference}: there is no such section"))
-            }
+            None => left_out
+                .push(format!("the reference to the section {reference}, which does not exist")),
         }
     }
     Some(whole)

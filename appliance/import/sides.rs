@@ -15,9 +15,9 @@ use std::net::IpAddr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "lower")]
 pub enum Dialect {
-    /// strongSwan with `starter`.
+    /// Read the file as strongSwan (starter) does.
     StrongSwan,
-    /// Libreswan.
+    /// Read the file as libreswan does.
     Libreswan,
 }
 
@@ -196,7 +196,8 @@ impl<'a> Gateway<'a> {
         self.guessed.extend(host(settings, local).map(str::to_owned));
         let end = settings.get(local).map_or("%any", String::as_str);
         let note = format!(
-            "{local} = {end} is taken as this gateway, because {why}; if {remote} is, import with --local {remote}"
+            "{local} = {end} is assumed to be this gateway, because {why}; if {remote} is the \
+             gateway, import with --local {remote}"
         );
         (sides, Some(note))
     }
@@ -221,27 +222,30 @@ impl<'a> Gateway<'a> {
         let of_two_hosts =
             |sides: Option<Sides>| sides.filter(|_| host(settings, "left").is_some());
         let clues = [
-            (only(|side| is_in(&self.certain, side)), "it is the gateway elsewhere in the file"),
+            (
+                only(|side| is_in(&self.certain, side)),
+                "that host is the gateway elsewhere in the file",
+            ),
             (
                 only(has_pool).map(|sides| Sides { local: sides.remote, remote: sides.local }),
                 "the other end gets an address from a pool",
             ),
             (
                 only(|side| get(side, "cert").is_some_and(|list| items(list).any(&mut *has_key))),
-                "the private key of its certificate is here",
+                "the private key of its certificate was found",
             ),
             (
                 only(|side| host(settings, side).is_some_and(|it| self.guessed.contains(it))),
-                "it was taken as the gateway in an earlier connection",
+                "that host was assumed to be the gateway in an earlier connection",
             ),
             (
                 of_two_hosts(only(|side| is_in(&self.everywhere, side))),
-                "it is an end of every connection",
+                "that host is an end of every connection",
             ),
             (of_two_hosts(only(is_private)), "only this end has a private address"),
         ];
         let found = clues.into_iter().find_map(|(sides, why)| Some((sides?, why)));
-        found.unwrap_or((LEFT, "that is the convention"))
+        found.unwrap_or((LEFT, "left is the local end by convention"))
     }
 }
 

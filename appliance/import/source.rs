@@ -62,15 +62,15 @@ impl Obstacle {
     #[must_use]
     pub const fn of_many(self) -> &'static str {
         match self {
-            Self::Ikev1 => "for IKEv1",
-            Self::Kind => "of a kind that is not built",
-            Self::Eap => "with XAuth or another method of EAP",
-            Self::Certificates => "without a certificate that can be used",
-            Self::VirtualAddresses => "with addresses from elsewhere",
-            Self::Algorithms => "without an algorithm that is here",
-            Self::Identity => "with an identity that cannot be written",
-            Self::NoKey => "without a key in these files",
-            Self::Check => "refused by config check",
+            Self::Ikev1 => "using IKEv1",
+            Self::Kind => "using an unsupported feature",
+            Self::Eap => "with an unsupported XAuth, EAP or RADIUS setup",
+            Self::Certificates => "without a usable certificate",
+            Self::VirtualAddresses => "without a usable address pool",
+            Self::Algorithms => "without a supported proposal",
+            Self::Identity => "with an unsupported or ambiguous identity",
+            Self::NoKey => "without a pre-shared key or password",
+            Self::Check => "rejected by config check",
         }
     }
 }
@@ -158,16 +158,19 @@ fn join_proposals(own: &mut Vec<String>, other: &[String], protocol: Protocol) {
 }
 
 /// What is said where the other program began by itself, and it does not say where to.
-const BEGINS: &str = "the peer has to begin, unless remote_addresses say where it is";
+const BEGINS: &str = "the peer has to initiate, because its IP address is unknown; set \
+    remote_addresses and start to let Holdfast initiate";
 
 /// The explanation for a selector that cannot be read.
-pub(super) const NO_NETWORK: &str = "that is not an address or a network";
+pub(super) const NO_NETWORK: &str = "the value is not an IP address, prefix or range";
+/// The explanation for a connection that uses IKEv1.
+pub(super) const NO_IKEV1: &str = "Holdfast does not support IKEv1";
 /// The remark on a connection that does not select an IKE version.
-pub(super) const IKEV1_TOO: &str =
-    "the file does not rule out IKEv1, and only IKEv2 peers can connect";
+pub(super) const IKEV1_TOO: &str = "the original connection may also have accepted IKEv1; only \
+    IKEv2 peers can connect to Holdfast";
 /// The explanation for a policy that discards traffic.
 pub(super) const DROP_POLICY: &str =
-    "this policy is not imported, so the traffic that it dropped may pass";
+    "drop policies are not imported, so the traffic that this one dropped may pass";
 
 /// The method by which an end authenticates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -333,8 +336,8 @@ impl Source {
 
     /// Reports that a pool serves several devices of one identity. `global` is the policy of all connections.
     pub(super) fn report_devices(&mut self, global: Option<&Uniqueness>) {
-        const CHANGE: &str = "an identity could connect one device, and now any number stay connected; \
-                              set devices_per_user in the [[pool]] to limit them";
+        const CHANGE: &str = "an identity could have only one device connected, and can now have \
+            any number; set devices_per_user in the [[pool]] to limit them";
         match self.uniqueness.as_ref().or(global).filter(|_| self.pools.is_some()) {
             Some(Uniqueness::Written(option)) => self.wider.push(format!("{option}: {CHANGE}")),
             Some(Uniqueness::Implied) => {
@@ -364,7 +367,7 @@ impl Source {
             ));
         }
         for name in items(list).filter(|item| !is_any(item) && ranges::range(item).is_none()) {
-            self.remark(format!("{key} = {name}: names are not looked up"));
+            self.remark(format!("{key} = {name}: host names are not resolved; use the IP address"));
         }
         items(list).filter(|item| !is_any(item)).filter_map(|item| item.parse().ok()).collect()
     }
@@ -382,7 +385,8 @@ impl Source {
         let text = text.unwrap_or_default();
         let Some(eap) = eap else {
             self.remark(format!(
-                "{key} = {text}: this is compared with the user's name, not with the IKE identity"
+                "{key} = {text}: Holdfast compares this value with the EAP user name, not with \
+                 the IKE identity"
             ));
             return ike;
         };
@@ -401,9 +405,13 @@ impl Source {
     /// Takes what is left of a list of proposals, and tells what is not.
     pub(super) fn propose(&mut self, key: &str, list: &str, proposals: &Proposals) {
         if proposals.is_hopeless {
-            self.stop(Obstacle::Algorithms, format!("{key} = {list}"));
+            let what = format!("{key} = {list}: Holdfast supports none of these proposals");
+            self.stop(Obstacle::Algorithms, what);
         } else if !proposals.missing.is_empty() {
-            self.remark(format!("{key}: without {}", proposals.missing.join(", ")));
+            self.remark(format!(
+                "{key}: unsupported algorithms were left out: {}",
+                proposals.missing.join(", ")
+            ));
         }
     }
 
@@ -424,7 +432,7 @@ impl Source {
                 return Way::Passwords;
             }
             "any" => {
-                self.remark(format!("{line}: only certificates are imported"));
+                self.remark(format!("{line}: only certificate authentication is imported"));
                 return Way::Certificate;
             }
             method if method.starts_with("eap-tls:") => Way::EapTls,
@@ -435,7 +443,7 @@ impl Source {
                     _ if method.starts_with("eap") || method.starts_with("xauth") => Obstacle::Eap,
                     _ => Obstacle::Certificates,
                 };
-                self.stop(kind, line);
+                self.stop(kind, format!("{line}: this authentication method is not supported"));
                 return if method.starts_with("eap") { Way::Passwords } else { Way::Key };
             }
         };
@@ -458,7 +466,7 @@ impl Source {
             let value = read(text);
             if value.is_none() {
                 self.remark(format!(
-                    "{key} = {text}: this value cannot be read, so the default applies"
+                    "{key} = {text}: this value cannot be read, so Holdfast's default applies"
                 ));
             }
             Some((*key, value?))
@@ -475,7 +483,9 @@ impl Source {
         let meant = if value == 0 { most } else { value };
         let taken = meant.clamp(least, most);
         if taken != value {
-            self.remark(format!("{key} = {value}: {taken} is as near as can be"));
+            self.remark(format!(
+                "{key} = {value}: changed to {taken}, the nearest value that Holdfast supports"
+            ));
         }
         taken
     }

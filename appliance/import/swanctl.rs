@@ -9,8 +9,8 @@ use super::proposals::{self, Protocol};
 use super::ranges::{self, Selector};
 use super::settings::Section;
 use super::source::{
-    DROP_POLICY, End, IKEV1_TOO, Limits, NO_NETWORK, Obstacle, Options, Source, Uniqueness, Way,
-    is_on, items,
+    DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Options, Source,
+    Uniqueness, Way, is_on, items,
 };
 use holdfast_ike::Start;
 
@@ -85,14 +85,16 @@ fn pool(name: &str, section: &Section, left_out: &mut Vec<String>) -> Option<Poo
     let mut pool = Pool { name: name.to_owned(), addresses: Vec::new(), dns: Vec::new() };
     for (key, list) in section.values() {
         if !matches!(key, "addrs" | "dns") {
-            left_out.push(format!("pools.{name}.{key}: this is not sent to clients"));
+            left_out.push(format!(
+                "pools.{name}.{key}: this attribute is not imported, so clients do not receive it"
+            ));
             continue;
         }
         for item in items(list) {
             match (key, ranges::pool(item), item.parse()) {
                 ("addrs", Some(addresses), _) => pool.addresses.push(addresses),
                 ("dns", _, Ok(address)) => pool.dns.push(address),
-                _ => left_out.push(format!("pools.{name}.{key}: {item} is not an address")),
+                _ => left_out.push(format!("pools.{name}.{key}: {item} is not a valid address")),
             }
         }
     }
@@ -104,11 +106,11 @@ fn connection(name: &str, section: &Section, all: &mut Source) -> Source {
     report(&mut source, section, Place::Connection, "");
     for (name, _) in section.sections() {
         if name != "children" && !name.starts_with("local") && !name.starts_with("remote") {
-            source.remark(format!("{name}: unknown section, which is not imported"));
+            source.remark(format!("{name}: unknown section, which was not imported"));
         }
     }
     match section.get("version") {
-        Some("1") => source.stop(Obstacle::Ikev1, "version = 1"),
+        Some("1") => source.stop(Obstacle::Ikev1, format!("version = 1: {NO_IKEV1}")),
         Some("2") => {}
         _ => source.remark(IKEV1_TOO),
     }
@@ -140,13 +142,20 @@ fn end(source: &mut Source, section: &Section, side: &str) -> End {
         report(source, round, Place::Round, side);
     }
     if rounds.len() > 1 {
-        source.stop(Obstacle::Kind, format!("{side}: {} authentication rounds", rounds.len()));
+        source.stop(
+            Obstacle::Kind,
+            format!(
+                "{side}: {} authentication rounds are configured, but Holdfast supports only one",
+                rounds.len()
+            ),
+        );
     }
     let key = format!("{side}_addrs");
     end.addresses = source.addresses(&key, section.get(&key).unwrap_or("%any"), is_peer);
     if is_peer && rounds.first().is_none_or(|round| round.get("auth").is_none()) {
         source.remark(
-            "remote: without auth, strongSwan accepted any method; only certificates are imported",
+            "remote: without auth, strongSwan accepted any method; only certificate \
+             authentication is imported",
         );
     }
     let Some(round) = rounds.first() else { return end };
@@ -176,7 +185,9 @@ fn certificates(source: &mut Source, side: &str, round: &Section, end: &mut End)
             Some(file) if name.starts_with("cacert") => end.authorities.push(file),
             _ => source.stop(
                 Obstacle::Certificates,
-                format!("{side}: {name}: only certificates in files are imported"),
+                format!(
+                    "{side}: {name}: only certificates that are stored in files can be imported"
+                ),
             ),
         }
     }
@@ -185,9 +196,9 @@ fn certificates(source: &mut Source, side: &str, round: &Section, end: &mut End)
     }
     match round.get("ca_id") {
         Some(subject) if end.authorities.is_empty() => end.authorities.push(subject.to_owned()),
-        Some(subject) => {
-            source.dropped.push(format!("remote: ca_id = {subject}: only cacerts is checked"))
-        }
+        Some(subject) => source
+            .dropped
+            .push(format!("remote: ca_id = {subject}: ignored, so every CA in cacerts is trusted")),
         None => {}
     }
     let policy = round.get("revocation").filter(|policy| !policy.eq_ignore_ascii_case("relaxed"));
@@ -230,7 +241,10 @@ fn children(source: &mut Source, section: &Section, all: &mut Source) {
                 all.wider.push(format!("{}.{name}: mode = drop: {DROP_POLICY}", source.name));
                 continue;
             }
-            _ => source.stop(Obstacle::Kind, format!("{name}: mode = {mode}")),
+            _ => source.stop(
+                Obstacle::Kind,
+                format!("{name}: mode = {mode}: Holdfast supports only tunnel and transport mode"),
+            ),
         }
         report(source, child, Place::Child, "");
         let [local, remote] =
@@ -249,18 +263,24 @@ fn children(source: &mut Source, section: &Section, all: &mut Source) {
         }
     }
     let Some(joined) = joined else {
-        return source.stop(Obstacle::Kind, "it has no children for tunnels: nothing could pass");
+        return source.stop(
+            Obstacle::Kind,
+            "the connection has no child in tunnel or transport mode, so it carries no traffic",
+        );
     };
     let count = tunnels.len();
     if adds_pairs(&tunnels) {
-        source.wider.push(format!("{count} children are one connection: {PAIRS}"));
+        source.wider.push(format!("{count} children were merged into one connection: {PAIRS}"));
     }
     if has_other_algorithms {
-        source.wider.push(format!("{count} children are one connection: {ALGORITHMS}"));
+        source
+            .wider
+            .push(format!("{count} children were merged into one connection: {ALGORITHMS}"));
     }
     if count > 1 {
         source.remark(format!(
-            "{count} children share the shortest lifetime and the earliest start_action"
+            "{count} children were merged into one connection, which has their shortest lifetime \
+             and their earliest start_action"
         ));
     }
     source.options.add_child(joined);
@@ -275,7 +295,9 @@ fn selectors(source: &mut Source, name: &str, child: &Section, key: &str) -> Vec
             continue;
         };
         if selector.is_narrow {
-            source.wider.push(format!("{name}: {key} = {item}: every protocol and port"));
+            source
+                .wider
+                .push(format!("{name}: {key} = {item}: Holdfast allows every protocol and port"));
         }
         selectors.push(selector);
     }

@@ -35,7 +35,7 @@ pub(super) fn configured(import: &Import) -> Traffic {
         before = before.replace("# inside_ipv6", "inside_ipv6");
         services.push("fd00::1");
     }
-    if import.text.contains("beside the common one") {
+    if import.text.contains("other than the common address") {
         services.push("198.51.100.101");
     }
     before = before.replace("service = [\"198.51.100.100\"]", &format!("service = {services:?}"));
@@ -122,23 +122,27 @@ fn what_has_no_counterpart_stands_above_its_section() {
     let import = import_of(&[("swanctl.conf", SITES), ("conf.d/secrets.conf", SECRETS)], false);
     let text = &import.text;
     for line in [
-        "# [ike] needs local_id = [\"gate.example.org\"]: peers ask for it.",
-        "# [addresses]: peers look for the gateway at 192.0.2.1.",
-        "# proposals: without modp6144",
-        "# allows more than before: web: local_ts = 10.1.0.80/32[tcp/443]: every protocol and port",
-        "# updown: no script is run",
+        "# [ike] needs local_id = [\"gate.example.org\"], because peers expect the gateway to \
+         identify itself that way.",
+        "# [addresses]: peers look for the gateway at 192.0.2.1, so that should be a common address.",
+        "# proposals: unsupported algorithms were left out: modp6144",
+        "# allows more than before: web: local_ts = 10.1.0.80/32[tcp/443]: Holdfast allows every \
+         protocol and port",
+        "# updown: Holdfast does not run updown scripts",
         "remote_addresses = [\"203.0.113.5\"]",
         "start = \"now\"",
         "per_subnet_pair = true",
         "child_lifetime_s = 1800",
-        "# cannot be used yet: pools = inside: inside is not in these files",
-        "# cannot be used yet: no certificate gate.pem: add a [[credential]], and uncomment the section",
+        "# cannot be used yet: pools = inside: the pool inside was not found; add a [[pool]], and \
+         uncomment the section",
+        "# cannot be used yet: the gateway certificate gate.pem was not found: add a \
+         [[credential]], and uncomment the section",
         "# name = \"certified\"",
     ] {
         assert!(text.lines().any(|found| found == line), "{line}\n{}", **text);
     }
-    let summary = "2 of 4 connections came through; not: 1 without a certificate that can be used, \
-                   1 with addresses from elsewhere";
+    let summary = "2 of 4 connections imported; not imported: 1 without a usable certificate, 1 \
+        without a usable address pool";
     assert_eq!(import.summary(), summary);
     assert_eq!((import.wider, import.left_out.len()), (3, 0));
 }
@@ -160,7 +164,7 @@ fn a_peers_own_configuration_is_turned_round() {
     let connections: Vec<String> = accepted(&import).iter().map(shown).collect();
     let expected = "home: client@example.org, \"quoted\" , 198.51.100.100/32 = 10.77.0.0/24";
     assert_eq!(connections, [expected]);
-    let of_who_begins = ["start = ", "remote_addresses", "has to begin"];
+    let of_who_begins = ["start = ", "remote_addresses", "has to initiate"];
     assert!(!of_who_begins.iter().any(|it| import.text.contains(it)), "{}", *import.text);
 }
 
@@ -212,8 +216,8 @@ fn connections_of_strongswans_ipsec_conf_for_one_peer_become_one() {
     assert_eq!(site.unique, holdfast_ike::Unique::Never);
     assert_eq!(site.start, Start::Now, "as one of the two");
     assert_eq!(site.remote_addresses, [std::net::IpAddr::from([203, 0, 113, 5])]);
-    assert_eq!(import.summary(), "2 of 3 connections came through; not: 1 for IKEv1");
-    assert!(import.left_out[0].starts_with("site: its auto is ignore"), "{:?}", import.left_out);
+    assert_eq!(import.summary(), "2 of 3 connections imported; not imported: 1 using IKEv1");
+    assert!(import.left_out[0].starts_with("conn site: auto is ignore"), "{:?}", import.left_out);
 }
 
 #[test]
@@ -403,23 +407,33 @@ fn what_cannot_work_in_a_swanctl_conf_is_a_comment_with_its_reason() {
         ("ppk_required = yes", "", Obstacle::Kind, "ppk_required = yes"),
         ("mediation = yes", "", Obstacle::Kind, "mediation = yes"),
         ("childless = force", "", Obstacle::Kind, "childless = force"),
-        ("local { auth = pubkey }", "", Obstacle::Certificates, "no certificate with its key"),
-        ("remote { auth = pubkey }", "", Obstacle::Certificates, "no authority for its peers"),
+        (
+            "local { auth = pubkey }",
+            "",
+            Obstacle::Certificates,
+            "no gateway certificate was found with its private key",
+        ),
+        ("remote { auth = pubkey }", "", Obstacle::Certificates, "no CA certificate for the peers"),
         ("remote { auth = eap-mschapv2 }", "", Obstacle::NoKey, "no user with a password"),
         ("remote-2 { auth = psk }", "", Obstacle::Kind, "remote: 2 authentication rounds"),
         ("remote { auth = eap-md5 }", "", Obstacle::Eap, "remote: auth = eap-md5"),
-        ("remote { id = %fromcert }", "", Obstacle::Identity, "any name of a certificate"),
+        (
+            "remote { id = %fromcert }",
+            "",
+            Obstacle::Identity,
+            "an identity that comes from a certificate",
+        ),
         ("proposals = 3des-sha1-modp1024", "", Obstacle::Algorithms, "proposals = 3des"),
         ("", "esp_proposals = 3des-md5", Obstacle::Algorithms, "esp_proposals = 3des"),
         ("", "ah_proposals = sha256", Obstacle::Kind, "ah_proposals = sha256"),
         ("", "label = system_u", Obstacle::Kind, "label = system_u"),
         ("", "sha256_96 = yes", Obstacle::Kind, "sha256_96 = yes"),
-        ("", "mode = pass", Obstacle::Kind, "no children for tunnels"),
+        ("", "mode = pass", Obstacle::Kind, "no child in tunnel or transport mode"),
         (
             "",
             "local_ts = web.example.org",
             Obstacle::Kind,
-            "a: local_ts = web.example.org: that is not",
+            "a: local_ts = web.example.org: the value is not an IP address",
         ),
     ] {
         let text = swanctl_with(connection, child);
@@ -427,14 +441,16 @@ fn what_cannot_work_in_a_swanctl_conf_is_a_comment_with_its_reason() {
     }
     let text = swanctl_with("", "").replace("ike {", "ike { id = mars\n");
     let import = import_of(&[("swanctl.conf", &text)], false);
-    assert_refused(&import, Obstacle::NoKey, "no key for sun in these files: add psk");
+    assert_refused(&import, Obstacle::NoKey, "no pre-shared key for sun was found: add psk");
 }
 
 #[test]
 fn a_key_that_cannot_be_read_is_told_without_it() {
     let text = swanctl_with("", "").replace("secret = key", "secret = 0xkey");
     let import = import_of(&[("swanctl.conf", &text)], false);
-    assert!(import.left_out[0].starts_with("secrets.ike: its secret is missing, or not the hex"));
+    assert!(
+        import.left_out[0].starts_with("secrets.ike: the secret is missing, or is not valid hex")
+    );
     assert!(!import.text.contains("0xkey"));
     assert_eq!(import.usable(), 0);
 }
@@ -444,7 +460,11 @@ fn what_cannot_work_in_an_ipsec_conf_is_a_comment_with_its_reason() {
     for (lines, kind, what) in [
         ("keyexchange=ikev1", Obstacle::Ikev1, "keyexchange = ikev1"),
         ("ikev2=no", Obstacle::Ikev1, "ikev2 = no"),
-        ("authby=pubkey", Obstacle::Certificates, "no certificate for 192.0.2.1 with its key"),
+        (
+            "authby=pubkey",
+            Obstacle::Certificates,
+            "no gateway certificate for 192.0.2.1 was found with its private key",
+        ),
         ("rightauth=eap-radius", Obstacle::Eap, "no RADIUS server"),
         ("rightauth=eap-md5", Obstacle::Eap, "rightauth = eap-md5"),
         ("rightsourceip=%dhcp", Obstacle::VirtualAddresses, "rightsourceip = %dhcp"),
@@ -452,9 +472,13 @@ fn what_cannot_work_in_an_ipsec_conf_is_a_comment_with_its_reason() {
         ("type=passthrough", Obstacle::Kind, "type = passthrough"),
         ("ah=sha256", Obstacle::Kind, "ah = sha256"),
         ("ike=3des-sha1-modp1024!", Obstacle::Algorithms, "ike = 3des"),
-        ("rightid=%fromcert", Obstacle::Identity, "any name of a certificate"),
-        ("rightid=@mars", Obstacle::NoKey, "no key for mars"),
-        ("leftsubnet=web.example.org", Obstacle::Kind, "leftsubnet = web.example.org: that is no"),
+        ("rightid=%fromcert", Obstacle::Identity, "an identity that comes from a certificate"),
+        ("rightid=@mars", Obstacle::NoKey, "no pre-shared key for mars"),
+        (
+            "leftsubnet=web.example.org",
+            Obstacle::Kind,
+            "leftsubnet = web.example.org: the value is not an IP address",
+        ),
     ] {
         assert_refused(&import_ipsec(lines), kind, what);
     }
@@ -465,7 +489,7 @@ fn a_name_where_an_address_stands_is_told_and_does_no_harm() {
     let text = swanctl_with("remote_addrs = sun.example.org", "");
     let import = import_of(&[("swanctl.conf", &text)], false);
     assert_eq!(accepted(&import).len(), 1);
-    let said = "# remote_addrs = sun.example.org: names are not looked up";
+    let said = "# remote_addrs = sun.example.org: host names are not resolved; use the IP address";
     assert!(import.text.contains(said), "{}", *import.text);
     // Who has no identity is known by what stands there, as strongSwan does it.
     let import = import_ipsec("rightid=\nright=sun");
@@ -515,7 +539,7 @@ fn what_the_gateway_began_is_begun_here_where_it_is_said_where() {
         let import = import_of(&[("swanctl.conf", &swanctl_with(&addresses, &action))], false);
         let connection = &accepted(&import)[0];
         assert_eq!((connection.start, connection.remote_addresses.len()), expected, "{action}");
-        assert_eq!(import.text.contains("has to begin"), address == "%any", "{}", *import.text);
+        assert_eq!(import.text.contains("has to initiate"), address == "%any", "{}", *import.text);
     }
 }
 
@@ -598,7 +622,7 @@ fn people() -> tempfile::TempDir {
 fn certificates_users_and_pools_come_with_the_connections_that_need_them() {
     let folder = people();
     let import = import(&folder.path().join("swanctl/swanctl.conf"), &Choices::default()).unwrap();
-    assert_eq!(import.summary(), "4 of 4 connections came through");
+    assert_eq!(import.summary(), "4 of 4 connections imported");
     let config = configured(&import);
     let [offices, keys, people, directory] = &config.connections[..] else {
         panic!("{}", *import.text)
@@ -618,10 +642,13 @@ fn certificates_users_and_pools_come_with_the_connections_that_need_them() {
     let said = |line: &str| import.text.lines().any(|found| found == line);
     assert!(said("password = \"Ar3 \\\"etTnp\""), "{}", *import.text);
     assert!(said(
-        "# [ike] needs local_id = [\"gateway.example.org\", \"O=Example, CN=gateway\", \"198.51.100.100\"]: peers ask for it."
+        "# [ike] needs local_id = [\"gateway.example.org\", \"O=Example, \
+         CN=gateway\", \"198.51.100.100\"], because peers expect the gateway to identify itself \
+         that way."
     ));
     assert!(said(
-        "# allows more than before: remote: groups = sales: groups are not checked; every peer that authenticates gets this connection"
+        "# allows more than before: remote: groups = sales: groups are not checked; every peer \
+         that authenticates can use this connection"
     ));
     let left_out = import.left_out.join("\n");
     assert!(left_out.contains("broken.pem: ") && left_out.contains("pools.v4.split_include: "));

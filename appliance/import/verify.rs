@@ -120,7 +120,7 @@ pub(super) fn verify(
             kept.filter(|(place, _)| !users.contains(place)).map(|(_, user)| user).collect();
     }
     vec![
-        "config check finds more faults than are noted here; run it on the complete file"
+        "config check finds more errors than are listed here; run it on the complete file"
             .to_owned(),
     ]
 }

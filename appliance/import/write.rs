@@ -139,40 +139,59 @@ fn needs(import: &Import, sections: &[Section]) -> Vec<String> {
     let mut common = usable().flat_map(|it| &it.local_addresses).map(IpAddr::to_string).collect();
     super::proposals::unique(&mut common);
     if !ids.is_empty() && ids != common {
-        needs.push(format!("[ike] needs local_id = {}: peers ask for it.", list(&ids)));
+        needs.push(format!(
+            "[ike] needs local_id = {}, because peers expect the gateway to identify itself that \
+             way.",
+            list(&ids)
+        ));
     }
     if !common.is_empty() {
-        needs.push(format!("[addresses]: peers look for the gateway at {}.", common.join(", ")));
+        needs.push(format!(
+            "[addresses]: peers look for the gateway at {}, so that should be a common address.",
+            common.join(", ")
+        ));
     }
     if usable().any(|section| !section.local_ts.is_empty()) {
         needs.push(
-            "[addresses] needs a service address within local_ts: peers reach no other.".to_owned(),
+            "[addresses] needs a service address within local_ts, because peers can reach only \
+             service addresses."
+                .to_owned(),
         );
     }
     if usable().any(|section| section.pool.is_some()) {
         needs.push(
-            "[addresses] needs a service address beside the common one: phones reach no other."
+            "[addresses] needs a service address other than the common address, because phones do \
+             not send traffic for the common address through the tunnel."
                 .to_owned(),
         );
     }
     if usable().any(|section| section.options.transport) {
         needs.push(
-            "[addresses] has no service then: in transport mode peers talk to the common address."
+            "[addresses] must not set service for transport mode, in which peers talk to the \
+             common address."
                 .to_owned(),
         );
     }
     if import.needs_ipv6 {
-        needs.push("[addresses] needs an IPv6 address in service, and inside_ipv6.".to_owned());
+        needs.push(
+            "[addresses] needs an IPv6 address in service, and the option inside_ipv6, because \
+             the tunnels carry IPv6."
+                .to_owned(),
+        );
     }
     let addresses = || usable().flat_map(|section| &section.options.remote_addresses);
     if addresses().any(IpAddr::is_ipv6) {
-        needs.push("[addresses] needs common_ipv6: peers are at addresses of IPv6.".to_owned());
+        needs.push(
+            "[addresses] needs common_ipv6, because some peers have IPv6 addresses.".to_owned(),
+        );
     }
     let mut proposals = usable().map(|section| &section.options.ike);
     let first = proposals.next();
     if proposals.any(|other| Some(other) != first) {
         needs.push(
-            "ike_proposals differ: a peer that offers more than its own may be refused.".to_owned(),
+            "The connections have different ike_proposals, so a peer that also offers another \
+             connection's algorithms may be refused."
+                .to_owned(),
         );
     }
     needs
