@@ -36,15 +36,26 @@ impl Controller {
         self.end_capture_without_reader();
         let workers = self.parts.workers.count();
         let Some(client) = self.parts.server.asker(request) else {
-            return refusal(FailureKind::Failed, "nobody asks", "");
+            return refusal(
+                FailureKind::Failed,
+                "the client that requested the capture has disconnected",
+                "",
+            );
         };
         if workers == 0 {
-            let (message, next_action) = ("a witness has no ports", "ask another member");
+            let (message, next_action) = (
+                "this member is a witness and has no data ports to capture on",
+                "run the capture on another member",
+            );
             return refusal(FailureKind::Usage, message, next_action);
         }
         if self.capture.is_some() {
-            let next_action = "end the other one, or wait for its end";
-            return refusal(FailureKind::Degraded, "somebody captures here already", next_action);
+            let next_action = "stop the other capture, or wait until it has finished";
+            return refusal(
+                FailureKind::Degraded,
+                "another packet capture is already running on this member",
+                next_action,
+            );
         }
         let room = WAITING_BYTES_MAX / wish.snap_len.max(1) / usize::try_from(workers).unwrap_or(1);
         let slots = room.clamp(1, WAITING_PACKETS_MAX);
@@ -58,7 +69,7 @@ impl Controller {
         let unix_offset_ns = unix_ns().saturating_sub(clock::now().0);
         let snap_len = wish.snap_len;
         self.capture = Some(Capture { client, readers, snap_len, unix_offset_ns });
-        tracing::info!(filter = ?wish.filter, "an operator captures packets");
+        tracing::info!(filter = ?wish.filter, "a packet capture has begun");
         self.next_captured(request)
     }
 
@@ -67,8 +78,8 @@ impl Controller {
         let asker = self.parts.server.asker(request);
         let Some(capture) = self.capture.as_ref().filter(|capture| Some(capture.client) == asker)
         else {
-            let message = "no capture was begun on this connection";
-            return refusal(FailureKind::Usage, message, "begin one");
+            let message = "this client has no packet capture in progress";
+            return refusal(FailureKind::Usage, message, "start a capture first");
         };
         let (packets, more) = capture.page();
         let interface = |side: Side| {
@@ -106,7 +117,7 @@ impl Controller {
         for worker in 0..self.parts.workers.count() {
             self.backlog.push(Order::Command(worker, WorkerCommand::Capture(None)));
         }
-        tracing::info!("the capture has ended");
+        tracing::info!("the packet capture has ended");
     }
 }
 

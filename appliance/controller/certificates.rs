@@ -48,7 +48,11 @@ impl Controller {
         if reader.under_way < READINGS_MAX && thread.spawn(read).is_ok() {
             reader.under_way = reader.under_way.saturating_add(1);
         } else {
-            self.tell_of_certificates(question, Err("there is no room to read them".to_owned()));
+            self.tell_of_certificates(
+                question,
+                Err("too many certificate reloads are in progress, or no thread can be created"
+                    .to_owned()),
+            );
         }
     }
 
@@ -65,16 +69,16 @@ impl Controller {
     fn renew(&mut self, credentials: Credentials) -> Result<&'static str, String> {
         let present = self.parts.transport.credentials();
         if credentials.is_same(present) {
-            return Ok("nothing is new in the certificates");
+            return Ok("this member's certificate files have not changed");
         }
         if credentials.cluster_seed("configuration") != self.parts.settings_seed {
-            return Err("the authorities are those of another cluster".to_owned());
+            return Err("the CA certificates in `cluster.ca` belong to another cluster".to_owned());
         }
         if let Some(notices) = &mut self.parts.notices {
             notices.renew(credentials.clone());
         }
         self.parts.transport.renew(&credentials);
-        Ok("the certificates are in use")
+        Ok("the new certificates are in use on this member")
     }
 
     fn tell_of_certificates(&mut self, question: Option<u64>, outcome: Result<&str, String>) {
@@ -82,13 +86,17 @@ impl Controller {
             Ok(what) => tracing::info!(event = "certificates", "{what}"),
             Err(problem) => tracing::error!(
                 event = "certificates",
-                "the certificates of before stay in use: {problem}"
+                "cannot reload this member's certificates, so the previous certificates stay in use: {problem}"
             ),
         }
         let Some(question) = question else { return };
         let answer = match outcome {
             Ok(what) => ResponseKind::Done(Done { operation: 0, text: what.to_owned() }),
-            Err(problem) => refusal(FailureKind::Failed, &problem, "those of before stay in use"),
+            Err(problem) => refusal(
+                FailureKind::Failed,
+                &problem,
+                "fix the problem and try again; the previous certificates stay in use",
+            ),
         };
         self.parts.server.answer(clock::now(), question, answer);
     }

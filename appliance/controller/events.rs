@@ -3,6 +3,9 @@
 //! A takeover has one event for each SA, on every member: thousands at once, which the journal would drop, and
 //! the line about the takeover with them. So of each kind a few have lines of their own; the rest is summed up.
 
+use super::target_names::TargetNames;
+use crate::config::Config;
+use crate::plural::counted;
 use holdfast_member::MemberEvent;
 use holdfast_packet::Nanos;
 use std::mem::{Discriminant, discriminant};
@@ -17,6 +20,7 @@ const PERIOD_MS: u64 = 1_000;
 pub(super) struct EventLog {
     period_ends: Nanos,
     kinds: Vec<Kind>,
+    pub(super) targets: TargetNames,
 }
 
 /// What came of one kind in this period.
@@ -29,8 +33,17 @@ struct Kind {
 }
 
 impl EventLog {
+    /// Creates a log that knows the targets with which the member starts.
+    pub(super) fn new(config: &Config) -> Self {
+        let mut log = Self::default();
+        let targets = config.traffic.iter().flat_map(|traffic| &traffic.targets);
+        log.targets.set(targets.map(|target| target.name.as_str()));
+        log
+    }
+
     /// Writes an event, or counts it where many of its kind came just before.
-    pub(super) fn write(&mut self, now: Nanos, event: MemberEvent) {
+    pub(super) fn write(&mut self, now: Nanos, mut event: MemberEvent) {
+        self.targets.fill_in(&mut event);
         self.let_time_pass(now);
         if self.has_room_for(&event) {
             log(&event);
@@ -47,7 +60,8 @@ impl EventLog {
             tracing::info!(
                 event = "more_of_a_kind",
                 left_out,
-                "and {left_out} more, the last: {last}"
+                "omitted {} from the log; the last was: {last}",
+                counted(left_out, "similar event")
             );
         }
     }
@@ -151,17 +165,34 @@ fn log(event: &MemberEvent) {
         MemberEvent::VolumeSpent { spi } => {
             tracing::warn!(event = "volume_spent", spi = %spi, "{event}");
         }
-        MemberEvent::TargetUp { target, mac } => {
-            tracing::info!(event = "target_up", target_id = target.0, mac = %mac, "{event}");
+        MemberEvent::TargetUp { target, name, mac } => {
+            tracing::info!(
+                event = "target_up",
+                target_id = target.0,
+                target_name = name,
+                mac = %mac,
+                "{event}"
+            );
         }
-        MemberEvent::TargetDown { target } => {
-            tracing::warn!(event = "target_down", target_id = target.0, "{event}");
+        MemberEvent::TargetDown { target, name } => {
+            tracing::warn!(
+                event = "target_down",
+                target_id = target.0,
+                target_name = name,
+                "{event}"
+            );
         }
-        MemberEvent::TargetDraining { target, draining } => {
-            tracing::info!(event = "target_draining", target_id = target.0, draining, "{event}");
+        MemberEvent::TargetDraining { target, name, draining } => {
+            tracing::info!(
+                event = "target_draining",
+                target_id = target.0,
+                target_name = name,
+                draining,
+                "{event}"
+            );
         }
         MemberEvent::TargetVacated { target, .. } => {
-            tracing::warn!(event = "target_vacated", target, "{event}");
+            tracing::warn!(event = "target_vacated", target, target_name = target, "{event}");
         }
         MemberEvent::FailOpen { active: true } => tracing::warn!(event = "fail_open", "{event}"),
         MemberEvent::FailOpen { .. } => tracing::info!(event = "fail_open_ended", "{event}"),
@@ -175,22 +206,25 @@ fn log(event: &MemberEvent) {
             other_mac = %conflict.other,
             "{event}"
         ),
-        MemberEvent::TargetStanding { target, open, quarters } => tracing::info!(
+        MemberEvent::TargetStanding { target, name, open, quarters } => tracing::info!(
             event = "target_standing",
             target_id = target.0,
+            target_name = name,
             open,
             quarters,
             "{event}"
         ),
-        MemberEvent::TargetAcknowledged { target, epoch } => tracing::info!(
+        MemberEvent::TargetAcknowledged { target, name, epoch } => tracing::info!(
             event = "target_acknowledged",
             target_id = target.0,
+            target_name = name,
             epoch = epoch.0,
             "{event}"
         ),
-        MemberEvent::TargetRefused { target, epoch, known } => tracing::warn!(
+        MemberEvent::TargetRefused { target, name, epoch, known } => tracing::warn!(
             event = "target_refused",
             target_id = target.0,
+            target_name = name,
             epoch = epoch.0,
             known_epoch = known.0,
             "{event}"
@@ -255,7 +289,66 @@ fn log(event: &MemberEvent) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::chronicle::{Chronicle, Recorder};
+    use crate::config::target_id;
+    use holdfast_api::{Event, EventsRequest};
+    use holdfast_cluster::{Epoch, TargetId};
     use holdfast_ipsec::Spi;
+    use holdfast_packet::MacAddr;
+    use tracing_subscriber::layer::SubscriberExt;
+
+    /// Returns a name such as the member gives to a target that is not in its configuration.
+    fn unknown() -> String {
+        "(unknown)".to_owned()
+    }
+
+    /// Returns what is logged for `events`, including the summary of omitted events.
+    fn logged(log: &mut EventLog, events: Vec<MemberEvent>) -> Vec<Event> {
+        let recorder = Recorder::default();
+        let mut chronicle = Chronicle::new(recorder.clone());
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(recorder), || {
+            let now = log.period_ends;
+            events.into_iter().for_each(|event| log.write(now, event));
+            log.let_time_pass(now.plus_ms(PERIOD_MS));
+        });
+        chronicle.take(0);
+        chronicle.page(&EventsRequest::default(), 0).events
+    }
+
+    #[test]
+    fn events_name_a_target_even_after_it_was_removed_from_the_configuration() {
+        let (target, epoch) = (TargetId(target_id("web1")), Epoch(7));
+        let events = vec![
+            MemberEvent::TargetUp { target, name: unknown(), mac: MacAddr([2, 0, 0, 0, 0, 1]) },
+            MemberEvent::TargetDown { target, name: unknown() },
+            MemberEvent::TargetStanding { target, name: unknown(), open: true, quarters: 4 },
+            MemberEvent::TargetAcknowledged { target, name: unknown(), epoch },
+            MemberEvent::TargetRefused { target, name: unknown(), epoch, known: Epoch(8) },
+            MemberEvent::TargetDraining { target, name: unknown(), draining: true },
+        ];
+        let mut log = EventLog::default();
+        for configured in [["web1", "web2"], ["web2", "web3"]] {
+            log.targets.set(configured);
+            let lines = logged(&mut log, events.clone());
+            assert_eq!(lines.len(), events.len());
+            for Event { message, fields, .. } in lines {
+                assert!(message.contains("target web1"), "{message}");
+                assert!(!message.contains(&target.to_string()), "{message}");
+                assert_eq!(fields["target_name"], "web1");
+                assert_eq!(fields["target_id"], target.to_string());
+            }
+        }
+    }
+
+    #[test]
+    fn the_summary_of_omitted_events_names_the_target() {
+        let mut log = EventLog::default();
+        log.targets.set(["web1"]);
+        let down = MemberEvent::TargetDown { target: TargetId(target_id("web1")), name: unknown() };
+        let summary = logged(&mut log, vec![down; 21]).pop().unwrap().message;
+        let start = "omitted 1 similar event from the log; the last was: target web1 ";
+        assert!(summary.starts_with(start), "{summary}");
+    }
 
     #[test]
     fn of_thousands_of_a_kind_a_few_have_lines_and_others_are_not_kept_out_by_them() {

@@ -68,8 +68,9 @@ impl KernelPorts {
             let station = stations.on(side);
             let address =
                 TapAddress { station, address: own, length: network.length(), mtu: port.mtu };
-            let file = open_tap(name, &address)
-                .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
+            let file = open_tap(name, &address).map_err(|error| {
+                io::Error::new(error.kind(), format!("interface {name}: {error}"))
+            })?;
             let token = Token(first + side.index());
             registry.register(&mut SourceFd(&file.as_raw_fd()), token, Interest::READABLE)?;
             let route = RouteKeeper::start(moving, name.clone(), (own, network.length()))?;
@@ -103,7 +104,7 @@ impl KernelPorts {
             _ => (false, false),
         };
         if is_wanted && let Err(error) = port.file.write(frame) {
-            tracing::debug!(side = side.name(), %error, "a frame for the kernel is lost");
+            tracing::debug!(side = side.name(), %error, "cannot pass a frame to the kernel interface; the frame is dropped");
         }
         is_alone
     }

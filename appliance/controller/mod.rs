@@ -18,6 +18,7 @@ mod backlog;
 mod capture;
 mod certificates;
 mod commits;
+mod error;
 mod events;
 mod foundation;
 mod intake;
@@ -28,6 +29,7 @@ mod services;
 mod settings;
 mod signals;
 mod stopwatch;
+mod target_names;
 mod telling;
 mod timer;
 
@@ -52,6 +54,7 @@ use backlog::{Backlog, Order};
 use capture::Capture;
 use certificates::CertificateReader;
 use commits::Commits;
+pub use error::ControllerError;
 use events::EventLog;
 pub use foundation::Foundation;
 use holdfast_api::{FailureKind, ResponseKind, Service};
@@ -119,32 +122,6 @@ const FAREWELL: u64 = 0;
 
 /// Above ordinary threads, below what the kernel runs for itself.
 pub(crate) const REAL_TIME_PRIORITY: i32 = 10;
-
-/// Why the daemon ended other than by request.
-#[derive(Debug, thiserror::Error)]
-pub enum ControllerError {
-    /// The system refused what the loop cannot do without.
-    #[error("the controller cannot go on: {0}")]
-    Io(#[from] io::Error),
-    /// The member cannot go on; the next process may.
-    #[error("the member cannot go on: {0}")]
-    Halted(String),
-    /// The member cannot go on, nor can any other process until somebody has done what this says.
-    #[error("the member cannot go on: {0}")]
-    HaltedForGood(String),
-    /// A port is of no more use to this process.
-    #[error("a port was reset or removed by who lent it; the next process takes it anew")]
-    PortLost,
-    /// This process has a second life.
-    #[error(
-        "this virtual machine was put back to an earlier moment, or copied, with its memory; the next process asks \
-         the others what has been since"
-    )]
-    Rewound,
-    /// A worker does not take its orders.
-    #[error("a worker leaves too many orders untaken")]
-    Backlog,
-}
 
 /// What the controller is made of.
 #[derive(Debug)]
@@ -256,7 +233,7 @@ impl Controller {
             backlog: Backlog::default(),
             intake: Intake::new(),
             capture: None,
-            events: EventLog::default(),
+            events: EventLog::new(&parts.config),
             chronicle: Chronicle::new(parts.log.recorder.clone()),
             talkative_until: None,
             shortage: None,
@@ -288,7 +265,7 @@ impl Controller {
     /// [`ControllerError`]; the workers are silent when this returns.
     pub fn run(mut self) -> Result<(), ControllerError> {
         if let Err(error) = crate::os::schedule_first_in_first_out(REAL_TIME_PRIORITY) {
-            tracing::info!(%error, "no real-time scheduling; a crowded machine may delay takeovers");
+            tracing::info!(%error, "cannot use real-time scheduling; high CPU load on this machine may delay a failover");
         }
         let (lease, wake) = (self.parts.lease.clone(), self.parts.foundation.wake());
         let locks = self.parts.ward.as_ref().map(Ward::locks);
@@ -300,7 +277,7 @@ impl Controller {
             wake();
         };
         if let Err(error) = self.rewound.listen(silence) {
-            tracing::info!(%error, "the kernel's log cannot be read, which tells when a virtual machine is put back");
+            tracing::info!(%error, "cannot read the kernel log, so a rollback of this virtual machine will not be detected while holdfastd runs");
         }
         let outcome = self.turns();
         // Whatever happened, nobody speaks for the common address in this member's name.
@@ -400,12 +377,16 @@ impl Controller {
 
     fn take_signals(&mut self) {
         if self.signals.take_hangup() {
-            tracing::info!("SIGHUP: looking what was edited in the file, and at the certificates");
+            tracing::info!(
+                "received SIGHUP; reloading the configuration file and the certificates"
+            );
             self.reload_file(None);
             self.read_certificates(None);
         }
         if self.signals.take_stop() && self.ends.is_none() {
-            tracing::info!("asked to stop; handing over first if this is the owner");
+            tracing::info!(
+                "received a stop signal; if this member is the owner, it switches over first"
+            );
             self.service.stopping();
             self.parts.member.handle(clock::now(), Input::Stopping);
             self.say_farewell();
@@ -452,7 +433,10 @@ impl Controller {
     fn take_room(&mut self, shortage: Option<String>) {
         match (&self.shortage, &shortage) {
             (None, Some(shortage)) => tracing::warn!(event = "disk_short", "{shortage}"),
-            (Some(_), None) => tracing::info!(event = "disk_well", "the log's disk has room again"),
+            (Some(_), None) => tracing::info!(
+                event = "disk_well",
+                "the data directory has enough free disk space again"
+            ),
             _ => {}
         }
         self.shortage = shortage;
@@ -472,7 +456,7 @@ impl Controller {
                     Input::SnapshotDelivered { to: MemberId(to), delivered }
                 }
                 TransportEvent::Up(member) => {
-                    tracing::info!(member, "connected");
+                    tracing::info!(member, "connected to member {member}");
                     continue;
                 }
             };
@@ -528,7 +512,7 @@ impl Controller {
                     self.parts.server.answer(clock::now(), id, answer);
                 }
                 Question::Nonsense(message) => {
-                    let next_action = "use the CLI of the daemon's version";
+                    let next_action = "check the arguments, and use `holdfast` from the same release as holdfastd";
                     let answer = refusal(FailureKind::Usage, message, next_action);
                     self.parts.server.answer(clock::now(), id, answer);
                 }
@@ -618,7 +602,7 @@ impl Controller {
         if self.parts.workers.any_port_lost() && !self.port_lost {
             tracing::warn!(
                 event = "port_lost",
-                "a port was reset or removed: handing over and ending"
+                "a NIC was reset or removed; holdfastd will exit, after a switchover if this member is the owner"
             );
             self.port_lost = true;
             if self.ends.is_none() {
@@ -635,14 +619,17 @@ impl Controller {
             };
             let has_moved = std::mem::replace(known_links, links) != links;
             if known.replace(up) != Some(up) {
-                tracing::info!(side = side.name(), up, "port");
+                let state = if up { "up" } else { "down" };
+                tracing::info!(side = side.name(), up, "the {} link is {state}", side.name());
                 self.handle(Input::PortState { side, up })?;
             } else if has_moved {
                 tracing::warn!(
                     event = "bond",
                     side = side.name(),
                     links = format!("{links:b}"),
-                    "the links of a bond"
+                    "the links of the {} bond changed state; links that are up: {}",
+                    side.name(),
+                    links.count_ones()
                 );
                 self.handle(Input::LinksMoved)?;
             }
@@ -656,7 +643,8 @@ impl Controller {
             let stalled = self.parts.workers.is_stuck(worker, now);
             let Some(known) = self.stuck.get_mut(worker as usize) else { continue };
             if std::mem::replace(known, stalled) != stalled {
-                tracing::warn!(worker, stalled, "worker");
+                let state = if stalled { "has stalled" } else { "is processing packets again" };
+                tracing::warn!(worker, stalled, "worker thread {worker} {state}");
                 self.handle(Input::WorkerStalled { worker, stalled })?;
             }
         }
@@ -753,6 +741,7 @@ impl Controller {
                         MemberEvent::OwnershipLost { .. } => self.parts.kernel_ports.announce(None),
                         _ => {}
                     }
+                    self.events.targets.follow(self.parts.member.state().settings());
                     self.events.write(clock::now(), event);
                 }
                 Output::Halt { reason } if self.storage_failed => {
@@ -785,7 +774,9 @@ impl Controller {
         for (member, address) in others {
             match address.parse() {
                 Ok(address) => drop(addresses.insert(member.0, address)),
-                Err(_) => tracing::warn!(%member, address, "not an address with a port"),
+                Err(_) => {
+                    tracing::warn!(%member, address, "cannot connect to member {member}: its address is not of the form IP:PORT")
+                }
             }
         }
         let retired = retired.iter().map(|member| member.0).collect();
@@ -820,8 +811,9 @@ impl Controller {
 
     /// The handover is done or cannot be: only stragglers keep the daemon any longer.
     fn take_farewell(&mut self, reply: &OperatorReply) {
-        tracing::info!(outcome = ?reply, "farewell");
         let handed_over = matches!(reply, OperatorReply::Done(_));
+        let how = if handed_over { "after" } else { "without" };
+        tracing::info!(outcome = ?reply, "shutting down {how} a switchover");
         let forwarding_ms = if handed_over { FAREWELL_FORWARDING_MS } else { 0 };
         self.ends = Some(clock::now().plus_ms(forwarding_ms));
     }

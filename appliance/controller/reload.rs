@@ -8,6 +8,7 @@
 
 use super::{Controller, ControllerError};
 use crate::clock;
+use crate::plural::counted;
 use crate::server::refusal;
 use crate::settings::{Findings, Names, Removals, Task, Version, in_one_line};
 use holdfast_api::{Done, FailureKind, ResponseKind};
@@ -94,12 +95,12 @@ impl FileEdits {
     pub(super) fn set_faults(&mut self, faults: Vec<crate::config::Problem>) {
         let omitted = faults.len().saturating_sub(FAULTS_SHOWN);
         let shown = faults.into_iter().take(FAULTS_SHOWN).map(|fault| Problem {
-            what: format!("the configuration has a fault: {}", fault.what),
+            what: format!("the configuration has an error: {}", fault.what),
             next_action: fault.remedy,
         });
         let others = (omitted > 0).then(|| Problem {
-            what: format!("the configuration has {omitted} more faults"),
-            next_action: "`holdfast config check FILE` lists them".to_owned(),
+            what: format!("the configuration has {}", counted(omitted, "more error")),
+            next_action: "run `holdfast config check FILE` to list all errors".to_owned(),
         });
         self.faults = shown.chain(others).collect();
     }
@@ -137,8 +138,10 @@ impl Controller {
     pub(super) fn look_at_file_when_due(&mut self, now: Nanos) {
         let FileEdits { waiters, refusal: problem, look_at, .. } = &mut self.file_edits;
         for waiter in waiters.extract_if(.., |waiter| waiter.until <= now) {
-            let why = problem.as_ref().map_or("the reload has not finished in time", |it| &it.what);
-            let next_action = "the member keeps trying; see `holdfast status`";
+            let why = problem
+                .as_ref()
+                .map_or("the configuration reload has not finished in time", |it| &it.what);
+            let next_action = "this member keeps retrying; check the result with `holdfast status`";
             self.parts.server.answer(
                 now,
                 waiter.question,
@@ -176,8 +179,9 @@ impl Controller {
         match findings {
             Ok(findings) => self.offer(purpose, findings)?,
             Err(problem) => {
-                let what =
-                    format!("this member's file was refused, and nothing was changed: {problem}");
+                let what = format!(
+                    "this member's configuration file was rejected, and nothing was changed: {problem}"
+                );
                 if purpose != Purpose::Review {
                     tracing::error!(event = "configuration", "{what}");
                 }
@@ -202,7 +206,8 @@ impl Controller {
         }
         if edits.is_empty() {
             let operation = self.parts.member.state().settings().generation();
-            let text = "the file has no edits for the shared configuration".to_owned();
+            let text = "the configuration file has no changes to the cluster-wide configuration"
+                .to_owned();
             self.conclude(Ok(Done { operation, text }));
             return Ok(());
         }
@@ -213,7 +218,7 @@ impl Controller {
         tracing::info!(
             event = "configuration",
             edits = edits.len(),
-            "this member's file was edited: all members are to have it"
+            "this member's configuration file was edited; submitting the changes to the cluster"
         );
         let wish = SettingsWish {
             change: WishedSettings::Some(edits),
@@ -242,7 +247,10 @@ impl Controller {
     }
 
     fn take_refusal(&mut self, refused: &RefusedReply) {
-        let what = format!("the edits of this member's file are not in force: {}", refused.message);
+        let what = format!(
+            "the changes in this member's configuration file have not been applied: {}",
+            refused.message
+        );
         let problem = Problem { what, next_action: refused.next_action.clone() };
         if refused.kind == RefusedKind::Usage {
             tracing::error!(event = "configuration", "{}; {}", problem.what, problem.next_action);
@@ -289,8 +297,8 @@ impl Controller {
         let is_shared = self.parts.member.state().settings().generation() > 0;
         let held = (is_shared && !held.is_empty()).then(|| held_removals(held));
         let certificates = self.certificates.problem.as_ref().map(|problem| Problem {
-            what: format!("this member's certificate files were refused, and the previous ones stay in use: {problem}"),
-            next_action: "correct the files that [cluster] names, then run `holdfast config reload`".to_owned(),
+            what: format!("this member's certificate files were rejected, and the previous certificates stay in use: {problem}"),
+            next_action: "correct the certificate and key files named in [cluster], then run `holdfast config reload`".to_owned(),
         });
         let of_file = [refusal.clone(), held, restart_needed(at_next_start), certificates];
         of_file.into_iter().flatten().chain(faults.iter().cloned())
@@ -300,7 +308,7 @@ impl Controller {
 fn held_removals(held: &Names) -> Problem {
     Problem {
         what: format!(
-            "this member's file lacks all or part of these settings, which stay in force: {}",
+            "this member's configuration file lacks all or part of these settings, which remain in effect: {}",
             in_one_line(held.iter().map(String::as_str))
         ),
         next_action: "if the file is incomplete, restore it first; then run `holdfast config reload` (or \
@@ -312,9 +320,10 @@ fn held_removals(held: &Names) -> Problem {
 fn restart_needed(sections: &[String]) -> Option<Problem> {
     (!sections.is_empty()).then(|| Problem {
         what: format!(
-            "the edits of {} in this member's file take effect at its next start",
+            "the changes to {} in this member's configuration file take effect after a restart",
             sections.join(" and ")
         ),
-        next_action: "restart this member, after a handover if it is the owner".to_owned(),
+        next_action: "restart this member; if it is the owner, run `holdfast switchover` first"
+            .to_owned(),
     })
 }

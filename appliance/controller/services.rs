@@ -21,7 +21,7 @@ impl ServiceReports {
             let next_action = "restart holdfastd, so that it runs the same release as the service";
             return refusal(
                 FailureKind::Usage,
-                "the daemon does not know this service",
+                "holdfastd does not recognize the service that sent this status report",
                 next_action,
             );
         };

@@ -22,9 +22,11 @@ impl Controller {
                 let request = OperatorRequest::ChangeSettings(Box::new(wish));
                 return self.handle(Input::Operator { id, request });
             }
-            Translated::Change(Err(why)) => {
-                refusal(FailureKind::Usage, &why, "nothing was changed")
-            }
+            Translated::Change(Err(why)) => refusal(
+                FailureKind::Usage,
+                &why,
+                "correct the configuration and try again; nothing was changed",
+            ),
             Translated::Shown(settings) => ResponseKind::Settings(settings),
         };
         self.parts.server.answer(clock::now(), id, answer);
@@ -76,7 +78,7 @@ impl Controller {
         let secret = self.parts.member.state().mark_secret();
         let access_of = |request| self.parts.server.access_of_request(request);
         if !self.parts.settings.translator.give(id, job, secret, access_of) {
-            let why = "too many questions about the configuration are waiting";
+            let why = "too many requests to show or change the configuration are waiting";
             let answer = refusal(FailureKind::Degraded, why, "try again in a moment");
             self.parts.server.answer(clock::now(), id, answer);
         }

@@ -25,7 +25,12 @@ impl Stopwatch {
         if took_ns > most_ns {
             let worked_us = processor_time().since(self.worked) / 1_000;
             let took_us = took_ns / 1_000;
-            tracing::info!(event = "long_turn", took_us, worked_us, "the controller was held up");
+            tracing::info!(
+                event = "long_turn",
+                took_us,
+                worked_us,
+                "one iteration of the controller thread took {took_us} us, of which {worked_us} us were CPU time; longer delays can cause a failover"
+            );
         }
     }
 }

@@ -52,25 +52,21 @@ impl Controller {
             others.iter().filter(|(id, _)| all_accept || member.is_told_of_deaths(MemberId(**id)));
         let others = know.map(|(id, first)| (*id, ways(*id, *first))).collect();
         if let Err(error) = ward.tell(others) {
-            tracing::warn!(%error, "the guardian of this daemon cannot be told");
+            tracing::warn!(%error, "cannot pass the list of members to the guardian (crash monitor); a crash of this daemon may be detected later");
         }
     }
 
     /// Has the log tell more, or less, for a while.
     pub(super) fn set_log_level(&mut self, wish: &SetLogLevel) -> ResponseKind {
         if let Err(error) = self.parts.log.tell(Some(&wish.filter)) {
-            let next_action = "write a level: error, warn, info, debug or trace";
-            return refusal(FailureKind::Usage, &error, next_action);
+            let next_action = "specify one of these log levels: error, warn, info, debug or trace";
+            let message = format!("cannot set the log level to `{}`: {error}", wish.filter);
+            return refusal(FailureKind::Usage, &message, next_action);
         }
         let seconds = wish.seconds.min(TALKATIVE_S_MAX);
         self.talkative_until = Some(clock::now().plus_secs(seconds.into()));
-        tracing::info!(
-            event = "log_level",
-            filter = wish.filter,
-            seconds,
-            "the log tells more, or less"
-        );
-        let text = format!("the log tells {} for {seconds} s", wish.filter);
+        let text = format!("the log level is {} for the next {seconds} s", wish.filter);
+        tracing::info!(event = "log_level", filter = wish.filter, seconds, "{text}");
         ResponseKind::Done(Done { operation: 0, text })
     }
 
@@ -78,7 +74,7 @@ impl Controller {
         if self.talkative_until.is_some_and(|until| until <= now) {
             self.talkative_until = None;
             if let Err(error) = self.parts.log.tell(None) {
-                tracing::warn!(error, "the log cannot be put back to its level");
+                tracing::warn!(error, "cannot restore the configured log level");
             }
         }
     }
