@@ -54,13 +54,13 @@ pub enum PkiError {
         what: String,
     },
     /// A certificate could not be made.
-    #[error("cannot make certificates: {0}")]
+    #[error("cannot create certificates: {0}")]
     Generate(#[from] rcgen::Error),
     /// No member was named.
     #[error("a cluster needs at least one member")]
     NoMembers,
     /// TLS cannot use what was loaded.
-    #[error("the certificates cannot be used: {0}")]
+    #[error("the cluster certificates cannot be used: {0}")]
     Tls(String),
 }
 

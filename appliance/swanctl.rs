@@ -9,7 +9,7 @@ pub(crate) type Settings<'a> = &'a [(&'a str, &'a str)];
 
 /// What is to be said where a host brings its inner address itself.
 pub(crate) const OWN_ADDRESS: (&str, &str) =
-    ("# One address of this host must be among these.", "");
+    ("# This host must have an address within local_ts.", "");
 
 /// What strongSwan is told.
 pub(crate) struct Peer<'a> {

@@ -167,7 +167,11 @@ fn others(root: &Path) -> String {
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
         .collect();
     cards.sort();
-    if cards.is_empty() { "nor any network card".to_owned() } else { cards.join(", ") }
+    if cards.is_empty() {
+        "this machine has no PCI NICs".to_owned()
+    } else {
+        format!("this machine's NICs are: {}", cards.join(", "))
+    }
 }
 
 fn is_of(card: &Path, class: &str) -> bool {

@@ -7,6 +7,7 @@ use super::cards;
 use super::more_pages;
 use crate::config::{Config, Dpdk, Traffic};
 use crate::pki::Credentials;
+use crate::plural::counted;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -96,19 +97,26 @@ fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
     match Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key) {
         Err(error) => {
             let what = format!(
-                "{error}; bring them again from where `holdfast cluster new lab` made them"
+                "{error}; copy this member's certificates and key again from the machine on which \
+                 you ran `holdfast cluster new` (the command below assumes the directory lab)"
             );
             finding(CHECK, Verdict::Fault, what, bring_again(config))
         }
         Ok(credentials) => match credentials.own_days_left(now_unix_ms) {
             Some(days) if days < ENDING_DAYS => {
                 let verdict = if days < 0 { Verdict::Fault } else { Verdict::Advice };
-                let what = format!("this member's certificate has {days} days left");
+                let what = match days {
+                    ..0 => "this member's certificate has expired".to_owned(),
+                    _ => format!("this member's certificate expires in {}", counted(days, "day")),
+                };
                 let remedy =
-                    "the manual's page \"operate\" has the steps, under \"A new authority\"";
+                    "renew the certificate with `holdfast cluster renew`; see docs/operate.md";
                 finding(CHECK, verdict, what, remedy)
             }
-            days => well(CHECK, format!("valid for {} days", days.unwrap_or_default())),
+            days => {
+                let days = counted(days.unwrap_or_default(), "day");
+                well(CHECK, format!("this member's certificate is valid for another {days}"))
+            }
         },
     }
 }
@@ -126,10 +134,16 @@ fn memory(traffic: &Traffic, root: &Path, prepare: &str) -> Finding {
     const CHECK: &str = "memory";
     match more_pages(&traffic.dpdk, root) {
         Some(_) => {
-            let what = format!("less than {} MiB are free in hugepages", traffic.dpdk.memory_mb);
+            let what = format!(
+                "dpdk.memory_mb needs {} MiB of free hugepages, and this machine has less",
+                traffic.dpdk.memory_mb
+            );
             finding(CHECK, Verdict::Fault, what, prepare)
         }
-        None => well(CHECK, format!("{} MiB for packets", traffic.dpdk.memory_mb)),
+        None => well(
+            CHECK,
+            format!("packet buffers use {} MiB (dpdk.memory_mb)", traffic.dpdk.memory_mb),
+        ),
     }
 }
 
@@ -137,21 +151,27 @@ fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
     const CHECK: &str = "cards";
     let addresses: Vec<String> = super::cards_of(traffic).collect();
     if addresses.is_empty() {
-        return vec![well(CHECK, "the ports are virtual devices")];
+        return vec![well(
+            CHECK,
+            "the ports are virtual devices, so no NIC has to be bound to DPDK",
+        )];
     }
     let mut findings = vec![match cards::hand_over(root, &addresses) {
         Err(error) => {
-            let remedy = "correct `device` in [outside] and [inside]: `holdfast config check` reads the file";
+            let remedy = "fix `device` in [outside] or [inside], then run `holdfast config check`";
             finding(CHECK, Verdict::Fault, error.to_string(), remedy)
         }
         Ok(steps) if !steps.is_empty() => {
-            finding(CHECK, Verdict::Fault, "DPDK does not have the cards yet", prepare)
+            finding(CHECK, Verdict::Fault, "the NICs are not set up for DPDK yet", prepare)
         }
-        Ok(_) => well(CHECK, addresses.join(", ")),
+        Ok(_) => {
+            well(CHECK, format!("DPDK can use every configured NIC: {}", addresses.join(", ")))
+        }
     }];
     let lacks = |address: &&String| cards::lacks_firmware(root, address);
     if let Some(address) = addresses.iter().find(lacks) {
-        let what = format!("{address} brings no port without its firmware");
+        let what =
+            format!("the NIC {address} does not work without its firmware (the ice DDP package)");
         let remedy = "apt install -y firmware-misc-nonfree";
         findings.push(finding("firmware", Verdict::Fault, what, remedy));
     }
@@ -162,7 +182,8 @@ fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
             "install -D -m 644 /usr/share/doc/holdfast/examples/cards-without-iommu.conf /{UNIT_ADDITIONS} && \
              systemctl daemon-reload"
         );
-        let what = "the cards have no IOMMU, and the daemon's unit forbids what they need then";
+        let what = "a NIC has no IOMMU, and the systemd unit of holdfastd does not grant the \
+            privileges that DPDK needs without one";
         findings.push(finding("iommu", Verdict::Fault, what, remedy));
     }
     findings
@@ -198,21 +219,29 @@ fn processors(dpdk: &Dpdk, root: &Path, file: &Path) -> Finding {
     let missing: Vec<String> =
         dpdk.cpus.iter().filter(|cpu| !online.contains(cpu)).map(usize::to_string).collect();
     if !missing.is_empty() {
-        let what = format!("[dpdk] cpus names {}, which this machine has not", missing.join(", "));
+        let what = format!(
+            "dpdk.cpus lists CPUs that are missing or offline on this machine: {}",
+            missing.join(", ")
+        );
         return finding(CHECK, Verdict::Fault, what, choose(dpdk, &online, file));
     }
     if dpdk.cpus.is_empty() {
-        return well(CHECK, "the system places the workers");
+        return well(CHECK, "dpdk.cpus is empty, so the kernel chooses the CPUs for the workers");
     }
     if dpdk.cpus.iter().all(|cpu| isolated.contains(cpu)) {
-        return well(CHECK, "the workers have theirs to themselves");
+        return well(CHECK, "the workers' CPUs are isolated from other tasks");
     }
     let remedy = format!(
         "mkdir -p /etc/default/grub.d && echo \"GRUB_CMDLINE_LINUX=\\\"\\$GRUB_CMDLINE_LINUX \
          $(holdfast host kernel-arguments --config {})\\\"\" > /etc/default/grub.d/holdfast.cfg && update-grub && reboot",
         file.display()
     );
-    finding(CHECK, Verdict::Advice, "the kernel runs other work on the workers' own", remedy)
+    finding(
+        CHECK,
+        Verdict::Advice,
+        "the workers' CPUs are not isolated, so the kernel also runs other tasks on them",
+        remedy,
+    )
 }
 
 /// Cards far from the workers' memory cost a third of the packets.
@@ -229,8 +258,11 @@ fn nodes(traffic: &Traffic, root: &Path, file: &Path) -> Option<Finding> {
     if near.is_empty() || far.is_empty() {
         return None;
     }
-    let what =
-        format!("the cards are at node {node}, the workers' processors {} are not", far.join(", "));
+    let what = format!(
+        "the NICs are on NUMA node {node}, but dpdk.cpus lists CPUs of another node, which lowers \
+         throughput: {}",
+        far.join(", ")
+    );
     Some(finding(CHECK, Verdict::Advice, what, choose(&traffic.dpdk, &near, file)))
 }
 
@@ -244,7 +276,7 @@ fn real_time(root: &Path) -> Option<Finding> {
     // A negative value switches throttling off.
     let percent =
         if runtime < 0 { 100 } else { runtime.saturating_mul(100).checked_div(period)? };
-    let what = format!("real-time threads may use {percent} % of a CPU");
+    let what = format!("real-time threads may use {percent}% of a CPU");
     if percent >= REAL_TIME_PERCENT_MIN {
         return Some(well(CHECK, what));
     }
@@ -259,22 +291,23 @@ fn real_time(root: &Path) -> Option<Finding> {
 fn clock(root: &Path) -> Finding {
     const CHECK: &str = "clock";
     if CLOCKS_FOLLOWED.iter().any(|file| root.join(file).exists()) {
-        return well(CHECK, "it follows a time server");
+        return well(CHECK, "a time synchronization service keeps the clock correct");
     }
     if root.join(CLOCK_SERVICE).exists() {
-        let what = "no time server has answered yet";
+        let what = "systemd-timesyncd is enabled, but no time server has answered yet";
         return finding(CHECK, Verdict::Advice, what, "timedatectl timesync-status");
     }
     let remedy = "apt install -y systemd-timesyncd && systemctl enable --now systemd-timesyncd";
-    let what = "nobody sets it: certificates are judged by it, and the log's times are";
+    let what = "no time synchronization service is running; certificate checks and log timestamps \
+        need a correct clock";
     finding(CHECK, Verdict::Advice, what, remedy)
 }
 
 fn start(root: &Path) -> Finding {
     const CHECK: &str = "start";
     if root.join(ENABLED).exists() {
-        return well(CHECK, "the member starts with the machine");
+        return well(CHECK, "holdfastd starts at boot");
     }
-    let what = "the member does not start with the machine";
+    let what = "holdfastd is not enabled, so it does not start at boot";
     finding(CHECK, Verdict::Advice, what, "systemctl enable --now holdfastd")
 }

@@ -41,7 +41,9 @@ pub enum HostError {
         others: String,
     },
     /// The kernel uses the card.
-    #[error("{address} is {interface}, through which this machine itself sends")]
+    #[error(
+        "the NIC {address} ({interface}) carries this machine's own traffic, so DPDK cannot use it"
+    )]
     InUse {
         /// The card.
         address: String,
@@ -50,7 +52,8 @@ pub enum HostError {
     },
     /// vfio would need more than the cards.
     #[error(
-        "{address} shares its IOMMU group with {neighbour}, which the kernel drives with {driver}"
+        "the NIC {address} shares its IOMMU group with the device {neighbour}, which is bound to \
+         the kernel driver {driver}"
     )]
     Shared {
         /// The card.
@@ -61,7 +64,7 @@ pub enum HostError {
         driver: String,
     },
     /// The kernel took no such step.
-    #[error("{step}: {source}")]
+    #[error("`{step}` failed: {source}")]
     Refused {
         /// What was to be done.
         step: String,
@@ -159,7 +162,8 @@ pub fn shortcomings(config: &Config, root: &Path) -> Vec<String> {
         .filter(|address| cards::lacks_firmware(root, address))
         .map(|address| {
             format!(
-                "{address} brings no port without its firmware: apt install firmware-misc-nonfree"
+                "the NIC {address} does not work without its firmware (the ice DDP package): apt \
+                 install firmware-misc-nonfree"
             )
         })
         .collect()

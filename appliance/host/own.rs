@@ -29,13 +29,13 @@ pub(super) fn interface_in_use(root: &Path, address: &str) -> Option<String> {
         let stack = stack(root, folder);
         let above = stack.iter().find(|upper| upper.is_master || routes.contains(&upper.name));
         match above {
-            Some(above) => Some(format!("{interface} under {}", above.name)),
-            None => routes.contains(&interface).then_some(interface),
+            Some(above) => Some(format!("interface {interface}, part of {}", above.name)),
+            None => routes.contains(&interface).then(|| format!("interface {interface}")),
         }
     });
     in_use.or_else(|| {
         let file = configured_by(root, address, &interfaces)?;
-        Some(format!("the card of /{}", file.display()))
+        Some(format!("configured in /{}", file.display()))
     })
 }
 

@@ -110,7 +110,11 @@ fn a_card_the_machine_itself_sends_through_stays_where_it_is() {
     let machine = Machine::new();
     machine.put("proc/net/route", "Iface\tDestination\nens1f1\t00000000\n");
     let error = machine.plan("").unwrap_err();
-    assert_eq!(error, "0000:41:00.1 is ens1f1, through which this machine itself sends");
+    assert_eq!(
+        error,
+        "the NIC 0000:41:00.1 (interface ens1f1) carries this machine's own traffic, so DPDK \
+         cannot use it"
+    );
 }
 
 /// What the plan says of the inside port when the machine sends through it.
@@ -125,7 +129,7 @@ fn nor_is_one_behind_virtio() {
     fs::create_dir_all(card.join("virtio2")).unwrap();
     fs::rename(card.join("net"), card.join("virtio2/net")).unwrap();
     machine.put("proc/net/route", "Iface\tDestination\nens1f1\t00000000\n");
-    assert!(refusal(&machine).contains("0000:41:00.1 is ens1f1,"), "{}", refusal(&machine));
+    assert!(refusal(&machine).contains("0000:41:00.1 (interface ens1f1)"), "{}", refusal(&machine));
 }
 
 #[test]
@@ -138,11 +142,11 @@ fn nor_one_below_a_vlan_on_a_bond_or_in_a_bridge() {
     symlink("../bond0.100", root.join("sys/class/net/bond0/upper_bond0.100")).unwrap();
     assert_eq!(machine.plan("").unwrap().len(), 9, "nobody sends through any of them");
     machine.put("proc/net/route", "Iface\tDestination\nbond0.100\t00000000\n");
-    assert!(refusal(&machine).contains("ens1f1 under bond0.100"), "{}", refusal(&machine));
+    assert!(refusal(&machine).contains("ens1f1, part of bond0.100"), "{}", refusal(&machine));
 
     machine.put("proc/net/route", "Iface\tDestination\nmgmt0\t00000000\n");
     symlink("../br0", port.join("master")).unwrap();
-    assert!(refusal(&machine).contains("ens1f1 under br0"), "guests send through a bridge");
+    assert!(refusal(&machine).contains("ens1f1, part of br0"), "guests send through a bridge");
 }
 
 #[test]
@@ -156,7 +160,7 @@ fn nor_one_of_a_machine_that_has_ipv6_alone() {
     machine.put("proc/net/ipv6_route", &by_itself);
     assert_eq!(machine.plan("").unwrap().len(), 9, "every interface that is up has these");
     machine.put("proc/net/ipv6_route", &(by_itself + &route("0", "00000003")));
-    assert!(refusal(&machine).contains("is ens1f1,"));
+    assert!(refusal(&machine).contains("(interface ens1f1)"));
 }
 
 #[test]
@@ -164,13 +168,13 @@ fn nor_one_that_stays_with_the_kernels_driver_nor_one_whose_virtual_function_is_
     let machine = Machine::new();
     machine.drive(INSIDE, "mlx5_core");
     machine.put("proc/net/route", "Iface\tDestination\nens1f1\t00000000\n");
-    assert!(refusal(&machine).contains("is ens1f1,"), "DPDK gets what comes to it");
+    assert!(refusal(&machine).contains("(interface ens1f1)"), "DPDK gets what comes to it");
 
     machine.put("proc/net/route", "Iface\tDestination\nens1f1v0\t00000000\n");
     machine.put("sys/bus/pci/devices/0000:41:02.0/net/ens1f1v0/address", "");
     let function = machine.0.path().join(card(INSIDE)).join("virtfn0");
     symlink("../0000:41:02.0", function).unwrap();
-    assert!(refusal(&machine).contains("is ens1f1v0,"));
+    assert!(refusal(&machine).contains("(interface ens1f1v0)"));
 }
 
 #[test]
@@ -219,7 +223,10 @@ fn cards_of_an_iommu_group_change_hands_together_or_not_at_all() {
     machine.put(&format!("{}/class", card(second)), "0x010601\n");
     machine.drive(second, "ahci");
     let error = machine.plan("").unwrap_err();
-    assert!(error.contains("IOMMU group with 0000:41:00.2") && error.contains("ahci"), "{error}");
+    assert!(
+        error.contains("IOMMU group with the device 0000:41:00.2") && error.contains("ahci"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -244,7 +251,10 @@ fn a_card_without_its_firmware_is_told() {
     machine.put(&format!("{}/vendor", card(INSIDE)), "0x8086\n");
     machine.put(&format!("{}/device", card(INSIDE)), "0x159b\n");
     let lacking = shortcomings(&config(""), machine.0.path());
-    assert!(lacking.len() == 1 && lacking[0].starts_with(INSIDE), "{lacking:?}");
+    assert!(
+        lacking.len() == 1 && lacking[0].starts_with(&format!("the NIC {INSIDE} ")),
+        "{lacking:?}"
+    );
     machine.put("lib/firmware/intel/ice/ddp/ice.pkg", "");
     assert!(shortcomings(&config(""), machine.0.path()).is_empty());
 }
@@ -264,7 +274,10 @@ fn the_cards_of_a_bond_are_handed_over() {
 fn a_card_that_is_not_there_is_told_with_those_that_are() {
     let machine = Machine::new();
     fs::remove_dir_all(machine.0.path().join(card(OUTSIDE))).unwrap();
-    assert_eq!(machine.plan("").unwrap_err(), "there is no PCI device 0000:41:00.0; 0000:41:00.1");
+    assert_eq!(
+        machine.plan("").unwrap_err(),
+        "there is no PCI device 0000:41:00.0; this machine's NICs are: 0000:41:00.1"
+    );
 }
 
 #[test]

@@ -103,13 +103,16 @@ impl Proofs {
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, PkiError> {
         let mut proofs = Vec::new();
-        let mut fault = PkiError::Tls("there is no certificate with its key".to_owned());
+        let mut fault = PkiError::Tls("no certificate matches a private key".to_owned());
         for certificate in certificates {
             let mut found = None;
             for key in keys {
                 let chain = vec![certificate.clone()];
                 match CertifiedKey::from_der(chain, key.clone_key(), provider) {
                     Ok(key) => found = Some(Arc::new(key)),
+                    Err(rustls::Error::InconsistentKeys(_)) => {
+                        fault = tls("the private key does not belong to the certificate");
+                    }
                     Err(error) => fault = tls(error),
                 }
             }
@@ -286,7 +289,7 @@ impl Credentials {
     ) -> Result<Self, PkiError> {
         let not = |path: &Path, what: &str| PkiError::Content {
             path: path.to_owned(),
-            what: format!("is not {what}"),
+            what: format!("the file does not contain {what}"),
         };
         let authorities = Authorities::read(ca_pem).map_err(|_| not(ca, "an X.509 certificate"))?;
         let own: Vec<_> = CertificateDer::pem_slice_iter(certificate_pem)

@@ -31,16 +31,23 @@ pub(crate) fn conversion_remedy(error: FormError, path: &Path) -> String {
     let file = format!("'{}'", path.to_string_lossy().replace('\'', "'\\''"));
     match error {
         FormError::Passphrase => format!(
-            "store it without one: `openssl pkey -in {file} -out plain.key`, or for a PKCS#12 bundle `openssl pkcs12 \
-             -in {file} -nodes -out plain.pem`"
+            "remove the passphrase with `openssl pkey -in {file} -out plain.key`, or for a \
+             PKCS#12 bundle with `openssl pkcs12 -in {file} -nodes -out plain.pem`"
         ),
         FormError::ObsoleteCipher => {
-            format!("convert it: `openssl pkcs12 -legacy -in {file} -nodes -out plain.pem`")
+            format!(
+                "convert the bundle with `openssl pkcs12 -legacy -in {file} -nodes -out plain.pem`"
+            )
         }
         FormError::Rejected => {
-            format!("to use it anyway: `openssl x509 -in {file} -clrreject -out plain.pem`")
+            format!(
+                "to use the certificate anyway, run `openssl x509 -in {file} -clrreject -out \
+                 plain.pem`"
+            )
         }
-        FormError::TooManyItems => "keep only those that are needed".to_owned(),
+        FormError::TooManyItems => {
+            "remove the certificates, keys or CRLs that are not needed from the file".to_owned()
+        }
         _ => "the file is truncated or damaged: copy it again".to_owned(),
     }
 }

@@ -36,7 +36,9 @@ impl ProofFiles {
     fn read(&self) -> Result<[Zeroizing<String>; 3], PkiError> {
         // Each file is rewritten with its own kind of item only.
         if self.certificate == self.key || self.certificate == self.ca || self.key == self.ca {
-            let what = "renewal needs separate files for ca, certificate and key".to_owned();
+            let what = "to renew a certificate, the options ca, certificate and key must name \
+                three separate files"
+                .to_owned();
             return Err(PkiError::Content { path: self.certificate.clone(), what });
         }
         read_all([&self.ca, &self.certificate, &self.key].map(PathBuf::as_path))
@@ -128,7 +130,7 @@ pub(super) fn origin_of(folder: &Path) -> Result<String, PkiError> {
     let former = all.iter().find(|section| label(section) == FORMER);
     let origin = former.or_else(|| all.first()).ok_or_else(|| PkiError::Content {
         path,
-        what: "is not an X.509 certificate".to_owned(),
+        what: "the file does not contain an X.509 certificate".to_owned(),
     })?;
     let origin = if label(origin) == FORMER {
         (*origin).to_owned()

@@ -73,11 +73,14 @@ impl Access {
     pub fn new(settings: &SettingMap, name: &str, wish: &Wish) -> Result<Self, Unusable> {
         let config = config_of(settings).map_err(|problems| {
             let first = problems.first().map(ToString::to_string).unwrap_or_default();
-            Unusable::new(format!("the configuration is not sound: {first}"), "correct it")
+            Unusable::new(
+                format!("the configuration is not valid: {first}"),
+                "fix the errors that `holdfast config check` reports",
+            )
         })?;
         let Some(config) = config.traffic else {
-            let what = "a witness has no connections";
-            return Err(Unusable::new(what, "ask another member"));
+            let what = "this member is a witness, which has no connections";
+            return Err(Unusable::new(what, "run the command on a member that is not a witness"));
         };
         let connection = find(&config, name)?;
         for text in [Some(&connection.name), wish.server.as_ref(), wish.user.as_ref()] {
@@ -91,7 +94,7 @@ impl Access {
         let port = config.ike.nat_traversal_port;
         if wish.with_key && connection.psk.is_empty() {
             let what = format!("connection {name:?} has no pre-shared key");
-            return Err(Unusable::new(what, "leave --with-key out"));
+            return Err(Unusable::new(what, "omit --with-key"));
         }
         Ok(Self {
             way,
@@ -164,13 +167,19 @@ impl Access {
             return Ok(&self.server);
         }
         let what = format!(
-            "this client wants the gateway to be called {:?}, which it dials, and not {:?}",
+            "this client expects the gateway's identity to be the server address {:?}, but the \
+             identity is {:?}",
             self.server,
             self.identity.to_string()
         );
         let remedy = match self.is_shown() {
-            true => "give a certificate that name, or another one with --server",
-            false => "add that name to local_id in [ike], or give another one with --server",
+            true => {
+                "add the server address to the gateway's certificate, or choose another address \
+                 with --server"
+            }
+            false => {
+                "add the server address to local_id in [ike], or choose another address with --server"
+            }
         };
         Err(Unusable::new(what, remedy))
     }
@@ -187,8 +196,9 @@ impl Access {
         let typed = text.filter(|text| !text.chars().any(char::is_control));
         typed.map(Some).ok_or_else(|| {
             Unusable::new(
-                "the key cannot be typed: it is no text of one line",
-                "give the connection another one: `holdfast connection key`",
+                "this client cannot use the pre-shared key, because the key is not a single line \
+                 of text",
+                "set a printable key with `holdfast connection key`",
             )
         })
     }
@@ -197,8 +207,8 @@ impl Access {
     pub(super) fn user_text(&self) -> Result<Option<&str>, Unusable> {
         if self.user.is_none() && self.who.is_some() && !self.is_certified() {
             return Err(Unusable::new(
-                "this client cannot say to be the connection's remote_id",
-                "give it a domain name or an e-mail address",
+                "this client cannot send the connection's type of remote_id as its identity",
+                "set remote_id to a domain name or an e-mail address",
             ));
         }
         Ok(self.user.as_deref())
@@ -210,7 +220,7 @@ fn find(config: &Traffic, name: &str) -> Result<Connection, Unusable> {
     found.cloned().ok_or_else(|| {
         let names: Vec<&str> = config.connections.iter().map(|it| it.name.as_str()).collect();
         let what = format!("there is no connection {name:?}");
-        Unusable::new(what, format!("there are: {}", names.join(", ")))
+        Unusable::new(what, format!("choose a configured connection: {}", names.join(", ")))
     })
 }
 
@@ -262,7 +272,7 @@ fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<Shown>, Unusable>
     all.collect::<Result<_, _>>().map_err(|fault| {
         Unusable::new(
             format!("a certificate of a [[credential]] cannot be used: {fault}"),
-            "correct it",
+            "replace that certificate; `holdfast config check` names the file",
         )
     })
 }
@@ -311,8 +321,9 @@ fn server(
     let identity = identity.or(of_certificates.as_ref()).or_else(|| borne().next());
     let identity = identity.cloned().ok_or_else(|| {
         Unusable::new(
-            "no certificate of a [[credential]] bears a name that clients could dial",
-            "give it that name as a DNS subjectAltName, for serverAuth",
+            "no certificate of a [[credential]] contains a name that clients could connect to",
+            "issue a gateway certificate with the gateway's name as a DNS subjectAltName and the \
+             serverAuth usage",
         )
     })?;
     let dialled = wished.map_or_else(|| plain_name(&identity), str::to_owned);
@@ -339,8 +350,8 @@ fn user(
     if let (Some(wished), Some(own)) = (&wished_identity, own)
         && wished != own
     {
-        let what = format!("the connection is for {:?} alone", own.to_string());
-        return Err(Unusable::new(what, "leave --user out, or name another connection"));
+        let what = format!("the connection accepts only the identity {:?}", own.to_string());
+        return Err(Unusable::new(what, "omit --user, or choose another connection"));
     }
     let who = wished_identity.or_else(|| own.cloned());
     let text = match &who {

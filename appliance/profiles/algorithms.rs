@@ -40,8 +40,8 @@ impl Known {
     pub(super) fn shared_with(&self, connection: &Connection) -> Result<Told, Unusable> {
         let missing = |key: &str| {
             Unusable::new(
-                format!("the client knows none of the connection's {key}"),
-                "add algorithms for it: docs/peers.md#algorithms",
+                format!("the client supports none of the connection's {key}"),
+                "add a proposal that the client supports; see docs/peers.md",
             )
         };
         let (encryption, hash, group) =

@@ -53,9 +53,9 @@ pub(super) fn form(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     };
     let identifier = match (access.way, user) {
         (_, Some(user)) => user,
-        (Way::Certificate, None) => "a name that the user's certificate bears",
-        (Way::Key, None) => "any name of the user's own",
-        (_, None) => "the user's name",
+        (Way::Certificate, None) => "(a name in your certificate)",
+        (Way::Key, None) => "(any name that identifies you)",
+        (_, None) => "(your user name)",
     };
     let mut fields = vec![
         ("Name", access.connection.name.as_str()),
@@ -66,31 +66,39 @@ pub(super) fn form(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     match access.way {
         Way::Key => {
             let key = access.typed_key()?;
-            fields.push(("IPSec pre-shared key", key.unwrap_or("the key, which comes by itself")));
+            fields.push((
+                "IPSec pre-shared key",
+                key.unwrap_or("(the key that you received separately)"),
+            ));
         }
-        Way::Certificate | Way::Tls => fields.push(("IPSec user certificate", "the user's")),
+        Way::Certificate | Way::Tls => {
+            fields.push(("IPSec user certificate", "(your certificate)"))
+        }
         Way::Password | Way::Mixed => {}
     }
     if access.is_shown() {
         let is_public = access.anchors().next().is_none();
-        let authority =
-            if is_public { "(don't verify server)" } else { "the one installed before" };
+        let authority = if is_public {
+            "(don't verify server)"
+        } else {
+            "(the CA certificate that you installed)"
+        };
         // Without one the system's own authorities count, however the form calls that.
         fields.push(("IPSec CA certificate", authority));
         fields.push(("IPSec server certificate", "(received from server)"));
     }
     if access.way == Way::Password {
-        fields.push(("Username", user.unwrap_or("the user's name")));
-        fields.push(("Password", "the user's password"));
+        fields.push(("Username", user.unwrap_or("(your user name)")));
+        fields.push(("Password", "(your password)"));
     }
     let mut text = Zeroizing::new(String::new());
     if access.anchors().next().is_some() {
         text.push_str(
-            "First install the certificate that came beside this: Settings, Security, Encryption & credentials, Install a\n\
-             certificate, VPN & app user certificate. Then:\n\n",
+            "First install the CA certificate that came with this file: Settings > Security >\n\
+             Encryption & credentials > Install a certificate > VPN & app user certificate.\n\n",
         );
     }
-    text.push_str("Settings, Network & internet, VPN, +\n\n");
+    text.push_str("Open Settings > Network & internet > VPN, tap +, and enter:\n\n");
     for (field, value) in fields {
         let _infallible = writeln!(text, "{field:<26}{value}");
     }

@@ -101,8 +101,10 @@ fn log_in(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
         }
         Way::Certificate | Way::Tls | Way::Mixed => {
             return Err(Unusable::new(
-                "in a profile for Apple's client a certificate has its private key beside it, which is its user's alone",
-                "have the user install the certificate, and add the VPN in the device's settings: docs/clients.md",
+                "an Apple profile for certificate authentication would have to contain the user's \
+                 private key, which Holdfast does not have",
+                "have the user install the certificate and add the VPN in the device's settings; \
+                 see docs/clients.md",
             ));
         }
     }

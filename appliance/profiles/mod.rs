@@ -34,28 +34,28 @@ use zeroize::Zeroizing;
 /// What a user connects with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Client {
-    /// iPhone, iPad and Mac: a configuration profile (.mobileconfig).
+    /// Write a configuration profile (.mobileconfig) for iPhone, iPad and Mac.
     Apple,
-    /// Windows 10 and 11: a PowerShell script, which also tells the steps by hand.
+    /// Write a PowerShell script for Windows 10 and 11, which also lists the manual steps.
     Windows,
-    /// strongSwan on Linux: a swanctl.conf.
+    /// Write a swanctl.conf for strongSwan on Linux.
     Strongswan,
-    /// strongSwan's app for Android: a profile (.sswan).
+    /// Write a profile (.sswan) for the strongSwan app on Android.
     StrongswanApp,
-    /// Android's own client, from version 12 on: what to enter in its form.
+    /// List the settings to enter in the built-in VPN client of Android 12 or later.
     Android,
-    /// NetworkManager with strongSwan's plugin: a connection file (.nmconnection).
+    /// Write a connection file (.nmconnection) for NetworkManager's strongSwan plugin.
     Networkmanager,
 }
 
 impl Client {
     const fn name(self) -> &'static str {
         match self {
-            Self::Apple => "Apple's client",
+            Self::Apple => "Apple's VPN client",
             Self::Windows => "Windows",
             Self::Strongswan => "strongSwan",
-            Self::StrongswanApp => "strongSwan's app",
-            Self::Android => "Android's client",
+            Self::StrongswanApp => "the strongSwan app",
+            Self::Android => "Android's built-in VPN client",
             Self::Networkmanager => "NetworkManager",
         }
     }
@@ -134,30 +134,33 @@ fn check(client: Client, access: &Access) -> Result<(), Unusable> {
     let unusable = |what: &str, remedy: &str| Err(Unusable::new(format!("{name} {what}"), remedy));
     match access.way {
         Way::Key if !client.knows_keys() => unusable(
-            "has no pre-shared keys",
-            "give its users a connection with auth = \"eap\" or \"certificate\"",
+            "does not support pre-shared keys with IKEv2",
+            "give these users a connection with auth = \"eap\" or \"certificate\"",
         ),
         Way::Mixed if client != Client::Strongswan => unusable(
-            "wants both sides to prove themselves with the key, or the gateway with a certificate",
-            "leave local_auth out at the connection, and add a [[credential]]",
+            "requires either a pre-shared key on both sides, or a gateway certificate with EAP or \
+             a client certificate",
+            "remove local_auth from the connection, and add a [[credential]] if the gateway needs \
+             a certificate",
         ),
         Way::Tls if client == Client::Android => unusable(
-            "has no EAP-TLS in its settings",
-            "use --for strongswan-app, or give its users a connection with auth = \"certificate\"",
+            "does not offer EAP-TLS in its settings",
+            "use --for strongswan-app, or give these users a connection with auth = \"certificate\"",
         ),
         _ if client.wants_address() && connection.pool.is_none() => unusable(
-            "asks for an inner address, and the connection has no pool",
-            "add a [[pool]], and `pool` at the connection in place of remote_ts",
+            "requests a virtual IP address, but the connection has no pool",
+            "add a [[pool]], and set `pool` instead of `remote_ts` in the connection",
         ),
-        _ if connection.esn == EsnPolicy::Require && client.wants_address() => {
-            unusable("has no extended sequence numbers", "set esn = \"allow\" at the connection")
-        }
+        _ if connection.esn == EsnPolicy::Require && client.wants_address() => unusable(
+            "does not support extended sequence numbers, which the connection requires",
+            "set esn = \"allow\" in the connection",
+        ),
         _ if access.is_shown()
             && client.knows_old_signatures()
             && access.shown_to_old_clients().is_none() =>
         {
             unusable(
-                "cannot check a gateway whose certificate is one of Ed25519",
+                "cannot verify the gateway's Ed25519 certificate",
                 "add a [[credential]] with an RSA key for the same name",
             )
         }
@@ -165,8 +168,10 @@ fn check(client: Client, access: &Access) -> Result<(), Unusable> {
             if matches!(access.who, Some(Identity::KeyId(_) | Identity::Other(..))) =>
         {
             unusable(
-                "shows a certificate, and none bears the connection's remote_id",
-                "give a domain name, an e-mail address, an address, or the whole subject",
+                "authenticates with a certificate, but no certificate can contain the \
+                 connection's type of remote_id",
+                "set remote_id to a domain name, an e-mail address, an IP address or the \
+                 certificate's full subject",
             )
         }
         _ => Ok(()),
@@ -177,29 +182,36 @@ fn remarks(client: Client, access: &Access) -> Vec<String> {
     let mut remarks = Vec::new();
     if access.is_shown() && access.anchors().next().is_none() {
         remarks.push(
-            "nobody here knows the authority of the gateway's certificate: if it is not a public one, add its \
-             certificate to the file of the [[credential]]"
+            "the CA of the gateway's certificate is not in the configuration, so the profile does \
+             not include it; unless it is a public CA, append its certificate to the certificate \
+             file of the [[credential]]"
                 .to_owned(),
         );
     }
     if access.way == Way::Tls && client == Client::Windows {
         remarks.push(
-            "each user also needs a certificate for clientAuth, with its key, in their personal certificate store"
+            "each user also needs a certificate with the clientAuth usage, and its private key, \
+             in their personal certificate store"
                 .to_owned(),
         );
     }
     if access.lacks_key() {
-        remarks.push("the key is not in it: hand it out by itself, or add --with-key".to_owned());
+        remarks.push(
+            "the profile does not contain the pre-shared key: give the key to the user \
+             separately, or add --with-key"
+                .to_owned(),
+        );
     }
     if client.wants_address() && access.reaches_only_the_gateway() {
         remarks.push(format!(
-            "{} sends packets for the address that it dials beside the tunnel: see `service` in [addresses]",
+            "{} does not send traffic for the gateway's own address through the tunnel, and the \
+             connection offers no other address; add another address to `service` in [addresses]",
             client.name()
         ));
     }
     if let (Some(port), Client::Apple | Client::Windows | Client::Android) = (access.port, client) {
         remarks.push(format!(
-            "{} goes on with port 4500 behind a NAT, and the members have {port}",
+            "{} always uses UDP port 4500 behind a NAT, but ike.nat_traversal_port is {port}",
             client.name()
         ));
     }

@@ -11,8 +11,8 @@ pub(super) fn plain(text: &str) -> Result<(), Unusable> {
     if !text.chars().any(char::is_control) {
         return Ok(());
     }
-    let what = format!("{text:?} has a line end or another control character");
-    Err(Unusable::new(what, "correct the name"))
+    let what = format!("the name {text:?} contains a line break or another control character");
+    Err(Unusable::new(what, "remove that character from the name"))
 }
 
 /// For XML, between two tags.

@@ -20,32 +20,36 @@ const KEY_LETTERS_MIN: usize = 20;
 /// What has to be done beside putting the file in its place.
 fn about(access: &Access, name: &str) -> String {
     let mut text = format!(
-        "strongSwan at a peer of {}: /etc/swanctl/conf.d/{name}.conf\n",
+        "strongSwan configuration for connecting to {}. Save it as \
+         /etc/swanctl/conf.d/{name}.conf.\n",
         access.server.escape_debug()
     );
     if access.anchors().next().is_some() {
-        text.push_str(
-            "The certificate that came beside this file belongs into /etc/swanctl/x509ca.\n",
-        );
+        text.push_str("Copy the CA certificate that came with this file to /etc/swanctl/x509ca.\n");
     }
     match access.connection.remote_auth {
         RemoteAuth::Certificate(_) | RemoteAuth::EapTls(_) => {
             let _infallible = writeln!(
                 text,
-                "Your own is /etc/swanctl/x509/{name}.pem, and its key is in /etc/swanctl/private."
+                "Save your certificate as /etc/swanctl/x509/{name}.pem, and its key in \
+                 /etc/swanctl/private."
             );
         }
         RemoteAuth::Eap(_) => {
             text.push_str(
-                "The password belongs into a section `eap` of `secrets`, with your name as `id`.\n",
+                "Add an `eap` section to `secrets`, with your user name as `id` and your password \
+                 as `secret`.\n",
             );
         }
         RemoteAuth::Psk => {}
     }
     if access.lacks_key() {
-        text.push_str("The key belongs into a section `ike` of `secrets`, as `secret`.\n");
+        text.push_str("Add an `ike` section to `secrets`, with the pre-shared key as `secret`.\n");
     }
-    let _infallible = write!(text, "After `swanctl --load-all`: swanctl --initiate --child {name}");
+    let _infallible = write!(
+        text,
+        "To connect, run `swanctl --load-all` and then: swanctl --initiate --child {name}"
+    );
     text
 }
 
@@ -106,7 +110,10 @@ fn log_in<'a>(
         }
         RemoteAuth::Eap(offer) => {
             let method = if offer == Offer::Relay { "eap" } else { "eap-mschapv2" };
-            vec![("auth", method), own.map_or(("# eap_id = your name", ""), |own| ("eap_id", own))]
+            vec![
+                ("auth", method),
+                own.map_or(("# eap_id = your user name", ""), |own| ("eap_id", own)),
+            ]
         }
     }
 }
@@ -191,8 +198,10 @@ pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unus
     let key = access.typed_key()?;
     if key.is_some_and(|key| key.chars().count() < KEY_LETTERS_MIN) {
         return Err(Unusable::new(
-            format!("NetworkManager takes no key with fewer than {KEY_LETTERS_MIN} letters"),
-            "give the connection a longer one: `holdfast connection key`",
+            format!(
+                "NetworkManager requires a pre-shared key of at least {KEY_LETTERS_MIN} characters"
+            ),
+            "set a longer key with `holdfast connection key`",
         ));
     }
     let file = swanctl::section(&connection.name);
@@ -257,20 +266,21 @@ pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unus
 /// What has to be done with NetworkManager's file, as its first lines.
 fn installation(access: &Access, file: &str, authority: Option<&str>) -> String {
     let mut text = format!(
-        "# As root: install -m 600 THIS-FILE /etc/NetworkManager/system-connections/{file}.nmconnection
-# and then: nmcli connection reload. It needs the package network-manager-strongswan.
+        "# To install, run as root: install -m 600 THIS-FILE \
+         /etc/NetworkManager/system-connections/{file}.nmconnection
+# Then run `nmcli connection reload`. The package network-manager-strongswan must be installed.
 "
     );
     if let Some(authority) = authority {
         let _infallible =
-            writeln!(text, "# The certificate that came beside this file is {authority}.");
+            writeln!(text, "# Save the CA certificate that came with this file as {authority}.");
     }
     text.push_str(match access.way {
         Way::Certificate | Way::Tls => {
-            "# Choose your own certificate and its key in the connection's settings.\n"
+            "# Choose your certificate and its private key in the connection's settings.\n"
         }
         Way::Password if access.who.is_none() => {
-            "# Enter your name in the connection's settings, or below `method` as user=NAME.\n"
+            "# Enter your user name in the connection's settings, or add user=NAME to [vpn].\n"
         }
         _ => "",
     });

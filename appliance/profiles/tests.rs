@@ -34,7 +34,7 @@ fn settings(name: &str, connection: &str, certificate: &str) -> SettingMap {
     let name = toml::Value::from(name);
     let text = format!(
         "{SHARED}\n[[credential]]\nname = \"gateway\"\ncertificate = '''\n{certificate}'''\nkey = '''\n{certificate}'''\n\
-         [[authority]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n\
+         [[ca]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n\
          [[connection]]\nname = {name}\n{connection}\n"
     );
     Document::parse(&text, Path::new("/")).unwrap().settings().clone()
@@ -119,8 +119,8 @@ fn a_client_that_cannot_connect_is_refused_with_the_remedy() {
     let with = |more: &str| format!("{PEOPLE}\n{more}");
     let keyed = |more: &str| format!("{KEYED}\n{more}");
     for (client, connection, what, remedy) in [
-        (C::Windows, KEYED.to_owned(), "no pre-shared keys", "eap"),
-        (C::StrongswanApp, KEYED.to_owned(), "no pre-shared keys", "eap"),
+        (C::Windows, KEYED.to_owned(), "does not support pre-shared keys", "eap"),
+        (C::StrongswanApp, KEYED.to_owned(), "does not support pre-shared keys", "eap"),
         (C::Apple, CERTIFIED.to_owned(), "private key", "settings"),
         (
             C::Apple,
@@ -143,8 +143,13 @@ fn a_client_that_cannot_connect_is_refused_with_the_remedy() {
             "ike_proposals",
             "",
         ),
-        (C::Windows, format!("{CERTIFIED}\nremote_id = \"a.example.org\""), "whole subject", "O="),
-        (C::Strongswan, format!("{CERTIFIED}\nremote_id = \"keyid:x\""), "none bears", "domain"),
+        (C::Windows, format!("{CERTIFIED}\nremote_id = \"a.example.org\""), "full subject", "O="),
+        (
+            C::Strongswan,
+            format!("{CERTIFIED}\nremote_id = \"keyid:x\""),
+            "no certificate can contain",
+            "domain",
+        ),
         (C::Apple, keyed("remote_id = \"keyid:x\""), "remote_id", "domain"),
     ] {
         let unusable = written(client, &connection, &Wish::default()).unwrap_err();
@@ -255,7 +260,7 @@ fn what_is_dialled_is_a_name_that_the_certificate_bears() {
     let told = ["RemoteAddress", "RemoteIdentifier"].map(|key| value_of(&apart, key).unwrap());
     assert_eq!(told, ["other.example.org", "vpn.example.org"]);
     let windows = written(Client::Windows, PEOPLE, &wish("198.51.100.100")).unwrap_err();
-    assert!(windows.remedy.contains("even if it is an address"), "{windows:?}");
+    assert!(windows.remedy.contains("even if it is an IP address"), "{windows:?}");
 }
 
 #[test]

@@ -51,15 +51,21 @@ const EAP_TLS: &str = " `\n  -EapConfigXmlStream (New-EapConfiguration -Tls -Use
 /// What keeps Windows alone from a connection.
 fn check(access: &Access) -> Result<(), Unusable> {
     if !access.is_server_named() {
-        let what =
-            format!("Windows wants a certificate with {:?} as a DNS subjectAltName", access.server);
-        return Err(Unusable::new(what, "give it that name, even if it is an address"));
+        let what = format!(
+            "Windows requires the gateway's certificate to have {:?} as a DNS subjectAltName",
+            access.server
+        );
+        return Err(Unusable::new(
+            what,
+            "issue a certificate with that DNS subjectAltName, even if it is an IP address",
+        ));
     }
     let is_for_subjects = matches!(access.who, None | Some(Identity::Distinguished(_)));
     if access.way == Way::Certificate && !is_for_subjects {
         return Err(Unusable::new(
-            "Windows says to be the whole subject of its certificate",
-            "write that as remote_id, such as \"O=Example, CN=laptop\", or leave it out",
+            "Windows sends the full subject of its certificate as its identity, but the \
+             connection's remote_id or --user is not a subject",
+            "set remote_id to the subject, such as \"O=Example, CN=laptop\", or omit it",
         ));
     }
     Ok(())
@@ -87,7 +93,7 @@ Get-VpnConnection -AllUserConnection | Where-Object {{ $_.Name -eq $name }} |
 Add-VpnConnection -AllUserConnection -Name $name -ServerAddress $server -TunnelType Ikev2 `
   -AuthenticationMethod {method} -EncryptionLevel Required{}{}
 
-# Algorithms that Windows and the gateway have; unasked it would offer weak ones.
+# Select algorithms that the gateway accepts. By default, Windows offers only weak ones.
 Set-VpnConnectionIPsecConfiguration -AllUserConnection -ConnectionName $name -Force `
   -EncryptionMethod {} -IntegrityCheckMethod {} -DHGroup {} `
   -CipherTransformConstants {} -AuthenticationTransformConstants {} -PfsGroup {}
@@ -113,27 +119,29 @@ Set-VpnConnectionIPsecConfiguration -AllUserConnection -ConnectionName $name -Fo
 fn by_hand(access: &Access, is_split: bool) -> String {
     let sign_in = if access.is_certified() { "Certificate" } else { "User name and password" };
     let mut text = "\
-# Adds a VPN connection for everybody on this computer. In PowerShell, as an administrator:
+# Adds a VPN connection for all users of this computer. Run in PowerShell as an administrator:
 #   powershell -ExecutionPolicy Bypass -File THIS-FILE
 #
-# By hand:
+# To set up the connection manually instead:
 "
     .to_owned();
     let mut steps = Vec::new();
     if access.anchors().next().is_some() {
         steps.push(
-            "As an administrator: certutil -addstore Root FILE, with the certificate that came beside this file."
+            "As an administrator, install the CA certificate that came with this file: certutil \
+             -addstore Root FILE"
                 .to_owned(),
         );
     }
     if access.way == Way::Certificate {
         steps.push(
-            "Import this computer's certificate, with its key, for the local machine.".to_owned(),
+            "Import this computer's certificate and private key into the Local Machine store."
+                .to_owned(),
         );
     }
     if access.way == Way::Tls {
         steps.push(
-            "As the user: import the user's certificate, with its key, for the current user."
+            "As the user, import the user's certificate and private key into the Current User store."
                 .to_owned(),
         );
     }
@@ -141,13 +149,14 @@ fn by_hand(access: &Access, is_split: bool) -> String {
     let server: String =
         access.server.chars().map(|c| if c.is_ascii() { c } else { '?' }).collect();
     steps.push(format!(
-        "Settings, Network & internet, VPN, Add: provider Windows (built-in), server {server}, type IKEv2, sign-in \
-         info {sign_in}."
+        "Open Settings > Network & internet > VPN > Add VPN. Choose the provider Windows \
+         (built-in), the server {server}, the VPN type IKEv2 and the sign-in info {sign_in}."
     ));
-    let routes = if is_split { " and the routes" } else { "" };
+    let routes = if is_split { " and routes" } else { "" };
     steps.push(format!(
-        "Algorithms{routes} have no place in Settings: type the last commands below without -AllUserConnection, and \
-         that connection's name for $name."
+        "Algorithms{routes} cannot be set in Settings. Run the commands from \
+         Set-VpnConnectionIPsecConfiguration onwards, without -AllUserConnection and with the \
+         connection's name in place of $name."
     ));
     for (number, step) in (1..).zip(steps) {
         let _infallible = writeln!(text, "#   {number}. {step}");
@@ -161,7 +170,8 @@ fn authorities(access: &Access, text: &mut String) {
     for der in access.anchors() {
         if is_first {
             text.push_str(
-                "\n# Who issued the gateway's certificate: Windows looks for that among the computer's authorities.\n\
+                "\n# Add the CA that issued the gateway's certificate to this computer's trusted \
+                 root CAs.\n\
                  $root = New-Object Security.Cryptography.X509Certificates.X509Store 'Root', 'LocalMachine'\n\
                  $root.Open('ReadWrite')\n",
             );
@@ -200,7 +210,7 @@ fn routes(access: &Access, text: &mut String) {
         })
         .collect();
     if !routes.is_empty() {
-        text.push_str("\n# What is behind the gateway.\n");
+        text.push_str("\n# Route the networks behind the gateway through the tunnel.\n");
     }
     for route in routes {
         let _infallible = writeln!(

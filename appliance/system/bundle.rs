@@ -29,7 +29,7 @@ pub(crate) struct Label {
 impl Label {
     /// Reads the end of a file that has `total` octets.
     pub(crate) fn parse(tail: &[u8], total: u64) -> Result<Self, &'static str> {
-        const FOREIGN: &str = "it is no system of the appliance, or its end is missing";
+        const FOREIGN: &str = "the file is not a Holdfast system image, or is truncated";
         let text = tail.strip_suffix(b"\n").ok_or(FOREIGN)?;
         let start = text.iter().rposition(|octet| *octet == b'\n').ok_or(FOREIGN)?;
         let line = text.get(start.saturating_add(1)..).and_then(|line| str::from_utf8(line).ok());
@@ -41,13 +41,13 @@ impl Label {
             return Err(FOREIGN);
         }
         if *version != KIND[1] {
-            return Err("it is of a kind that this release does not know");
+            return Err("the system image has a format that this release does not support");
         }
         let length = length.parse().map_err(|_| FOREIGN)?;
         // The line has a line's end before and after it.
         let own = u64::try_from(words.join(" ").len()).map_or(0, |own| own.saturating_add(2));
         if total != own.saturating_add(length) {
-            return Err("a part of it is missing");
+            return Err("the system image is incomplete");
         }
         Ok(Self { release: (*release).to_owned(), length, digest: (*digest).to_owned() })
     }

@@ -68,5 +68,7 @@ fn disk_of(partition: &Path) -> Result<PathBuf, SystemError> {
     let block = Path::new("/sys/class/block").join(device.file_name().unwrap_or_default());
     let disk = real(&block)?;
     let disk = disk.parent().and_then(Path::file_name).map(|name| Path::new("/dev").join(name));
-    disk.ok_or_else(|| SystemError::Disk("its partition belongs to none".to_owned()))
+    disk.ok_or_else(|| {
+        SystemError::Disk("the disk that contains the system partition was not found".to_owned())
+    })
 }

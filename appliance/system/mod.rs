@@ -49,19 +49,22 @@ const PARTITIONS: &str = "/dev/disk/by-partlabel";
 #[derive(Debug, Error)]
 pub(crate) enum SystemError {
     /// It was not started from an appliance's disk.
-    #[error("this machine is no appliance")]
+    #[error("this machine does not run the Holdfast appliance image")]
     NoAppliance,
     /// The loader's files are not as the appliance makes them.
-    #[error("{} has no entry for the system that runs", .0.display())]
+    #[error("{} has no boot entry for the running system", .0.display())]
     NoEntry(PathBuf),
     /// The file is no system, or not whole.
     #[error("{}: {detail}", path.display())]
     Unsound { path: PathBuf, detail: String },
     /// There is nothing to go back to.
-    #[error("there is no other system to go back to")]
+    #[error("there is no previous system to roll back to")]
     NoOther,
     /// What is there was given up, or never tried.
-    #[error("the other system, {0}, did not prove itself")]
+    #[error(
+        "cannot roll back to the other system ({0}), because it has not passed its trial boot or \
+         was itself rolled back"
+    )]
     Unproven(String),
     /// The running system has not been kept, so the other one is the only good system.
     #[error(
@@ -70,17 +73,18 @@ pub(crate) enum SystemError {
     OnTrial,
     /// The other system's daemon could not read the replicated log.
     #[error(
-        "the cluster is at level {cluster}, but the other system supports at most level {system}: its daemon would not start"
+        "the cluster is at feature level {cluster}, but the other system supports at most feature \
+         level {system}, so its daemon would not start"
     )]
     LevelTooLow { cluster: u32, system: u32 },
     /// The disk is not divided as the appliance's is.
-    #[error("the disk cannot have a second system: {0}")]
+    #[error("cannot install a second system on this disk: {0}")]
     Disk(String),
     /// The partition for the next system is in the disk's table only.
-    #[error("the kernel does not show the partition for a second system yet")]
+    #[error("the kernel has not detected the new partition for the second system yet")]
     Unseen,
     /// One of the system's programs failed.
-    #[error("{name}: {detail}")]
+    #[error("{name} failed: {detail}")]
     Program { name: String, detail: String },
     /// A file cannot be read or written.
     #[error("{}: {source}", path.display())]
@@ -100,23 +104,25 @@ impl SystemError {
     pub(crate) const fn next_action(&self) -> &'static str {
         match self {
             Self::NoAppliance => {
-                "upgrade its package: apt install ./holdfast_*.deb, then restart holdfastd"
+                "upgrade the package instead: run `apt install ./holdfast_*.deb`, then restart \
+                 holdfastd"
             }
             Self::Unsound { .. } => {
-                "copy it again from where ./scripts/image wrote it: holdfast.system"
+                "copy the file holdfast.system, which ./scripts/image builds, to this machine again"
             }
             Self::NoOther | Self::Unproven(_) | Self::LevelTooLow { .. } => {
                 "install the release you want with `holdfast system upgrade FILE`"
             }
             Self::OnTrial => {
-                "wait until `holdfast system status` shows it as kept, or run `holdfast system rollback` first"
+                "wait until `holdfast system status` shows the running system as kept, or run \
+                 `holdfast system rollback` first"
             }
-            Self::Unseen => "restart the machine, then give the order again",
+            Self::Unseen => "reboot the machine, then run the command again",
             Self::NoEntry(_) | Self::Disk(_) => {
-                "write a new image to this disk: see docs/appliance.md"
+                "write a new appliance image to this disk; see docs/appliance.md"
             }
             Self::Program { .. } | Self::File { .. } => {
-                "run it as root; the kernel's log may say more: dmesg"
+                "run the command as root; if it still fails, check the kernel log with `dmesg`"
             }
         }
     }
@@ -136,12 +142,12 @@ pub(crate) fn install(
     tell: &mut dyn FnMut(&str),
 ) -> Result<Entry, SystemError> {
     may_install(boot)?;
-    tell("checking the file");
+    tell("verifying the system image");
     let label = check(file)?;
     let new = Mounted::new(file)?;
     let slot = boot.running.other();
     if !partition(slot).exists() {
-        tell("making room for a second system");
+        tell("splitting the system partition to make room for a second system");
         disk::make_room(boot, &new)?;
     }
     boot.record_level(running_level)?;
@@ -149,7 +155,9 @@ pub(crate) fn install(
     tell("writing the new system");
     copy(file, label.length, &partition(slot))?;
     if digest(&partition(slot), label.length)? != label.digest {
-        return Err(SystemError::Disk("it does not give back what was written".to_owned()));
+        return Err(SystemError::Disk(
+            "the data read back from the partition differs from what was written".to_owned(),
+        ));
     }
     let kernel = boot.kernel(slot);
     fs::create_dir_all(&kernel).map_err(|error| SystemError::file(&kernel, error))?;
@@ -206,10 +214,13 @@ fn check(path: &Path) -> Result<Label, SystemError> {
     let (tail, total) = read().map_err(|error| SystemError::file(path, error))?;
     let label = Label::parse(&tail, total).map_err(|detail| SystemError::unsound(path, detail))?;
     if system_bytes(path)? > label.length {
-        return Err(SystemError::unsound(path, "a part of it is missing"));
+        return Err(SystemError::unsound(path, "the system image is incomplete"));
     }
     if digest(path, label.length)? != label.digest {
-        return Err(SystemError::unsound(path, "it was changed on its way: its digest differs"));
+        return Err(SystemError::unsound(
+            path,
+            "the system image is corrupt: its SHA-256 digest differs from the recorded one",
+        ));
     }
     Ok(label)
 }
@@ -219,7 +230,8 @@ fn system_bytes(path: &Path) -> Result<u64, SystemError> {
     let mut start = [0; SUPERBLOCK_BYTES];
     let read = File::open(path).and_then(|mut file| file.read_exact(&mut start));
     read.map_err(|error| SystemError::file(path, error))?;
-    squashfs_length(&start).ok_or_else(|| SystemError::unsound(path, "it has no squashfs"))
+    squashfs_length(&start)
+        .ok_or_else(|| SystemError::unsound(path, "no squashfs file system was found"))
 }
 
 /// A system's file, as a folder that can be read. It goes with this value.

@@ -21,28 +21,29 @@ pub(crate) fn cut(dump: &str, system_bytes: u64) -> Result<Cut, String> {
     let name = format!("name=\"{}\"", Slot::First.label());
     let lines: Vec<&str> = dump.lines().collect();
     if lines.iter().any(|line| line.contains("sector-size: ") && !line.ends_with(" 512")) {
-        return Err("the disk has sectors of another size than 512 octets".to_owned());
+        return Err("the disk's sector size is not 512 bytes".to_owned());
     }
     let at = lines.iter().position(|line| line.contains(&name));
     let line =
-        at.and_then(|at| lines.get(at)).ok_or("the disk has no partition holdfast-system")?;
-    let (device, fields) = line.split_once(" : ").ok_or("sfdisk's table is not understood")?;
+        at.and_then(|at| lines.get(at)).ok_or("the disk has no partition named holdfast-system")?;
+    let (device, fields) =
+        line.split_once(" : ").ok_or("the output of `sfdisk --dump` cannot be parsed")?;
     let field = |key: &str| {
         let values = fields.split(',').filter_map(|field| field.trim().strip_prefix(key));
         values.filter_map(|value| value.trim().parse::<u64>().ok()).next()
     };
     let (Some(start), Some(size)) = (field("start="), field("size=")) else {
-        return Err("sfdisk's table is not understood".to_owned());
+        return Err("the output of `sfdisk --dump` cannot be parsed".to_owned());
     };
     let half = size / 2 / MIB * MIB;
     if half == 0 || system_bytes > half.saturating_mul(512) {
         return Err(format!(
-            "the running system has {system_bytes} octets, more than half of its partition"
+            "the running system takes {system_bytes} bytes, which is more than half of its partition"
         ));
     }
     let numbers = lines.iter().filter_map(|line| number(line.split_once(" : ")?.0));
     let new = numbers.max().unwrap_or(0).saturating_add(1);
-    let old = number(device).ok_or("sfdisk's table is not understood")?;
+    let old = number(device).ok_or("the output of `sfdisk --dump` cannot be parsed")?;
     let disk = device.trim().trim_end_matches(|c: char| c.is_ascii_digit());
     let second = (start.saturating_add(half), size.saturating_sub(half));
     let smaller =

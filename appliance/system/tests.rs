@@ -148,12 +148,12 @@ fn a_file_says_what_it_is_and_whether_it_is_whole() {
     let read = |file: &[u8]| Label::parse(file, file.len() as u64);
     let label = Label { release: "0.2.0+5.abc".into(), length: 96, digest: "00ff".into() };
     assert_eq!(read(&file), Ok(label));
-    assert_eq!(read(&file[1..]), Err("a part of it is missing"));
+    assert_eq!(read(&file[1..]), Err("the system image is incomplete"));
     for foreign in [&file[..file.len() - 1], &squashfs, b"", b"\n", b"a text\nwith a line\n"] {
-        assert!(read(foreign).unwrap_err().contains("no system"), "{foreign:?}");
+        assert!(read(foreign).unwrap_err().contains("not a Holdfast system image"), "{foreign:?}");
     }
     let later = [&squashfs, b"\nholdfast-system 2 0.2.0 96 00ff\n".as_slice()].concat();
-    assert!(read(&later).unwrap_err().contains("does not know"));
+    assert!(read(&later).unwrap_err().contains("does not support"));
 }
 
 /// What becomes of a system whose member is ready from one second to another.

@@ -18,7 +18,8 @@ impl TrialWatch {
         let on_trial = Boot::without_mounting().filter(|boot| boot.is_on_trial().unwrap_or(false));
         let Some(boot) = on_trial else { return Ok(Self::default()) };
         tracing::info!(
-            "this system is on trial: the cluster level is held until the system is kept"
+            "this system image is on trial after an upgrade; the cluster's feature level does not \
+             rise until the trial has passed"
         );
         let trial = Arc::new(());
         let watch = Self(Arc::downgrade(&trial));
