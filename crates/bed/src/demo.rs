@@ -19,6 +19,7 @@ use crate::picture::{Lane, Scene, svg, terminal};
 use crate::probe::{ProbeLog, Prober};
 use crate::report::{Baseline, CONNECTIONS_MIN, Client, Kill, Machine, Report};
 use crate::time::{Wall, rounded};
+use crate::tool::counted;
 use crate::topology::Size;
 use crate::wait::{let_pass, wait_until};
 use crate::wire::{InsideWire, OutsideWire, Sender, tcp_resets};
@@ -42,6 +43,17 @@ const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
 const RECOVERED_ANSWERS: u64 = 100;
 /// Anything else that takes longer has failed.
 const SETTLE_LIMIT: Duration = Duration::from_secs(40);
+/// The first output of the demo. It explains the terms that the later lines use.
+const INTRODUCTION: &str = "\
+Holdfast demo: a download through an IPsec tunnel while the active node is killed
+
+  VPN client ==== IPsec ====> 3 Holdfast members ------> 3 web servers (targets)
+
+One member, the owner, serves the cluster's VIP (the common address). The other two
+are standbys. The demo kills the owner with SIGKILL and measures what the client sees.
+Everything runs in network namespaces on this machine and is removed at the end.
+";
+
 /// What the demo is asked to do.
 #[derive(Debug, Clone)]
 pub struct DemoOptions {
@@ -73,6 +85,8 @@ impl DemoOptions {
 struct Event {
     at: Wall,
     text: String,
+    /// Whether the time comes from a packet capture. Other events are noticed by polling, and therefore late.
+    is_captured: bool,
 }
 
 /// Where the demo tells what it does.
@@ -104,11 +118,12 @@ struct Observed {
 /// When the bed fails or the product does not even come up. Broken promises are no error: they
 /// stand in the report.
 pub fn run(options: &DemoOptions, progress: &mut dyn Progress) -> Result<Report, BedError> {
+    progress.tell(INTRODUCTION);
     let mut stage = Stage::set(options, progress)?;
     let result = stage.perform();
     if result.is_err() {
         let words = stage.cluster.last_words(12);
-        stage.progress.tell(&format!("the members' last words:\n{words}"));
+        stage.progress.tell(&format!("The demo failed. Last log lines of the members:\n{words}"));
         // Ended in order, so that what is kept of a failed run can be read.
         let _ = stage.captures.take().map(Captures::finish);
     }
@@ -137,7 +152,7 @@ impl<'a> Stage<'a> {
     fn set(options: &'a DemoOptions, progress: &'a mut dyn Progress) -> Result<Self, BedError> {
         let start = Wall::now();
         let bytes = options.download_bytes;
-        progress.tell("building namespaces, wires and targets ...");
+        progress.tell("Creating the network and the web servers ...");
         let bed = Bed::build(&BedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: bytes,
@@ -158,12 +173,12 @@ impl<'a> Stage<'a> {
         }
         let captures = Some(bed.start_captures()?);
         progress.tell(&format!(
-            "starting 3 members with guardians, {} timing ...",
+            "Starting 3 members and their guardians (crash monitors), {} timing profile ...",
             options.profile.name()
         ));
         cluster.start_all(&bed)?;
         let owner = cluster.wait_for_owner(SETTLE_LIMIT)?;
-        progress.tell(&format!("member {owner} owns the common address"));
+        progress.tell(&format!("Member {owner} is the owner.\n"));
         cluster.set_guardians(&bed, true, SETTLE_LIMIT)?;
         let client = bed.start_client(&Connection::default())?;
         let companions = invitation.map(|it| Companions::join(&bed, &it)).transpose()?;
@@ -172,9 +187,12 @@ impl<'a> Stage<'a> {
     }
 
     fn tell(&mut self, text: &str) {
-        let at = Wall::now();
+        self.tell_at(Wall::now(), text);
+    }
+
+    fn tell_at(&mut self, at: Wall, text: &str) {
         self.progress.tell(&format!("{:7.2} s  {text}", at.s_since(self.start)));
-        self.events.push(Event { at, text: text.to_owned() });
+        self.events.push(Event { at, text: text.to_owned(), is_captured: false });
     }
 
     fn perform(&mut self) -> Result<Observed, BedError> {
@@ -182,23 +200,23 @@ impl<'a> Stage<'a> {
         if let Some(captures) = &mut self.captures {
             self.bed.start_tunnel_capture(captures)?;
         }
-        self.tell("tunnel up: strongSwan, default proposals, ESP in UDP");
+        self.tell("tunnel established: strongSwan client, default proposals, ESP in UDP");
         let mut companions = self.companions.take().unwrap_or_default();
         companions.connect(&self.bed)?;
-        companions.called().for_each(|called| self.tell(&format!("tunnel up: {called}")));
+        companions.called().for_each(|called| self.tell(&format!("tunnel established: {called}")));
         let prober = self.bed.start_prober()?;
         let_pass(BASELINE)?;
         let download = self.bed.start_download()?;
         companions.start_downloads()?;
         let mib = self.bed.content.bytes >> 20;
-        self.tell(&format!("download of {mib} MiB from the common address started"));
+        self.tell(&format!("download of {mib} MiB through the tunnel started"));
         let mut kills = Vec::new();
         for number in 1..=self.options.kills {
             self.await_turn(number, &download)?;
             let last = number == self.options.kills;
             kills.push(self.kill(&prober, &download, last)?);
         }
-        self.tell("waiting for the end of the download");
+        self.tell("waiting for the download to finish");
         let limit = Duration::from_secs(self.options.download_s() + 60);
         wait_until("the end of the download", limit, || {
             Ok((download.is_done() && companions.are_done()).then_some(()))
@@ -208,7 +226,7 @@ impl<'a> Stage<'a> {
         wait_until("the end of the last kill's window", RECOVERY_LIMIT, || {
             Ok((Wall::now() > last_kill.plus_ms(AFTER_KILL_MS)).then_some(()))
         })?;
-        self.tell(&format!("download ended after {} bytes", download.bytes()));
+        self.tell(&format!("download ended: {} of {mib} MiB received", download.bytes() >> 20));
         let connections = self.connect_often()?;
         let probes = prober.finish()?;
         let captures = self.captures.take().ok_or(BedError::Interrupted)?;
@@ -222,10 +240,15 @@ impl<'a> Stage<'a> {
         let count = CONNECTIONS_MIN;
         let short = u32::try_from(count).unwrap_or(u32::MAX);
         let connections = short_connections(&self.bed.topology.client, short)?;
-        self.tell(&format!("{count} short connections: {:?}", connections.per_target));
+        let shares: Vec<String> = connections
+            .per_target
+            .iter()
+            .map(|(target, served)| format!("{served} to {target}"))
+            .collect();
+        self.tell(&format!("load balancing of {count} new TCP flows: {}", shares.join(", ")));
         if let Some(failure) = connections.failures.first() {
             let failed = connections.failures.len();
-            self.tell(&format!("{failed} of them failed, the first: {failure}"));
+            self.tell(&format!("{} failed; first error: {failure}", counted(failed, "TCP flow")));
         }
         Ok(connections)
     }
@@ -251,7 +274,8 @@ impl<'a> Stage<'a> {
         self.cluster.set_guardians(&self.bed, true, SETTLE_LIMIT)?;
         let download_bytes = download.bytes();
         let at = self.cluster.kill(owner)?;
-        self.tell(&format!("SIGKILL to member {owner}, {} MiB so far", download_bytes >> 20));
+        let mib = download_bytes >> 20;
+        self.tell_at(at, &format!("KILLED the owner, member {owner}, {mib} MiB into the download"));
         let answered = prober.answered();
         let recovered = wait_until("answers after the kill", RECOVERY_LIMIT, || {
             Ok((prober.answered() > answered + RECOVERED_ANSWERS).then_some(()))
@@ -260,19 +284,21 @@ impl<'a> Stage<'a> {
         match recovered {
             Ok(()) => {}
             Err(BedError::Timeout { waited_ms, .. }) => {
-                self.tell(&format!("no recovery within {waited_ms} ms"));
+                self.tell(&format!("traffic did not resume within {waited_ms} ms"));
             }
             Err(other) => return Err(other),
         }
         let mut kill = Kill { killed: owner, download_bytes, ..Kill::default() };
         let new = self.cluster.wait_for_owner(SETTLE_LIMIT)?;
-        self.tell(&format!("member {new} carries on"));
+        self.tell(&format!("member {new} has taken over as the owner"));
         let_pass(RESTART_AFTER)?;
         self.cluster.start(&self.bed, owner)?;
-        self.tell(&format!("member {owner} started again"));
+        self.tell(&format!("member {owner} restarted"));
         self.cluster.wait_until_ready(SETTLE_LIMIT)?;
         kill.rejoined_after_ms = Some(rounded(Wall::now().ms_since(at)));
-        self.tell(&format!("member {owner} has caught up, every SA is takeover-ready"));
+        self.tell(&format!(
+            "member {owner} is in sync; the cluster is ready for the next failover"
+        ));
         if !is_last {
             wait_until("the end of the kill's window", SETTLE_LIMIT, || {
                 Ok((Wall::now() > at.plus_ms(BETWEEN_KILLS_MS)).then_some(()))
@@ -293,7 +319,7 @@ fn analyse(
     expected_sha256: &str,
     progress: &mut dyn Progress,
 ) -> Result<Report, BedError> {
-    progress.tell("reading the captures ...");
+    progress.tell("\nAnalysing the packet captures ...");
     let outside = OutsideWire::read(&observed.wires.outside)?;
     let inside = InsideWire::read(&observed.wires.inside, 3)?;
     let first_probe = observed.probes.sent.first().copied().unwrap_or_default();
@@ -418,8 +444,9 @@ fn tell_timeline(
 ) {
     let mut events = observed.events.clone();
     for change in wire.ownership() {
-        let text = format!("wire: member {} announces the common address", change.member);
-        events.push(Event { at: change.at, text });
+        let text =
+            format!("member {} announces the common address (gratuitous ARP)", change.member);
+        events.push(Event { at: change.at, text, is_captured: true });
     }
     for message in wire.ike.iter().filter(|message| !message.header.response) {
         let sender = match message.sender {
@@ -427,25 +454,29 @@ fn tell_timeline(
             Sender::Member(number) => format!("member {number}"),
             Sender::Target(number) => format!("target {number}"),
         };
-        let text = format!("wire: {sender} asks {}", message.header.exchange_name());
-        events.push(Event { at: message.at, text });
+        let text = format!("{sender} sends IKEv2 request {}", message.header.exchange_name());
+        events.push(Event { at: message.at, text, is_captured: true });
     }
     for (at, kill) in kills {
         if let (Some(after), Some(ms)) = (kill.owner_after, kill.first_esp_after_ms) {
-            let text = format!("wire: first ESP of member {after}");
-            events.push(Event { at: Wall(at.0 + (ms * 1e6) as u64), text });
+            let text = format!("member {after} sends its first ESP packet");
+            events.push(Event { at: Wall(at.0 + (ms * 1e6) as u64), text, is_captured: true });
         }
     }
     events.sort_by_key(|event| event.at);
     let start = observed.probes.sent.first().copied().unwrap_or_default();
-    progress.tell("\ntimeline (0 = first probe; wire: from the captures)");
-    for event in events {
-        let since_kill = kills.iter().rev().find(|(at, _)| *at < event.at);
-        let relative = since_kill.map_or(String::new(), |(at, _)| {
-            let ms = event.at.ms_since(*at);
-            if ms < 1000.0 { format!("   [{ms:.1} ms after the kill]") } else { String::new() }
-        });
-        progress.tell(&format!("{:9.3} s  {}{relative}", event.at.s_since(start), event.text));
+    progress.tell(
+        "\nTimeline (0 s = first probe through the tunnel; * = seen in the packet captures)\n",
+    );
+    progress.tell(&format!("{:>11}  {:>10}    event", "time", "after kill"));
+    for Event { at, text, is_captured } in events {
+        let kill = kills.iter().rev().find(|(killed_at, _)| *killed_at < at);
+        let after_kill = kill
+            .map(|(killed_at, _)| at.ms_since(*killed_at))
+            .filter(|ms| is_captured && *ms < 1000.0)
+            .map_or(String::new(), |ms| format!("+{ms:.1} ms"));
+        let mark = if is_captured { '*' } else { ' ' };
+        progress.tell(&format!("{:9.3} s  {after_kill:>10}  {mark} {text}", at.s_since(start)));
     }
 }
 
@@ -472,16 +503,18 @@ fn draw(
     progress.tell(&format!("\n{}", terminal(&scene)));
     let machine = &report.machine;
     let subtitle = format!(
-        "{} timing, {} x {}, kernel {}; median outage {:.1} ms",
-        report.profile, machine.cpus, machine.cpu_model, machine.kernel, report.outage_median_ms
+        "Median outage {:.1} ms. Measured with the {} timing profile on {} x {}, Linux {}",
+        report.outage_median_ms, report.profile, machine.cpus, machine.cpu_model, machine.kernel
     );
     let title = match (lanes.len() > 1, report.ok) {
         (false, true) => {
-            "One download, its owners killed: same security association, same TCP connection"
+            "The active node is killed: the IPsec tunnel stays up and the download continues"
         }
-        (false, false) => "One download, its owners killed: promises broken",
-        (true, true) => "Three kinds of clients, their owners killed: none connects anew",
-        (true, false) => "Three kinds of clients, their owners killed: promises broken",
+        (false, false) => "The active node is killed during a download: some checks failed",
+        (true, true) => "The active node is killed: three kinds of VPN client stay connected",
+        (true, false) => {
+            "The active node is killed under three kinds of VPN client: some checks failed"
+        }
     };
     let path = options.output.join("holdfast-demo.svg");
     write_file(&path, &svg(&scene, title, &subtitle))?;

@@ -26,7 +26,7 @@ pub enum BedError {
         source: io::Error,
     },
     /// Something awaited did not happen.
-    #[error("waited {waited_ms} ms in vain for {what}{hint}")]
+    #[error("timed out after {waited_ms} ms waiting for {what}{hint}")]
     Timeout {
         /// What was awaited.
         what: String,

@@ -202,14 +202,20 @@ fn draw_labels(out: &mut String, scene: &Scene<'_>) {
         );
     }
     let download = if scene.lanes.len() > 1 {
-        "downloads through the tunnels"
+        "Download rate of each client"
     } else {
-        "download through the tunnel"
+        "Download rate through the tunnel"
     };
     for (label, y) in [
         (format!("{download}, Mbit/s").as_str(), TOP - 22.0),
-        ("answers to 1000 probes a second (red: lost)", PROBES_TOP - 8.0),
-        ("owner of the common address, by its announcements on the wire", OWNER_TOP - 8.0),
+        (
+            "Probes through the tunnel, 1000 per second (green: answered, red: lost)",
+            PROBES_TOP - 8.0,
+        ),
+        (
+            "Active node (owner of the cluster VIP), from the gratuitous ARP in the packet capture",
+            OWNER_TOP - 8.0,
+        ),
     ] {
         let _ = writeln!(out, "<text class=\"quiet\" x=\"{LEFT}\" y=\"{y:.1}\">{label}</text>");
     }
@@ -273,7 +279,7 @@ fn draw_kills(out: &mut String, scene: &Scene<'_>) {
         let _ = writeln!(
             out,
             "<line class=\"kill\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{:.1}\" y2=\"{:.1}\"/>\
-             <text class=\"killtext\" x=\"{:.1}\" y=\"{:.1}\">kill -9 member {}: {:.0} ms</text>",
+             <text class=\"killtext\" x=\"{:.1}\" y=\"{:.1}\">member {} killed: {:.0} ms outage</text>",
             TOP - 8.0,
             OWNER_TOP + OWNER_HEIGHT,
             x + 5.0,
@@ -289,7 +295,7 @@ fn draw_zooms(out: &mut String, scene: &Scene<'_>) {
     let width = (WIDTH - LEFT - RIGHT - ZOOM_GAP * (shown - 1.0)) / shown;
     for (index, (at, kill)) in scene.kills.iter().take(ZOOMED_KILLS).enumerate() {
         let left = LEFT + index as f64 * (width + ZOOM_GAP);
-        let title = format!("kill {}: answers around it", index + 1);
+        let title = format!("Kill {} in detail: probe replies per {ZOOM_BAR_MS} ms", index + 1);
         draw_zoom(out, scene, *at, (left, width), &title);
         let x = left + width * ZOOM_FROM_MS as f64 / ZOOM_SPAN_MS as f64;
         let _ = writeln!(
@@ -360,7 +366,8 @@ pub fn terminal(scene: &Scene<'_>) -> String {
     let (rates, top) = scene.rates(COLUMNS);
     let mut out = String::new();
     for (lane, rates) in scene.lanes.iter().zip(&rates) {
-        let whose = if scene.lanes.len() > 1 { lane.called } else { "download through the tunnel" };
+        let whose =
+            if scene.lanes.len() > 1 { lane.called } else { "Download rate through the tunnel" };
         let _ = writeln!(out, "  {whose}, Mbit/s");
         out += &terminal_rate(rates, top, ROWS / scene.lanes.len().max(1));
     }
@@ -376,13 +383,14 @@ pub fn terminal(scene: &Scene<'_>) -> String {
     });
     let kills = kill_marks(scene);
     let _ = writeln!(out, "kills  {}", kills.trim_end());
-    let _ = writeln!(out, "probes {}   . all answered  x some lost", probes.collect::<String>());
+    let _ = writeln!(out, "probes {}", probes.collect::<String>());
     let _ = writeln!(out, "owner  {}", owner.collect::<String>());
     let _ = writeln!(out, "       0 s{:>width$.0} s", scene.seconds(), width = COLUMNS - 5);
+    out.push_str("       ! owner killed   . all probes answered   x some probes lost\n");
     for (index, (at, kill)) in scene.kills.iter().enumerate() {
         let _ = writeln!(
             out,
-            "\n  kill {}: member {} at |, {ZOOM_MS} ms a character, height: answers",
+            "\n  Kill {} in detail: probe replies per {ZOOM_MS} ms (| member {} killed, · no reply)",
             index + 1,
             kill.killed
         );
@@ -485,7 +493,8 @@ mod tests {
     fn the_svg_is_one_element_and_names_kill_and_owners() {
         let drawn = with_scene(|scene| svg(scene, "title", "subtitle"));
         assert!(drawn.starts_with("<svg") && drawn.ends_with("</svg>\n"));
-        for part in ["kill -9 member 1: 50 ms", ">member 1<", ">member 2<", "class=\"lost\""] {
+        for part in ["member 1 killed: 50 ms outage", ">member 1<", ">member 2<", "class=\"lost\""]
+        {
             assert!(drawn.contains(part), "{part} is missing");
         }
     }
@@ -503,8 +512,7 @@ mod tests {
         let drawn = with_scene(terminal);
         assert!(drawn.contains("11111222222"), "{drawn}");
         assert!(drawn.contains("|··········"), "{drawn}");
-        let graph = drawn.lines().filter(|line| !line.starts_with("probes"));
-        assert!(graph.map(|line| line.chars().count()).max() <= Some(80), "{drawn}");
+        assert!(drawn.lines().map(|line| line.chars().count()).max() <= Some(80), "{drawn}");
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! The demo's findings as one JSON object, and which promises they keep.
 
 use crate::time::rounded;
+use crate::tool::counted;
 use crate::wire::ToldRepeat;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::fmt::Write;
 
 /// A client has one child: so many renewals are allowed for each after each kill.
 const CHILD_SAS: u64 = 1;
@@ -205,7 +207,13 @@ impl Promise {
 
     /// That something was never found.
     pub fn zero(what: &str, found: u64) -> Self {
-        Self::new(format!("no {what}"), found.to_string(), found == 0)
+        Self::new(format!("no {what}"), format!("{found} found"), found == 0)
+    }
+
+    /// Returns the check's line in a report. `failure` is the verdict if the check did not pass.
+    pub fn line(&self, failure: &str) -> String {
+        let verdict = if self.kept { "PASS" } else { failure };
+        format!("  {verdict}  {:<56} {}", self.promise, self.found)
     }
 }
 
@@ -227,6 +235,69 @@ impl Report {
         self.ok = self.promises.iter().all(|promise| promise.kept);
     }
 
+    /// Returns the demo's last output: the failovers, the checks and the overall result.
+    pub fn summary(&self) -> String {
+        let mut out = self.failover_table();
+        out.push_str("\nChecks\n");
+        for promise in &self.promises {
+            let _ = writeln!(out, "{}", promise.line("FAIL"));
+        }
+        for repeat in &self.repeats {
+            let _ = writeln!(out, "  repeated ESP packet: {repeat}");
+        }
+        out.push_str(
+            "\nExpected speed on a shared two-core machine (does not affect the result)\n",
+        );
+        for expectation in &self.expectations {
+            let _ = writeln!(out, "{}", expectation.line("SLOW"));
+        }
+        let _ = writeln!(out, "\nChart: {}", self.svg);
+        for path in &self.pcap {
+            let _ = writeln!(out, "Packet capture: {path}");
+        }
+        let failed = self.promises.iter().filter(|promise| !promise.kept).count();
+        let result = if self.ok {
+            format!(
+                "PASS. The tunnel and the download survived {}; median outage {:.1} ms.",
+                counted(self.kills.len(), "failover"),
+                self.outage_median_ms
+            )
+        } else {
+            format!(
+                "FAIL. {failed} of {} checks failed. Run with --keep to save the logs and captures.",
+                self.promises.len()
+            )
+        };
+        format!("{out}\nResult: {result}\n")
+    }
+
+    fn failover_table(&self) -> String {
+        let row = |[kill, owner, outage, lost, pause, rekeys]: [&str; 6]| {
+            format!("  {kill:>4}  {owner:<14} {outage:>10} {lost:>14} {pause:>15} {rekeys:>16}\n")
+        };
+        let mut out = "Failovers\n".to_owned();
+        out +=
+            &row(["kill", "owner", "outage", "probes lost", "download pause", "Child SA rekeys"]);
+        for (index, kill) in self.kills.iter().enumerate() {
+            let after = kill.owner_after.map_or_else(|| "none".to_owned(), |it| it.to_string());
+            out += &row([
+                &(index + 1).to_string(),
+                &format!("member {} -> {after}", kill.killed),
+                &format!("{:.1} ms", kill.outage_ms),
+                &format!("{} of {}", kill.probes_lost, kill.probes_sent),
+                &format!("{:.0} ms", kill.longest_stall_ms),
+                &kill.child_renewals.to_string(),
+            ]);
+        }
+        let _ = writeln!(
+            out,
+            "\n  The client sends 1000 probes per second through the tunnel. The outage is the longest\n  \
+             gap between replies. Before the first kill, the longest gap was {:.1} ms.",
+            self.baseline.longest_gap_ms
+        );
+        out
+    }
+
     fn kill_promises(&self, expected: usize) -> Vec<Promise> {
         let survived = self.kills.iter().filter(|kill| kill.is_survived()).count();
         let mid_download = self
@@ -239,19 +310,19 @@ impl Report {
             self.kills.iter().filter(|k| k.child_renewals > renewals_max).count();
         vec![
             Promise::new(
-                "every kill of the owner survived",
+                "a standby took over after every kill",
                 format!("{survived} of {expected}"),
                 survived == expected,
             ),
             Promise::new(
-                "every kill in mid-download",
+                "every kill happened during the download",
                 format!("{mid_download} of {expected}"),
                 mid_download == expected,
             ),
-            Promise::zero("IKE negotiation after a kill", self.ike_negotiations_after_kill),
+            Promise::zero("reconnect (new IKE SA) after a kill", self.ike_negotiations_after_kill),
             Promise::new(
-                "at most one renewal per SA and kill",
-                format!("{} in all", self.child_renewals_after_kill),
+                "at most one rekey per Child SA and failover",
+                format!("{} in total", self.child_renewals_after_kill),
                 renewed_too_often == 0,
             ),
         ]
@@ -263,18 +334,18 @@ impl Report {
         let Download { bytes, sha256_ok, tcp_resets, failure, .. } = &self.download;
         vec![
             Promise::new(
-                "the download is whole and right",
-                failure.clone().unwrap_or_else(|| format!("{bytes} bytes, right: {sha256_ok}")),
+                "the download is complete and correct",
+                failure.clone().unwrap_or_else(|| self.download.outcome()),
                 *sha256_ok && failure.is_none() && *bytes >= expected_bytes,
             ),
             Promise::zero("TCP reset", *tcp_resets),
             Promise::new(
-                format!("{CONNECTIONS_MIN} short connections, none failing"),
+                format!("{CONNECTIONS_MIN} new TCP flows succeeded"),
                 format!("{served} served, {} failed", self.connections_failed),
                 served >= CONNECTIONS_MIN && self.connections_failed == 0,
             ),
             Promise::new(
-                "every target used",
+                "the load balancer used every target",
                 format!("{used} of {}", self.targets),
                 used == usize::from(self.targets),
             ),
@@ -283,12 +354,12 @@ impl Report {
 
     fn wire_promises(&self) -> Vec<Promise> {
         vec![
-            Promise::zero("repeated (SPI, sequence number)", self.duplicate_spi_seq),
-            Promise::zero("repeated (SPI, IV)", self.duplicate_spi_iv),
-            Promise::zero("packet in clear on the outside wire", self.clear_packets_outside),
-            Promise::zero("target's packet outside the tunnel", self.target_outside_packets),
-            Promise::zero("IKE message of a non-owner", self.ike_from_non_owner),
-            Promise::zero("frame missed by the captures", self.capture_dropped_frames),
+            Promise::zero("ESP sequence number used twice", self.duplicate_spi_seq),
+            Promise::zero("ESP IV (nonce) used twice", self.duplicate_spi_iv),
+            Promise::zero("cleartext packet on the outside network", self.clear_packets_outside),
+            Promise::zero("packet from a target bypassed the tunnel", self.target_outside_packets),
+            Promise::zero("IKE message sent by a standby", self.ike_from_non_owner),
+            Promise::zero("frame missed by the packet captures", self.capture_dropped_frames),
         ]
     }
 
@@ -301,11 +372,19 @@ impl Report {
                 !self.kills.is_empty() && outage < OUTAGE_EXPECTED_MS,
             ),
             Promise::new(
-                format!("longest stall of the download below {STALL_EXPECTED_MS} ms"),
+                format!("longest download pause below {STALL_EXPECTED_MS} ms"),
                 format!("{stall:.1} ms"),
                 stall < STALL_EXPECTED_MS,
             ),
         ]
+    }
+}
+
+impl Download {
+    /// Returns the size and the result of the checksum comparison.
+    fn outcome(&self) -> String {
+        let checksum = if self.sha256_ok { "matches" } else { "DOES NOT MATCH" };
+        format!("{} MiB, SHA-256 {checksum}", self.bytes >> 20)
     }
 }
 
@@ -315,13 +394,16 @@ impl Client {
         let Download { bytes, sha256_ok, tcp_resets, failure, .. } = &self.download;
         let found = failure.clone().unwrap_or_else(|| {
             format!(
-                "{bytes} bytes, right: {sha256_ok}, through {} of {kills}",
-                self.kills_in_mid_download
+                "{}, spanned {} of {}, {}",
+                self.download.outcome(),
+                self.kills_in_mid_download,
+                counted(kills, "kill"),
+                counted(tcp_resets, "TCP reset")
             )
         });
         let is_whole = *sha256_ok && failure.is_none() && *bytes >= expected_bytes;
         let kept = is_whole && *tcp_resets == 0 && self.kills_in_mid_download == kills;
-        Promise::new(format!("{}: its download, too", self.client), found, kept)
+        Promise::new(format!("{}: the download survived", self.client), found, kept)
     }
 }
 
@@ -399,15 +481,15 @@ mod tests {
     fn each_flaw_breaks_its_promise_alone() {
         type Spoil = fn(&mut Report);
         let flaws: [(Spoil, &str); 9] = [
-            (|r| r.kills[0].owner_after = Some(1), "every kill of the owner survived"),
-            (|r| r.kills[0].first_esp_after_ms = None, "every kill of the owner survived"),
-            (|r| r.kills[0].ike_negotiations = 1, "no IKE negotiation after a kill"),
-            (|r| r.kills[0].child_renewals = 2, "at most one renewal per SA and kill"),
+            (|r| r.kills[0].owner_after = Some(1), "a standby took over after every kill"),
+            (|r| r.kills[0].first_esp_after_ms = None, "a standby took over after every kill"),
+            (|r| r.kills[0].ike_negotiations = 1, "no reconnect (new IKE SA) after a kill"),
+            (|r| r.kills[0].child_renewals = 2, "at most one rekey per Child SA and failover"),
             (|r| r.download.tcp_resets = 1, "no TCP reset"),
-            (|r| r.duplicate_spi_iv = 1, "no repeated (SPI, IV)"),
-            (|r| r.connections_failed = 1, "300 short connections, none failing"),
-            (|r| r.capture_dropped_frames = 1, "no frame missed by the captures"),
-            (|r| r.download.sha256_ok = false, "the download is whole and right"),
+            (|r| r.duplicate_spi_iv = 1, "no ESP IV (nonce) used twice"),
+            (|r| r.connections_failed = 1, "300 new TCP flows succeeded"),
+            (|r| r.capture_dropped_frames = 1, "no frame missed by the packet captures"),
+            (|r| r.download.sha256_ok = false, "the download is complete and correct"),
         ];
         for (spoil, promise) in flaws {
             assert_eq!(broken(spoil), [promise]);
@@ -430,7 +512,7 @@ mod tests {
         for spoil in flaws {
             let mut spoilt = phone.clone();
             spoil(&mut spoilt);
-            assert_eq!(broken(|r| r.clients = vec![spoilt]), ["phone: its download, too"]);
+            assert_eq!(broken(|r| r.clients = vec![spoilt]), ["phone: the download survived"]);
         }
     }
 
@@ -446,6 +528,22 @@ mod tests {
         report.judge(1, DOWNLOAD_MIN_BYTES);
         assert!(report.ok);
         assert_eq!(report.expectations.iter().filter(|e| e.kept).count(), 1);
+    }
+
+    #[test]
+    fn the_summary_lists_each_failover_and_ends_with_the_result() {
+        let mut report = flawless();
+        report.judge(1, DOWNLOAD_MIN_BYTES);
+        let summary = report.summary();
+        for text in ["member 1 -> 2", "40 of 10000", "256 MiB, SHA-256 matches"] {
+            assert!(summary.contains(text), "{summary}");
+        }
+        assert!(summary.ends_with("survived 1 failover; median outage 40.0 ms.\n"), "{summary}");
+        report.download.tcp_resets = 1;
+        report.judge(1, DOWNLOAD_MIN_BYTES);
+        let summary = report.summary();
+        assert!(summary.contains("FAIL  no TCP reset"), "{summary}");
+        assert!(summary.contains("Result: FAIL. 1 of 14 checks failed."), "{summary}");
     }
 
     #[test]

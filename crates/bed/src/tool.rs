@@ -16,6 +16,12 @@ pub fn clean_up_on_panic() {
     }));
 }
 
+/// Returns "1 kill" or "2 kills".
+pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
+
 /// Writes `findings` as one JSON object to `path`, or to standard output for "-".
 ///
 /// # Errors

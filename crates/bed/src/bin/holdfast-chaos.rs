@@ -11,7 +11,7 @@ use holdfast_bed::leftovers::clean_up_orphans;
 use holdfast_bed::member::{Profile, Programs};
 use holdfast_bed::report::Promise;
 use holdfast_bed::time::Wall;
-use holdfast_bed::tool::{clean_up_on_panic, write_json};
+use holdfast_bed::tool::{clean_up_on_panic, counted, write_json};
 use holdfast_bed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -20,39 +20,39 @@ use std::time::Duration;
 /// The faults that one name selects. The alias keeps clap from treating the nested list as grouped arguments.
 type Selection = Vec<Fault>;
 
-/// Does random faults to members while clients download, probe and rekey, and checks that nothing
-/// happens that must not.
+/// Run a chaos test: inject random faults into a cluster while clients download, probe and rekey, and check that
+/// Holdfast's guarantees hold.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-chaos", version)]
 struct Arguments {
-    /// How long it storms.
+    /// Run for this many minutes.
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
-    /// Draws the faults; the same seed draws the same ones [default: the time].
+    /// Choose the faults with this random seed; the same seed repeats the same faults [default: the current time].
     #[arg(long)]
     seed: Option<u64>,
-    /// Injects only these faults, given by name or as the groups "clean" and "partial" [default: all].
+    /// Inject only these faults, given by name or as the groups "clean" and "partial" [default: all].
     #[arg(long, value_name = "FAULT,...", value_delimiter = ',', value_parser = Fault::named)]
     only: Vec<Selection>,
-    /// Writes the findings as one JSON object to FILE ("-" for standard output, at the end).
+    /// Also write the results as JSON to FILE ("-" for standard output).
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Runs the members with the relaxed timing profile, for crowded machines.
+    /// Use the relaxed timing profile (longer timeouts), for busy machines.
     #[arg(long)]
     relaxed: bool,
-    /// Does nothing to any member: all work as hard as the machine allows, and nobody may take over.
+    /// Inject no faults. Run at full load over a lossy cluster network, and check that no false failover happens.
     #[arg(long, conflicts_with_all = ["seed", "keep", "only"])]
     calm: bool,
-    /// With --calm: of a hundred packets between members so many are lost, each way at each member.
+    /// With --calm, drop this percentage of the packets between members, in each direction at each member.
     #[arg(long, value_name = "PERCENT", default_value_t = 0.5, requires = "calm")]
     loss: f64,
-    /// Keeps captures and logs of the last act in FOLDER.
-    #[arg(long, value_name = "FOLDER")]
+    /// Keep the packet captures and logs in DIR. A long test starts a new cluster every 8 minutes and keeps the last.
+    #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Where holdfastd and holdfast are [default: beside this program].
-    #[arg(long, value_name = "FOLDER")]
+    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
+    #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Only removes what storms that were killed themselves have left.
+    /// Remove what killed runs left behind, then exit.
     #[arg(long)]
     cleanup: bool,
 }
@@ -104,9 +104,9 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
 fn keep_calm(arguments: &Arguments, options: CalmOptions) -> Result<bool, BedError> {
     let report = calm::run(&options, &mut |line: &str| println!("{line}"))?;
     println!(
-        "\n{} min, {} downloads at {} Mbit/s; {} of {} probes lost, longest gap {} ms",
+        "\n{} min, {} at {} Mbit/s; {} of {} probes lost, longest gap between replies {} ms\n\nChecks",
         report.minutes,
-        report.downloads,
+        counted(report.downloads, "download"),
         report.mbit_per_s,
         report.probes_lost,
         report.probes_sent,
@@ -121,42 +121,43 @@ fn keep_calm(arguments: &Arguments, options: CalmOptions) -> Result<bool, BedErr
 
 fn print_promises(promises: &[Promise]) {
     for promise in promises {
-        let verdict = if promise.kept { "kept" } else { "BROKEN" };
-        println!("  {verdict:<7} {:<52} {}", promise.promise, promise.found);
+        println!("{}", promise.line("FAIL"));
     }
 }
 
 fn print_findings(report: &Report) {
     println!("\n{}", report.table());
-    report.troubles.iter().for_each(|trouble| println!("trouble: {trouble}"));
-    report.repeats.iter().for_each(|repeat| println!("repeat: {repeat}"));
-    report.not_done.iter().for_each(|what| println!("not done: {what}"));
+    report.troubles.iter().for_each(|trouble| println!("problem: {trouble}"));
+    report.repeats.iter().for_each(|repeat| println!("repeated ESP packet: {repeat}"));
+    report.not_done.iter().for_each(|what| println!("not tested: {what}"));
     println!(
-        "{} kills, {} zombies, {} partitions, {} partial faults, {} handovers ({} refused), {} changes of owner, {} rekeys, \
-         {} negotiations",
-        report.kills,
-        report.zombies,
-        report.partitions,
-        report.partial_faults,
-        report.handovers,
-        report.handovers_refused,
-        report.owner_changes,
-        report.rekeys,
-        report.negotiations
+        "Injected: {}, {}, {}, {}, {} ({} refused)",
+        counted(report.kills, "kill"),
+        counted(report.zombies, "process suspension"),
+        counted(report.partitions, "network partition"),
+        counted(report.partial_faults, "partial fault"),
+        counted(report.handovers, "switchover"),
+        report.handovers_refused
     );
     println!(
-        "{} downloads whole, {} failed, {} TCP resets; {} ESP packets, {} frames of them seen twice",
-        report.downloads,
-        report.downloads_failed,
-        report.tcp_resets,
-        report.esp_packets,
-        report.repeated_frames
+        "Observed: {}, {}, {}",
+        counted(report.owner_changes, "owner change"),
+        counted(report.rekeys, "rekey"),
+        counted(report.negotiations, "IKE_SA_INIT or IKE_AUTH exchange")
+    );
+    println!(
+        "Downloads: {} complete, {} failed\nESP packets: {}, of which {} captured twice",
+        report.downloads, report.downloads_failed, report.esp_packets, report.repeated_frames
     );
     let resets = report.tcp_resets_by_kind;
     println!(
-        "TCP resets: {} of open connections; harmless after both ends had closed: {} by targets, {} by clients",
-        resets.while_open, resets.by_target_after_close, resets.by_client_after_close
+        "TCP resets: {} in total, {} on open flows; harmless (after both ends had closed): {} from targets, {} from \
+         clients",
+        report.tcp_resets,
+        resets.while_open,
+        resets.by_target_after_close,
+        resets.by_client_after_close
     );
-    println!("\npromises (seed {})", report.seed);
+    println!("\nChecks (seed {})", report.seed);
     print_promises(&report.promises);
 }

@@ -6,45 +6,48 @@ use holdfast_bed::demo::{DemoOptions, run};
 use holdfast_bed::error::BedError;
 use holdfast_bed::leftovers::clean_up_orphans;
 use holdfast_bed::member::{Profile, Programs};
-use holdfast_bed::report::{DOWNLOAD_MIN_BYTES, Promise, Report};
+use holdfast_bed::report::DOWNLOAD_MIN_BYTES;
 use holdfast_bed::tool::{clean_up_on_panic, write_json};
 use holdfast_bed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Kills the owner of the common address in mid-download and measures what the client notices.
+/// Demonstrate a failover: kill the active node during a download through an IPsec tunnel, and measure the outage.
+///
+/// The demo runs a strongSwan client, three Holdfast members and three web servers in network namespaces on this
+/// machine, so it needs root. The exit code is 0 if all checks pass, 1 if a check fails, and 2 if the demo cannot run.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-demo", version)]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Task>,
-    /// Writes the findings as one JSON object to FILE ("-" for standard output, at the end).
+    /// Also write the results as JSON to FILE ("-" for standard output).
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Keeps captures and logs in the output folder.
+    /// Keep the packet captures and logs in the output directory.
     #[arg(long)]
     keep: bool,
-    /// Runs the members with the relaxed timing profile, for crowded machines.
+    /// Use the relaxed timing profile (longer timeouts), for busy machines.
     #[arg(long)]
     relaxed: bool,
-    /// How many owners to kill, one after the other.
+    /// Kill the active node this many times.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=20))]
     kills: u8,
-    /// Three kinds of clients at once: an office with a pre-shared key, a phone whose user logs in, a laptop with a
-    /// certificate. Each has a download.
+    /// Run three VPN clients, each with its own download: an office with a pre-shared key, a phone with a username and
+    /// password, and a laptop with a certificate.
     #[arg(long)]
     clients: bool,
-    /// Where the picture, and what is kept, goes.
-    #[arg(long, value_name = "FOLDER", default_value = "target/demo")]
+    /// Write the SVG chart, and the files of --keep, to DIR.
+    #[arg(long, value_name = "DIR", default_value = "target/demo")]
     output: PathBuf,
-    /// Where holdfastd and holdfast are [default: beside this program].
-    #[arg(long, value_name = "FOLDER")]
+    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
+    #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Removes namespaces, processes and folders of demos and tests that were killed themselves.
+    /// Remove the namespaces, processes and directories that killed demos and tests left behind.
     Cleanup,
 }
 
@@ -82,44 +85,9 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
         output: arguments.output.clone(),
     };
     let report = run(&options, &mut |line: &str| println!("{line}"))?;
-    print_findings(&report);
+    print!("{}", report.summary());
     if let Some(path) = &arguments.json {
         write_json(path, &report)?;
     }
     Ok(report.ok)
-}
-
-fn print_findings(report: &Report) {
-    for (index, kill) in report.kills.iter().enumerate() {
-        println!(
-            "kill {}: member {} -> {}   outage {:.1} ms   {} of {} probes lost   stall {:.0} ms   \
-             renewals {}",
-            index + 1,
-            kill.killed,
-            kill.owner_after.map_or_else(|| "nobody".to_owned(), |owner| owner.to_string()),
-            kill.outage_ms,
-            kill.probes_lost,
-            kill.probes_sent,
-            kill.longest_stall_ms,
-            kill.child_renewals,
-        );
-    }
-    println!(
-        "median outage {:.1} ms (quiet before: longest gap {:.1} ms), {} timing",
-        report.outage_median_ms, report.baseline.longest_gap_ms, report.profile
-    );
-    report.repeats.iter().for_each(|repeat| println!("repeat: {repeat}"));
-    println!("\npromises");
-    report.promises.iter().for_each(|promise| print_promise(promise, "BROKEN"));
-    println!("expected on a shared two-core machine");
-    report.expectations.iter().for_each(|promise| print_promise(promise, "missed"));
-    println!("\npicture: {}", report.svg);
-    for path in &report.pcap {
-        println!("capture: {path}");
-    }
-}
-
-fn print_promise(promise: &Promise, otherwise: &str) {
-    let verdict = if promise.kept { "kept" } else { otherwise };
-    println!("  {verdict:<7} {:<52} {}", promise.promise, promise.found);
 }

@@ -12,49 +12,52 @@ use holdfast_bed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Kills the owner of the common address again and again and measures the outage, beside
-/// keepalived's VRRP and strongSwan's own ways.
+/// Measure the failover time: kill the active node (the owner) repeatedly and record each outage.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-failover", version)]
 struct Arguments {
-    /// Kills of the owner, for each number of SAs below 10000; a tenth of them above.
+    /// Kill the owner this many times for each value of --sas (a tenth as often, at least 5, from 10000 Child SAs up).
     #[arg(long, default_value_t = 50)]
     kills: usize,
-    /// Kills of the owner of a second cluster, with one SA and brisk timing.
+    /// Kill the owner this many times in a second cluster with one Child SA and the brisk timing profile.
     #[arg(long, default_value_t = 50)]
     brisk_kills: usize,
-    /// Handovers, likewise.
-    #[arg(long, default_value_t = 20)]
+    /// Make this many planned switchovers for each value of --sas (reduced like --kills).
+    #[arg(
+        long = "switchovers",
+        alias = "handovers",
+        value_name = "SWITCHOVERS",
+        default_value_t = 20
+    )]
     handovers: usize,
-    /// Numbers of Child SA pairs (as `holdfast sa list` counts them; each is two ESP SAs),
-    /// ascending.
+    /// Measure with these numbers of Child SAs, in ascending order. Each Child SA is a pair of ESP SAs.
     #[arg(long, value_delimiter = ',', default_value = "1,1000,50000")]
     sas: Vec<u32>,
-    /// After each kill makes one with a guardian beside every member.
+    /// Repeat each kill with a guardian (crash monitor) running on every member.
     #[arg(long)]
     guardians: bool,
-    /// Ends the owner by this command of the shell, which gets its process id as $1, instead of by SIGKILL.
+    /// Stop the owner with this shell command instead of SIGKILL. The command gets the process ID as $1.
     #[arg(long, value_name = "COMMAND")]
     by: Option<String>,
-    /// Measures keepalived and strongSwan in between.
-    #[arg(long)]
+    /// Also measure keepalived (VRRP) and strongSwan (DPD and the ha plugin) for comparison.
+    #[arg(long = "baselines", alias = "rivals")]
     rivals: bool,
-    /// Runs the members with the relaxed timing profile, for crowded machines.
+    /// Use the relaxed timing profile (longer timeouts), for busy machines.
     #[arg(long)]
     relaxed: bool,
-    /// Writes the findings as one JSON object to FILE ("-" for standard output, at the end).
+    /// Also write the results as JSON to FILE ("-" for standard output).
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Where failover.csv and failover.svg go.
-    #[arg(long, value_name = "FOLDER", default_value = "perf/results")]
+    /// Write failover.csv and failover.svg to DIR.
+    #[arg(long, value_name = "DIR", default_value = "perf/results")]
     output: PathBuf,
-    /// Keeps captures and logs in FOLDER.
-    #[arg(long, value_name = "FOLDER")]
+    /// Keep the packet captures and logs in DIR.
+    #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Where holdfastd and holdfast are [default: beside this program].
-    #[arg(long, value_name = "FOLDER")]
+    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
+    #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Only removes what benches that were killed themselves have left.
+    /// Remove what killed runs left behind, then exit.
     #[arg(long)]
     cleanup: bool,
 }
@@ -77,7 +80,7 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
         return Ok(true);
     }
     if let Some(many) = arguments.sas.iter().find(|sas| **sas as usize > PEERS_MAX) {
-        let detail = format!("{many} SAs are more than the bed has peers for: {PEERS_MAX}");
+        let detail = format!("the testbed supports at most {PEERS_MAX} Child SAs, not {many}");
         return Err(BedError::Answer { program: "--sas".to_owned(), detail });
     }
     catch_signals()?;
@@ -106,4 +109,20 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     }
     let ours = results.rows.iter().filter(|row| row.system.key().starts_with("holdfast"));
     Ok(ours.into_iter().all(|row| row.measured.recovered))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_option_names_still_work() {
+        for [baselines, switchovers] in
+            [["--baselines", "--switchovers"], ["--rivals", "--handovers"]]
+        {
+            let arguments =
+                Arguments::parse_from(["holdfast-failover", baselines, switchovers, "3"]);
+            assert_eq!((arguments.rivals, arguments.handovers), (true, 3));
+        }
+    }
 }

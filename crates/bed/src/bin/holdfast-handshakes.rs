@@ -11,29 +11,29 @@ use holdfast_bed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Lets thousands of peers connect, to Holdfast and to strongSwan's charon in turn.
+/// Measure the tunnel setup rate: connect thousands of IKEv2 peers to Holdfast and to strongSwan's charon in turn.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-handshakes", version)]
 struct Arguments {
-    /// Peers in each round.
+    /// Connect this many peers in each round.
     #[arg(long, default_value_t = 5_000)]
     peers: usize,
-    /// Rounds of each gateway.
+    /// Run this many rounds for each gateway.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Only gateways with WORD in their names.
+    /// Measure only the gateways whose name contains WORD, such as "Holdfast" or "charon".
     #[arg(long, value_name = "WORD")]
     only: Option<String>,
-    /// Writes the rounds as JSON to FILE ("-" for standard output, at the end).
+    /// Also write the results as JSON to FILE ("-" for standard output).
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Writes handshakes.csv into FOLDER.
-    #[arg(long, value_name = "FOLDER")]
+    /// Write handshakes.csv to DIR.
+    #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
-    /// Where holdfastd and holdfast are [default: beside this program].
-    #[arg(long, value_name = "FOLDER")]
+    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
+    #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Only removes what benches that were killed themselves have left.
+    /// Remove what killed runs left behind, then exit.
     #[arg(long)]
     cleanup: bool,
 }
@@ -65,7 +65,7 @@ fn perform(arguments: &Arguments) -> Result<(), BedError> {
     };
     let rounds = measure(&options, &mut |round| {
         println!(
-            "{:24} {:7.0} peers/s, {:6.0} us of processor time and {:7.0} octets each",
+            "{:24} {:7.0} tunnels/s; per tunnel: {:6.0} us of CPU time, {:7.0} bytes of memory",
             round.gateway.name(),
             round.per_second,
             round.cpu_us_each,

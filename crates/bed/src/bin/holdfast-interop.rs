@@ -12,21 +12,23 @@ use holdfast_bed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Has every client that is known connect as it is shipped, in each of its ways, with and without a NAT: traffic, rekeys
-/// from both sides, the death of the owner, traffic. strongSwan stands in for those that cannot run here.
+/// Test interoperability with VPN clients in their default configuration.
+///
+/// Each client connects with each of its authentication methods, with and without NAT. The test then checks traffic,
+/// rekeys from both sides and a failover. Clients that cannot run on Linux are emulated with strongSwan.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-interop", version)]
 struct Arguments {
-    /// Writes the findings as one JSON object to FILE ("-" for standard output, at the end).
+    /// Also write the results as JSON to FILE ("-" for standard output).
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Tries only the rows whose names begin with NAME, such as `windows` or `apple-psk`; may be given again.
+    /// Run only the tests whose name starts with NAME, such as `windows` or `apple-psk`. Can be repeated.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Where holdfastd and holdfast are [default: beside this program].
-    #[arg(long, value_name = "FOLDER")]
+    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
+    #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Only removes what runs that were killed themselves have left.
+    /// Remove what killed runs left behind, then exit.
     #[arg(long)]
     cleanup: bool,
 }
@@ -52,7 +54,7 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     let programs = Programs::in_folder_or_found(arguments.programs.as_deref())?;
     let matrix = run(&Options::new(programs, arguments.only.clone()), &mut print_row)?;
     let passed = matrix.rows.iter().filter(|row| row.passed).count();
-    println!("\n{passed} of {} pass", matrix.rows.len());
+    println!("\nPassed: {passed} of {}", matrix.rows.len());
     let is_told = |profile: &&Profile| {
         let mut names =
             profile.ways.iter().map(|(way, _)| format!("{}-{}", profile.name, way.word()));
@@ -78,6 +80,6 @@ fn print_client(profile: &Profile) {
     let Profile { name, client, stand_in, source, .. } = profile;
     println!("\n{name}: {client}");
     if !stand_in.is_empty() {
-        println!("  stand-in: {stand_in}\n  source: {source}");
+        println!("  emulated with strongSwan: {stand_in}\n  settings taken from: {source}");
     }
 }

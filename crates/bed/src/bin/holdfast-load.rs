@@ -14,26 +14,26 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Loads a cluster on this machine, kills its owner meanwhile, and tells what came out of the tunnel.
+/// Measure packet loss under load: send generated traffic through a local cluster, with and without a failover.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-load", version)]
 struct Arguments {
-    /// Capture file with what targets send to peers.
+    /// Replay this pcap file as the traffic from targets to peers.
     #[arg(long, value_name = "FILE")]
     answers: PathBuf,
-    /// Capture file with what peers send to the service.
+    /// Replay this pcap file as the traffic from peers to targets.
     #[arg(long, value_name = "FILE")]
     requests: PathBuf,
-    /// Packets a second.
+    /// Send this many packets per second.
     #[arg(long, default_value_t = 5000)]
     pps: u64,
-    /// Before and after the owner's death, each.
+    /// Send for this many seconds before the owner is killed, and again afterwards.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Of a hundred packets so many may be lost while the owner lives.
+    /// Fail if more than this percentage of packets is lost in a run without a failover.
     #[arg(long, default_value_t = 0.1, value_name = "PERCENT")]
     loss: f64,
-    /// Writes the findings as one JSON object to FILE ("-" for standard output).
+    /// Also write the results as JSON to FILE ("-" for standard output).
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
@@ -62,7 +62,7 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     let mut lab = Lab::build(&Programs::find()?, Profile::Default)?;
     println!(
         "{:<9} {:<7} {:>10} {:>10} {:>8} {:>8} {:>12}",
-        "sent", "owner", "packets/s", "packets", "lost", "loss %", "gap ms"
+        "traffic", "owner", "packets/s", "sent", "lost", "loss %", "max gap ms"
     );
     let mut outcomes = Vec::new();
     for (way, frames) in [(Way::Answers, &arguments.answers), (Way::Requests, &arguments.requests)]
@@ -87,7 +87,7 @@ fn print_outcome(outcome: &Outcome) {
     println!(
         "{:<9} {:<7} {:>10} {:>10} {:>8} {:>8} {:>12}",
         outcome.sent.name(),
-        if outcome.owner_killed { "killed" } else { "lives" },
+        if outcome.owner_killed { "killed" } else { "running" },
         outcome.packets_per_s,
         outcome.packets_sent,
         outcome.packets_lost,
@@ -96,8 +96,8 @@ fn print_outcome(outcome: &Outcome) {
     );
     let figures = |all: &BTreeMap<String, u64>| {
         let each: Vec<String> = all.iter().map(|(name, count)| format!("{name} {count}")).collect();
-        each.join(", ")
+        if each.is_empty() { "none".to_owned() } else { each.join(", ") }
     };
     println!("          received: {}", figures(&outcome.packets_per_receiver));
-    println!("          dropped: {}", figures(&outcome.drop_reasons));
+    println!("          dropped by members: {}", figures(&outcome.drop_reasons));
 }

@@ -5,7 +5,7 @@ use clap::Parser;
 use holdfast_bed::error::BedError;
 use holdfast_bed::leftovers::clean_up_orphans;
 use holdfast_bed::member::{Profile, Programs};
-use holdfast_bed::tool::clean_up_on_panic;
+use holdfast_bed::tool::{clean_up_on_panic, counted};
 use holdfast_bed::wait::catch_signals;
 use holdfast_bed::watched::{Watched, WatchedOptions};
 use std::process::{Command, ExitCode, ExitStatus};
@@ -14,19 +14,20 @@ use std::time::Duration;
 /// Traffic between the two kills.
 const BETWEEN_KILLS: Duration = Duration::from_secs(10);
 
-/// Runs COMMAND beside three members with traffic, two of whose owners have failed, where it reaches their exporters.
+/// Start three members with traffic, cause two failovers, then run COMMAND where it can reach the members' exporters.
 ///
-/// It finds the pages in PAGE_1 to PAGE_3, the members' sockets in SOCKET_1 to SOCKET_3, and the owner's number in OWNER.
+/// COMMAND gets the status page URLs in PAGE_1 to PAGE_3, the control sockets in SOCKET_1 to SOCKET_3, and the owner's
+/// member ID in OWNER.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-watched", version)]
 struct Arguments {
-    /// Connections with a tunnel each.
+    /// Configure this many connections, each with one tunnel.
     #[arg(long, default_value_t = 994)]
     tunnels: usize,
-    /// How long there is traffic behind the second takeover, before the command runs.
+    /// Send traffic for this many seconds after the second failover, before COMMAND runs.
     #[arg(long, default_value_t = 180)]
     seconds: u64,
-    /// Only removes what was left by those that were killed themselves.
+    /// Remove what killed runs left behind, then exit.
     #[arg(long)]
     cleanup: bool,
     /// The command and its arguments.
@@ -53,7 +54,7 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     catch_signals()?;
     clean_up_on_panic();
     let (programs, tunnels) = (Programs::find()?, arguments.tunnels);
-    println!("three members and {tunnels} tunnels ...");
+    println!("Starting 3 members and {} ...", counted(tunnels, "tunnel"));
     let mut watched =
         Watched::build(&WatchedOptions { programs, profile: Profile::Default, tunnels })?;
     let outcome = show(&mut watched, arguments);
@@ -61,11 +62,11 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
 }
 
 fn show(watched: &mut Watched, arguments: &Arguments) -> Result<bool, BedError> {
-    println!("two owners are killed ...");
+    println!("Killing the owner twice ...");
     watched.fail_owner()?;
     watched.be_busy(BETWEEN_KILLS)?;
     let owner = watched.fail_owner()?;
-    println!("member {owner} owns; {} s of traffic ...", arguments.seconds);
+    println!("Member {owner} is the owner. Sending traffic for {} s ...", arguments.seconds);
     watched.be_busy(Duration::from_secs(arguments.seconds))?;
     run(watched, &arguments.command, owner).map(|status| status.success())
 }

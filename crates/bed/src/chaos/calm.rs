@@ -23,6 +23,7 @@ use crate::error::BedError;
 use crate::member::{Cluster, Profile, Programs};
 use crate::report::{Machine, Promise};
 use crate::time::{Wall, rounded};
+use crate::tool::counted;
 use crate::topology::Size;
 use crate::wait::let_pass;
 use crate::wire::{Sender, Tap};
@@ -100,16 +101,16 @@ pub struct CalmReport {
 impl CalmReport {
     fn judge(&mut self) {
         self.promises = vec![
-            Promise::zero("change of the owner on the wire", self.owner_changes),
-            Promise::zero("takeover in the members' own account", self.epochs),
-            Promise::zero("member ended", self.ended),
+            Promise::zero("owner change in the packet captures", self.owner_changes),
+            Promise::zero("failover reported by the members", self.epochs),
+            Promise::zero("unexpected exit of a member", self.ended),
             Promise::zero("download with a wrong SHA-256", self.sha256_mismatches),
-            Promise::zero("download that ended early", self.downloads_failed),
+            Promise::zero("incomplete download", self.downloads_failed),
             Promise::zero("TCP reset", self.tcp_resets),
-            Promise::zero("frame missed by the captures", self.capture_dropped_frames),
+            Promise::zero("frame missed by the packet captures", self.capture_dropped_frames),
             Promise::new(
-                "there was load",
-                format!("{} downloads, {} Mbit/s", self.downloads, self.mbit_per_s),
+                "the cluster carried traffic",
+                format!("{}, {} Mbit/s", counted(self.downloads, "download"), self.mbit_per_s),
                 self.downloads > 0,
             ),
         ];
@@ -131,8 +132,10 @@ pub fn run(options: &CalmOptions, progress: &mut dyn Progress) -> Result<CalmRep
         calm.round(round)?;
         if round.is_multiple_of(ROUNDS_TO_TELL) {
             let (minutes, epoch) = (begin.elapsed().as_secs() / 60, calm.epoch()?);
-            progress
-                .tell(&format!("{minutes:4} min: epoch {epoch}, began at {}", calm.first_epoch));
+            progress.tell(&format!(
+                "{minutes:4} min: ownership epoch {epoch} (at the start: {})",
+                calm.first_epoch
+            ));
         }
     }
     let mut report = CalmReport {
@@ -160,7 +163,7 @@ struct Calm {
 
 impl Calm {
     fn set(options: &CalmOptions, progress: &mut dyn Progress) -> Result<Self, BedError> {
-        progress.tell("building namespaces and targets; starting 3 members ...");
+        progress.tell("Creating the network and the targets; starting 3 members ...");
         let bed = Bed::build(&BedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: DOWNLOAD_BYTES,
@@ -182,7 +185,7 @@ impl Calm {
             Self { announcements, clients, cluster, bed, begin, first_epoch: 0, ended: 0 };
         calm.first_epoch = calm.epoch()?;
         progress.tell(&format!(
-            "{CLIENTS} strongSwan clients download unpaced; {} of 100 packets between members are lost",
+            "{CLIENTS} strongSwan clients download at full speed; {} % of the packets between members are dropped",
             options.loss_percent
         ));
         Ok(calm)
@@ -276,8 +279,8 @@ mod tests {
     #[test]
     fn a_takeover_breaks_the_calm_and_so_does_idleness() {
         assert!(broken(|_| ()).is_empty());
-        assert_eq!(broken(|r| r.owner_changes = 1), ["no change of the owner on the wire"]);
-        assert_eq!(broken(|r| r.epochs = 1), ["no takeover in the members' own account"]);
-        assert_eq!(broken(|r| r.downloads = 0), ["there was load"]);
+        assert_eq!(broken(|r| r.owner_changes = 1), ["no owner change in the packet captures"]);
+        assert_eq!(broken(|r| r.epochs = 1), ["no failover reported by the members"]);
+        assert_eq!(broken(|r| r.downloads = 0), ["the cluster carried traffic"]);
     }
 }

@@ -126,7 +126,10 @@ impl Fault {
             ("partial", _) => Ok(Self::PARTIAL.to_vec()),
             _ => {
                 let names: Vec<String> = all.into_iter().map(Self::name).collect();
-                Err(format!("there is no fault {name:?}; use clean, partial, {}", names.join(", ")))
+                Err(format!(
+                    "unknown fault {name:?}; valid names: clean, partial, {}",
+                    names.join(", ")
+                ))
             }
         }
     }

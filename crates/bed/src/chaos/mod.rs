@@ -100,13 +100,13 @@ pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report
         seed: options.seed,
         profile: options.profile.name().to_owned(),
         not_done: vec![
-            "a clock that jumps under a running process: the kernel has no such switch; \
-             members are restarted under another clock instead"
+            "a clock jump in a running process, which the kernel cannot simulate; \
+             the test restarts members with a shifted clock instead"
                 .to_owned(),
         ],
         ..Report::default()
     };
-    progress.tell(&format!("seed {}, {} timing", options.seed, report.profile));
+    progress.tell(&format!("Seed {}, {} timing profile", options.seed, report.profile));
     let mut plan = Plan::new(options.seed, &options.faults, options.profile);
     let begin = Instant::now();
     while begin.elapsed() < options.time {
@@ -114,7 +114,10 @@ pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report
         let mut storm = Storm::set(options, progress)?;
         let played = storm.play(&mut plan, left, &mut report, progress);
         if played.is_err() {
-            progress.tell(&format!("the members' last words:\n{}", storm.cluster.last_words(12)));
+            progress.tell(&format!(
+                "The test failed. Last log lines of the members:\n{}",
+                storm.cluster.last_words(12)
+            ));
         }
         let kept = options.keep.as_ref().map_or(Ok(()), |folder| storm.keep(folder));
         played?;
@@ -134,7 +137,7 @@ fn prepare_cluster(bed: &Bed, programs: &Programs, profile: Profile) -> Result<C
 }
 
 fn name_of(fault: Option<Fault>) -> String {
-    fault.map_or_else(|| "a quiet time".to_owned(), Fault::name)
+    fault.map_or_else(|| "a period without faults".to_owned(), Fault::name)
 }
 
 /// The cluster's reaction to a partial fault, as the healthy members report it.
@@ -170,7 +173,7 @@ struct Captures {
 
 impl Storm {
     fn set(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Self, BedError> {
-        progress.tell("building namespaces, targets and disks; starting 3 members ...");
+        progress.tell("Creating the network, the targets and the disks; starting 3 members ...");
         let bed = Bed::build(&BedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: DOWNLOAD_BYTES,
@@ -190,7 +193,7 @@ impl Storm {
             clients.push(Client::connect(&bed, number, folder)?);
             captures.add_client(&bed, number)?;
         }
-        progress.tell(&format!("{CLIENTS} strongSwan clients probe and download"));
+        progress.tell(&format!("{CLIENTS} strongSwan clients are sending probes and downloading"));
         let service =
             Prober::start_large(&bed.topology.client, SocketAddrV4::new(COMMON, ECHO_PORT))?;
         let (profile, begin, episodes) = (options.profile, Wall::now(), Vec::new());
@@ -320,9 +323,10 @@ impl Storm {
             }
             if Instant::now() >= end {
                 report.unsettled += 1;
-                report
-                    .troubles
-                    .push(format!("a member stayed unfit without a fault: {}", status.0));
+                report.troubles.push(format!(
+                    "a member stayed unhealthy although no fault was active: {}",
+                    status.0
+                ));
                 break;
             }
             self.wait(STATUS_PAUSE)?;
@@ -355,7 +359,7 @@ impl Storm {
     fn hand_over(&mut self, owner: u8, to: u8, report: &mut Report) -> Result<(), BedError> {
         let asked = self.cluster.ask(owner, &["handover", "--to", &to.to_string()]);
         let moved = asked.and_then(|_| {
-            wait_until("the handover", SUCCESSOR_LIMIT, || {
+            wait_until("the switchover", SUCCESSOR_LIMIT, || {
                 Ok((self.cluster.status(to)?.owner() == Some(to)).then_some(()))
             })
         });
@@ -365,7 +369,9 @@ impl Storm {
             Err(error) => {
                 report.handovers_refused += 1;
                 let at_s = Wall::now().s_since(self.begin);
-                report.troubles.push(format!("{at_s:.2} s: handover to member {to}: {error}"));
+                report
+                    .troubles
+                    .push(format!("{at_s:.2} s: the switchover to member {to} failed: {error}"));
                 Ok(())
             }
         }
@@ -424,7 +430,9 @@ impl Storm {
                 report.unsettled += 1;
                 let words = self.cluster.last_words(8);
                 let name = name_of(fault);
-                report.troubles.push(format!("not settled after {name}: {amiss}\n{words}"));
+                report
+                    .troubles
+                    .push(format!("the cluster did not recover after {name}: {amiss}\n{words}"));
                 return Ok(None);
             }
             self.wait(Duration::from_millis(50))?;
@@ -439,7 +447,7 @@ impl Storm {
         report.unexpected_ends += 1;
         let words = crate::process::tail(&self.cluster.log(number), 6);
         let name = name_of(fault);
-        report.troubles.push(format!("member {number} ended by itself after {name}:\n{words}"));
+        report.troubles.push(format!("member {number} exited unexpectedly after {name}:\n{words}"));
     }
 
     /// The owner that all name, when all have what it has committed; else what is amiss.
@@ -450,21 +458,29 @@ impl Storm {
         };
         let numbers = self.cluster.numbers();
         let first = *numbers.first().ok_or("there is no member")?;
-        let owner = ask(first)?.owner().ok_or_else(|| format!("member {first} knows no owner"))?;
+        let owner =
+            ask(first)?.owner().ok_or_else(|| format!("member {first} reports no owner"))?;
         // Asked first: what it commits meanwhile the others need not have.
         let of_owner = ask(owner)?;
         let (children, ready) = of_owner.child_sas();
         if children != ready {
-            return Err(format!("member {owner} says that {ready} of {children} SAs are ready"));
+            return Err(format!(
+                "member {owner} reports {ready} of {children} Child SAs as ready for failover"
+            ));
         }
         for number in numbers {
             let status = ask(number)?;
             if status.owner() != Some(owner) {
-                return Err(format!("member {number} takes {:?} for the owner", status.owner()));
+                return Err(format!(
+                    "member {number} reports a different owner: {:?}",
+                    status.owner()
+                ));
             }
             let (applied, committed) = (status.applied_index(), of_owner.commit_index());
             if applied < committed {
-                return Err(format!("member {number} has applied {applied} of {committed}"));
+                return Err(format!(
+                    "member {number} has applied the replicated log up to entry {applied} of {committed}"
+                ));
             }
         }
         Ok(owner)
@@ -491,7 +507,7 @@ impl Storm {
             }
             report.unrecovered_sas += 1;
             let trouble = format!(
-                "client {} not served {:.1} s after {}:\n{}",
+                "client {} still has no service {:.1} s after {}:\n{}",
                 client.number,
                 Wall::now().s_since(settled),
                 fault.name(),

@@ -8,13 +8,14 @@ use crate::failover::stats::Summary;
 use crate::impair::Link;
 use crate::report::{Machine, Promise};
 use crate::time::Wall;
+use crate::tool::counted;
 use crate::wire::{OutsideWire, ToldRepeat};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// The name of the only guarantee that depends on the machine's speed.
-pub const SERVICE_IN_TIME: &str = "service back within its limit";
+pub const SERVICE_IN_TIME: &str = "service resumed within the time limit";
 
 /// One fault that happened.
 #[derive(Debug, Clone, Serialize, Default)]
@@ -62,11 +63,11 @@ impl Episode {
         let Self { at_s, fault, member, outage_ms, without_service_ms, settled_after_ms, .. } =
             self;
         format!(
-            "{at_s:7.2} s  {fault:<22} member {member} ({}), {lasts_ms} ms: outage {outage_ms:.1} ms, \
-             {without_service_ms:.0} ms without service, settled in {settled_after_ms:.0} ms{}{}",
+            "{at_s:7.2} s  {fault:<22} member {member} ({}), for {lasts_ms} ms: outage {outage_ms:.1} ms, \
+             {without_service_ms:.0} ms without service, all members in sync after {settled_after_ms:.0} ms{}{}",
             self.role(),
-            if self.is_late() { "; LATE" } else { "" },
-            if self.reported == Some(false) { "; NOT IN STATUS" } else { "" },
+            if self.is_late() { "; TIME LIMIT EXCEEDED" } else { "" },
+            if self.reported == Some(false) { "; FAULT NOT SHOWN IN STATUS" } else { "" },
         )
     }
 
@@ -234,39 +235,49 @@ impl Report {
         let summaries = outages.into_iter().filter_map(|(name, ms)| Some((name, Summary::of(ms)?)));
         self.outage = summaries.collect();
         self.promises = vec![
-            Promise::zero("repeated (SPI, sequence number)", self.duplicate_spi_seq),
-            Promise::zero("repeated (SPI, IV)", self.duplicate_spi_iv),
-            Promise::zero("replay accepted", self.replays_accepted),
-            Promise::zero("IKE message of a non-owner", self.ike_from_non_owner),
-            Promise::zero("packet of a member in clear on the outside wire", self.clear_packets),
+            Promise::zero("ESP sequence number used twice", self.duplicate_spi_seq),
+            Promise::zero("ESP IV (nonce) used twice", self.duplicate_spi_iv),
+            Promise::zero("replayed ESP packet accepted", self.replays_accepted),
+            Promise::zero("IKE message sent by a standby", self.ike_from_non_owner),
+            Promise::zero(
+                "cleartext packet from a member on the outside network",
+                self.clear_packets,
+            ),
             Promise::new(
-                "never two owners at once".to_owned(),
+                "no split brain (two owners at once)".to_owned(),
                 format!(
-                    "{:.1} ms, {} frames of interrupted bursts",
-                    self.owners_at_once_ms, self.residual_frames
+                    "{:.1} ms of overlap; {} from interrupted bursts",
+                    self.owners_at_once_ms,
+                    counted(self.residual_frames, "late frame")
                 ),
                 self.owners_at_once_ms == 0.0,
             ),
             Promise::zero("download with a wrong SHA-256", self.sha256_mismatches),
-            Promise::zero("TCP reset of an open connection", self.tcp_resets_by_kind.while_open),
+            Promise::zero("TCP reset of an open flow", self.tcp_resets_by_kind.while_open),
             Promise::new(
                 SERVICE_IN_TIME,
                 format!(
-                    "{late} late; at most {:.0} ms without service",
+                    "{late} over the limit; at most {:.0} ms without service",
                     self.longest_without_service_ms
                 ),
                 late == 0,
             ),
-            Promise::zero("sick member missing from the status", unreported.count() as u64),
-            Promise::zero("SA left without traffic", self.unrecovered_sas),
-            Promise::zero("cluster left unsettled", self.unsettled),
-            Promise::zero("member ended by itself", self.unexpected_ends),
-            Promise::zero("frame missed by the captures", self.capture_dropped_frames),
+            Promise::zero(
+                "faulty member missing from `holdfast status`",
+                unreported.count() as u64,
+            ),
+            Promise::zero("SA that failed to recover", self.unrecovered_sas),
+            Promise::zero("fault from which the cluster did not recover", self.unsettled),
+            Promise::zero("unexpected exit of a member", self.unexpected_ends),
+            Promise::zero("frame missed by the packet captures", self.capture_dropped_frames),
             Promise::new(
-                "faults, probes, replays and downloads took place".to_owned(),
+                "the test included faults, probes, replays and downloads".to_owned(),
                 format!(
-                    "{} faults, {} probes delivered, {} replays sent, {} downloads",
-                    self.faults, self.probes_delivered, self.replays_sent, self.downloads
+                    "{}, {} delivered, {} sent, {}",
+                    counted(self.faults, "fault"),
+                    counted(self.probes_delivered, "probe"),
+                    counted(self.replays_sent, "replay"),
+                    counted(self.downloads, "download")
                 ),
                 self.faults > 0
                     && self.probes_delivered > 0
@@ -281,7 +292,7 @@ impl Report {
     pub fn table(&self) -> String {
         let mut out = format!(
             "{:<34} {:>4} {:>9} {:>9} {:>9} {:>16}\n",
-            "outage in ms until all was well", "n", "p50", "p99", "max", "without service"
+            "Outage by fault, in ms", "n", "p50", "p99", "max", "without service"
         );
         for (name, Summary { count, p50_ms, p99_ms, max_ms, .. }) in &self.outage {
             let longest = self.without_service_ms.get(name).copied().unwrap_or_default();
@@ -292,7 +303,9 @@ impl Report {
         }
         let _ = writeln!(
             out,
-            "longest time without service: {:.1} ms",
+            "Longest time without service: {:.1} ms\n\
+             Outage is the longest gap between probe replies. \"Without service\" is the longest time in which large\n\
+             probes were not answered reliably, or the owner's disk was stalled.",
             self.longest_without_service_ms
         );
         out
@@ -338,17 +351,17 @@ mod tests {
     fn each_flaw_breaks_its_promise_alone() {
         type Spoil = fn(&mut Report);
         let flaws: [(Spoil, &str); 8] = [
-            (|r| r.tcp_resets_by_kind.while_open = 1, "no TCP reset of an open connection"),
+            (|r| r.tcp_resets_by_kind.while_open = 1, "no TCP reset of an open flow"),
             (|r| r.episodes = vec![episode(1_100.0, 50.0, Some(1_000))], SERVICE_IN_TIME),
             (
                 |r| r.episodes = vec![Episode { reported: Some(false), ..Episode::default() }],
-                "no sick member missing from the status",
+                "no faulty member missing from `holdfast status`",
             ),
-            (|r| r.duplicate_spi_seq = 1, "no repeated (SPI, sequence number)"),
-            (|r| r.replays_accepted = 1, "no replay accepted"),
-            (|r| r.owners_at_once_ms = 0.1, "never two owners at once"),
-            (|r| r.unrecovered_sas = 1, "no SA left without traffic"),
-            (|r| r.replays_sent = 0, "faults, probes, replays and downloads took place"),
+            (|r| r.duplicate_spi_seq = 1, "no ESP sequence number used twice"),
+            (|r| r.replays_accepted = 1, "no replayed ESP packet accepted"),
+            (|r| r.owners_at_once_ms = 0.1, "no split brain (two owners at once)"),
+            (|r| r.unrecovered_sas = 1, "no SA that failed to recover"),
+            (|r| r.replays_sent = 0, "the test included faults, probes, replays and downloads"),
         ];
         for (spoil, promise) in flaws {
             assert_eq!(broken(spoil), [promise]);

@@ -22,7 +22,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 pub(crate) const OFFICE: &str = "office, pre-shared key";
 /// Who they are: one word, what they are called, the client they stand in for, and how it proves who it is.
 const KINDS: [(&str, &str, &str, Way); 2] = [
-    ("phone", "phone, name and password", "apple", Way::Password),
+    ("phone", "phone, username and password", "apple", Way::Password),
     ("laptop", "laptop, certificate", "windows", Way::Certificate),
 ];
 /// Packets of interest on a tunnel device.

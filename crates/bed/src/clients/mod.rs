@@ -121,7 +121,7 @@ impl Case {
         let client = if stand_in.is_empty() {
             (*client).to_owned()
         } else {
-            format!("{client} (stand-in: {stand_in})")
+            format!("{client} (emulated: {stand_in})")
         };
         let (passed, reason) = (result.is_ok(), result.err().unwrap_or_default());
         Row { name: self.name(), client, passed, reason }
@@ -150,8 +150,11 @@ pub fn run(options: &Options, tell: &mut dyn FnMut(&Row)) -> Result<Matrix, BedE
     let cases = cases(&options.only);
     if cases.is_empty() {
         let names: Vec<&str> = PROFILES.iter().map(|profile| profile.name).collect();
-        let detail =
-            format!("no client {}; there are {}", options.only.join(", "), names.join(", "));
+        let detail = format!(
+            "no test matches {}; the clients are {}",
+            options.only.join(", "),
+            names.join(", ")
+        );
         return Err(BedError::Answer { program: "holdfast-interop".to_owned(), detail });
     }
     let mut lab = Lab::build(options, &cases)?;
@@ -211,7 +214,7 @@ impl Lab {
             Some(program) if !self.options.packages.join(program).exists() => {
                 let packages = self.options.packages.display();
                 return Ok(Err(format!(
-                    "{program} is not in {packages}: ./scripts/interop fetches it"
+                    "{program} is not in {packages}; run ./scripts/interop to download it"
                 )));
             }
             Some(_) => Some(self.boot_own(case)?),
@@ -219,7 +222,7 @@ impl Lab {
         };
         let shared = self.hosts.get(case.place).and_then(Option::as_ref);
         let Some(host) = own.as_ref().or(shared) else {
-            return Ok(Err("there is no host for it".to_owned()));
+            return Ok(Err("the testbed has no host for this client".to_owned()));
         };
         let handed_out = HandedOut {
             certificates: &self.certificates,
@@ -229,7 +232,7 @@ impl Lab {
         let told = host.become_client(case.profile, case.way, handed_out);
         let trial = Trial { host, cluster: &mut self.cluster, bed: &self.bed };
         let result = told
-            .map_err(|error| ("does not take its settings", error))
+            .map_err(|error| ("the client rejected its configuration", error))
             .and_then(|()| trial.perform(case));
         let ended = host.disconnect();
         if matches!(result, Err((_, BedError::Interrupted))) {
@@ -284,24 +287,24 @@ impl Trial<'_> {
     fn perform(mut self, case: Case) -> Result<(), Failure> {
         let at = |step: &'static str| move |error| (step, error);
         if case.profile.is_dialled {
-            self.dial().map_err(at("is dialled in vain"))?;
+            self.dial().map_err(at("the gateway could not initiate the tunnel"))?;
         } else {
-            self.host.connect().map_err(at("does not connect"))?;
+            self.host.connect().map_err(at("the client could not connect"))?;
         }
-        self.host.call().map_err(at("no traffic"))?;
-        self.expect_identity(case.profile).map_err(at("the gateway's identity"))?;
+        self.host.call().map_err(at("no traffic through the tunnel"))?;
+        self.expect_identity(case.profile).map_err(at("wrong gateway identity"))?;
         let has_lease = case.profile.inner == Inner::Lease || case.way == Way::Password;
-        if has_lease && !self.host.has_resolver().map_err(at("its lease"))? {
-            return Err(("its lease", unexpected("no DNS server came with it")));
+        if has_lease && !self.host.has_resolver().map_err(at("address lease"))? {
+            return Err(("address lease", unexpected("the client received no DNS server")));
         }
-        self.host.renew(false).map_err(at("its rekey of the Child SA"))?;
-        self.host.call().map_err(at("no traffic after its rekey of the Child SA"))?;
-        self.host.renew(true).map_err(at("its rekey of the IKE SA"))?;
-        self.host.call().map_err(at("no traffic after its rekey of the IKE SA"))?;
-        self.be_renewed().map_err(at("the gateway's rekeys"))?;
+        self.host.renew(false).map_err(at("the client's Child SA rekey failed"))?;
+        self.host.call().map_err(at("no traffic after the client's Child SA rekey"))?;
+        self.host.renew(true).map_err(at("the client's IKE SA rekey failed"))?;
+        self.host.call().map_err(at("no traffic after the client's IKE SA rekey"))?;
+        self.be_renewed().map_err(at("the gateway's rekeys failed"))?;
         self.host.call().map_err(at("no traffic after the gateway's rekeys"))?;
-        self.survive().map_err(at("the owner's death"))?;
-        self.host.call().map_err(at("no traffic through the successor"))
+        self.survive().map_err(at("the tunnel did not survive the failover"))?;
+        self.host.call().map_err(at("no traffic after the failover"))
     }
 
     /// The owner begins the connection.
@@ -315,7 +318,7 @@ impl Trial<'_> {
         // Whoever is dialled sees it in the same way.
         let expected = format!("authentication of '{COMMON}' with ");
         if profile.gateway == Gateway::Addressed && !self.host.has_logged(&expected) {
-            return Err(unexpected("it is not the address that was dialled"));
+            return Err(unexpected("the identity is not the address that the client connected to"));
         }
         Ok(())
     }
@@ -342,7 +345,7 @@ impl Trial<'_> {
             return Err(unexpected("a download was cut off"));
         }
         if self.host.standing()?.ike != before.ike {
-            return Err(unexpected("it had to connect anew"));
+            return Err(unexpected("the client had to reconnect"));
         }
         Ok(())
     }
@@ -378,7 +381,7 @@ mod tests {
         let case = cases(&["apple-psk".to_owned()])[0];
         let row = case.row(Err("does not connect: no".to_owned()));
         let text = serde_json::to_value(&row).expect("JSON");
-        assert!(text["client"].as_str().is_some_and(|client| client.contains("stand-in: ")));
+        assert!(text["client"].as_str().is_some_and(|client| client.contains("emulated: ")));
         assert_eq!((&text["passed"], &text["reason"]), (&false.into(), &row.reason.into()));
     }
 }

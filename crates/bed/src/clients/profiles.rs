@@ -101,7 +101,7 @@ const SITE: Profile = Profile {
     name: "",
     client: "",
     software: &Swanctl,
-    stand_in: "payloads as strongSwan sends them",
+    stand_in: "the payloads are strongSwan's",
     source: "",
     ways: &[(Way::Psk, Identity::Address), (Way::Certificate, Identity::Address)],
     gateway: Gateway::Addressed,
@@ -134,7 +134,7 @@ const REAL: Profile = Profile { stand_in: "", source: "the program itself", ..PE
 
 /// As shipped it waits, and its key is a pre-shared one.
 const AWS: Profile = Profile {
-    stand_in: "its payloads are not confirmed",
+    stand_in: "the payloads were not compared with the real product's",
     source: "EC2 API, ModifyVpnTunnelOptionsSpecification",
     ways: &[(Way::Psk, Identity::Address)],
     inner: Inner::Any,
@@ -187,7 +187,7 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "strongswan-app",
         client: "strongSwan for Android",
-        stand_in: "swanctl with the settings of the app",
+        stand_in: "uses swanctl with the app's settings",
         source: "strongSwan, src/frontends/android, version 2.6",
         ways: &[(Way::Certificate, Identity::Subject), (Way::Password, Identity::Email)],
         esp: &[
@@ -202,9 +202,9 @@ pub const PROFILES: &[Profile] = &[
     },
     Profile {
         name: "windows",
-        client: "Windows 10 and 11, as shipped",
-        stand_in: "without vendor IDs and DHCPINFORM; takes rekeys that Windows refuses behind a NAT",
-        source: "strongSwan-docs, interop/windows*; charon logs of others",
+        client: "Windows 10 and 11, default settings",
+        stand_in: "sends no vendor IDs or DHCPINFORM; accepts rekeys that Windows refuses behind NAT",
+        source: "strongSwan-docs, interop/windows*; charon logs published by users",
         ways: &[(Way::Certificate, Identity::Subject), (Way::Password, Identity::Address)],
         gateway: Gateway::Addressed,
         ike: &[
@@ -230,7 +230,7 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "apple",
         client: "iOS, iPadOS, macOS",
-        stand_in: "without twin proposals; rekeys IKE with all of them; order of payloads",
+        stand_in: "omits duplicate proposals; offers all proposals in an IKE SA rekey; the payload order differs",
         source: "libreswan issue 1450, strongSwan issue 2861, strongSwan-docs, interop/ios",
         ike: &[
             "aes256gcm16-prfsha256-ecp256",
@@ -247,7 +247,7 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "android",
         client: "Android 12 and later",
-        stand_in: "names the user in EAP-Identity, where Android says nothing; order of transforms and payloads",
+        stand_in: "sends the username in EAP-Identity, unlike Android; the order of transforms and payloads differs",
         source: "AOSP, VpnIkev2Utils.java; docker-ipsec-vpn-server issue 472",
         ike: &[
             "aes256ctr-aes256-aes192ctr-aes192-aes128ctr-aes128-sha512-sha384-sha256-aesxcbc-aescmac-\
@@ -285,7 +285,7 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "openiked-openbsd",
         client: "OpenIKED on OpenBSD",
-        stand_in: "with an X.509 certificate, where OpenIKED is set up with public keys",
+        stand_in: "uses an X.509 certificate, whereas OpenIKED defaults to raw public keys",
         source: "OpenIKED, parse.y",
         ways: &[(Way::Psk, Identity::Name), (Way::Certificate, Identity::Name)],
         ike: &[
@@ -305,7 +305,7 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "cisco",
         client: "Cisco IOS-XE",
-        stand_in: "key lengths not confirmed; without vendor IDs and its empty configuration request",
+        stand_in: "the key lengths are unverified; sends no vendor IDs and no empty configuration request",
         source: "Cisco TechNote 115934; a debug log of IOS-XE 16.7",
         ike: &["aes256-aes192-aes128-sha512-sha384-sha256-sha1-md5-modp1536-modp1024"],
         esp: &["aes128-sha1"],
@@ -315,7 +315,7 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "fortigate",
         client: "FortiGate",
-        stand_in: "its first message is not confirmed",
+        stand_in: "the IKE_SA_INIT request is unverified",
         source: "FortiGate's manual; strongSwan-docs, interop/fortinet",
         ike: &[
             "aes128-sha256-modp2048-modp1536",
@@ -339,7 +339,7 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "srx",
         client: "Juniper SRX",
-        stand_in: "its payloads are not confirmed",
+        stand_in: "the payloads were not compared with the real product's",
         source: "Junos, the proposal set `standard`",
         ike: &["3des-sha1-modp1024", "aes128-sha1-modp1024"],
         esp: &["3des-sha1-modp1024", "aes128-sha1-modp1024"],
@@ -348,7 +348,7 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "paloalto",
         client: "Palo Alto",
-        stand_in: "its payloads are not confirmed",
+        stand_in: "the payloads were not compared with the real product's",
         source: "PAN-OS, the default profiles",
         ike: &["aes128-sha1-modp1024", "3des-sha1-modp1024"],
         esp: &["aes128-sha1-modp1024", "3des-sha1-modp1024"],
@@ -359,7 +359,7 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "azure",
         client: "Azure VPN gateway, default policy",
-        stand_in: "its first message and lifetimes are not confirmed",
+        stand_in: "the IKE_SA_INIT request and the lifetimes are unverified",
         source: "azure-docs, vpn-gateway-about-vpn-devices; libreswan issue 765",
         inner: Inner::Any,
         ike: &[
@@ -390,8 +390,8 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "pfsense",
         client: "pfSense, OPNsense",
-        stand_in: "swanctl with the settings of its pages; algorithms are the operator's",
-        source: "the manuals of both",
+        stand_in: "uses swanctl with the web interface's settings; the operator chooses the algorithms",
+        source: "the pfSense and OPNsense manuals",
         ways: &[
             (Way::Psk, Identity::Address),
             (Way::Certificate, Identity::Subject),

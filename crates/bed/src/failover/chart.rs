@@ -34,16 +34,16 @@ pub fn svg(results: &Results) -> String {
     let parts_top = TOP + ROW * results.series.len() as f64 + 92.0;
     let height = parts_top + PARTS_ROW * with_parts.len() as f64 + 40.0;
     let machine = &results.machine;
-    let title = "How long the service is away";
+    let title = "Outage during a failover";
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
          width=\"{WIDTH}\" height=\"{height}\" role=\"img\">\n<title>{title}</title>\n{STYLE}\n\
          <rect width=\"100%\" height=\"100%\" fill=\"none\"/>\
          <text class=\"title\" x=\"24\" y=\"30\">{title}</text>\n\
-         <text class=\"quiet\" x=\"24\" y=\"50\">longest gap between answers to one probe a \
-         millisecond, each dot one failure; {} timing, one run</text>\n\
-         <text class=\"quiet\" x=\"24\" y=\"66\">{} x {}, kernel {}; nothing done to anybody: \
-         longest gap {:.0} ms</text>\n",
+         <text class=\"quiet\" x=\"24\" y=\"50\">Longest gap between replies to 1000 probes per \
+         second. Each dot is one failure. One run, {} timing profile.</text>\n\
+         <text class=\"quiet\" x=\"24\" y=\"66\">{} x {}, Linux {}. Longest gap without any \
+         failure: {:.0} ms.</text>\n",
         results.profile,
         machine.cpus,
         escaped(&machine.cpu_model),
@@ -113,7 +113,7 @@ impl Axis {
         let _ = writeln!(
             out,
             "<text class=\"quiet\" x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">outage, \
-             logarithmic</text>",
+             logarithmic scale</text>",
             WIDTH - RIGHT,
             bottom + 34.0
         );
@@ -123,8 +123,8 @@ impl Axis {
 fn draw_row(out: &mut String, axis: &Axis, results: &Results, series: &Series, top: f64) {
     let sas = match (&series.system, series.sas) {
         (System::Keepalived, _) => String::new(),
-        (_, 1) => "1 SA pair, ".to_owned(),
-        (_, sas) => format!("{sas} SA pairs, "),
+        (_, 1) => "1 Child SA, ".to_owned(),
+        (_, sas) => format!("{sas} Child SAs, "),
     };
     let _ = writeln!(
         out,
@@ -136,7 +136,7 @@ fn draw_row(out: &mut String, axis: &Axis, results: &Results, series: &Series, t
         series.system.remark()
     );
     let class = match series.system {
-        System::HoldfastKill | System::HoldfastBrisk => "ours",
+        System::HoldfastKill | System::HoldfastGuarded | System::HoldfastBrisk => "ours",
         System::HoldfastHandover => "planned",
         _ => "theirs",
     };
@@ -151,7 +151,7 @@ fn draw_row(out: &mut String, axis: &Axis, results: &Results, series: &Series, t
     let summary = &series.outage;
     let median = axis.x(summary.p50_ms);
     let loss = if series.system == System::HoldfastHandover {
-        format!(", none lost in {} of {}", series.without_loss, summary.count)
+        format!(", no loss in {} of {}", series.without_loss, summary.count)
     } else {
         String::new()
     };
@@ -189,8 +189,8 @@ fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
     }
     let _ = writeln!(
         out,
-        "<text class=\"name\" x=\"24\" y=\"{:.1}\">Where a takeover's time goes</text>\
-         <text class=\"quiet\" x=\"{LEFT}\" y=\"{:.1}\">median of each part, until the first ESP \
+        "<text class=\"name\" x=\"24\" y=\"{:.1}\">Phases of a failover</text>\
+         <text class=\"quiet\" x=\"{LEFT}\" y=\"{:.1}\">Median of each phase, until the first ESP \
          packet of the new owner</text>",
         top - 14.0,
         top - 14.0
@@ -210,12 +210,16 @@ fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
         }
         let _ = writeln!(
             out,
-            "<text x=\"24\" y=\"{:.1}\">{} SA pair{}{}</text>\
+            "<text x=\"24\" y=\"{:.1}\">{} Child SA{}{}</text>\
              <text x=\"{:.1}\" y=\"{:.1}\">{:.0} ms</text>",
             y + 13.0,
             series.sas,
             if series.sas == 1 { "" } else { "s" },
-            if series.system == System::HoldfastBrisk { ", brisk timing" } else { "" },
+            match series.system {
+                System::HoldfastBrisk => ", brisk timing",
+                System::HoldfastGuarded => ", with guardians",
+                _ => "",
+            },
             x + 6.0,
             y + 13.0,
             total(series)

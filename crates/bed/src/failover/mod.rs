@@ -27,6 +27,7 @@ use crate::leftovers::folder_in;
 use crate::member::{Profile, Programs};
 use crate::report::Machine;
 use crate::time::Wall;
+use crate::tool::counted;
 use holdfast::Holdfast;
 use results::{Results, System};
 use rival::Rival;
@@ -102,19 +103,22 @@ fn with_cluster(
     what: Performance,
 ) -> Result<(), BedError> {
     progress.tell(&format!(
-        "starting Holdfast, {} timing: 3 members, a strongSwan client, 1 target, a 1 kHz prober ...",
+        "Starting 3 members ({} timing profile), 1 target and a strongSwan client that sends 1000 probes/s ...",
         profile.name()
     ));
     let mut holdfast = Holdfast::start(&options.programs, profile)?;
     let measured = what(options, &mut holdfast, results, progress);
     if measured.is_err() {
-        progress.tell(&format!("the members' last words:\n{}", holdfast.last_words()));
+        progress.tell(&format!(
+            "The benchmark failed. Last log lines of the members:\n{}",
+            holdfast.last_words()
+        ));
     }
     if let Some(folder) = &options.keep {
         holdfast.keep(&folder.join(profile.name()))?;
     }
     measured?;
-    progress.tell("reading captures and logs ...");
+    progress.tell("Analysing the packet captures and logs ...");
     holdfast.finish(results)
 }
 
@@ -141,17 +145,20 @@ fn perform(
     let mut rivals = Rivals::default();
     if options.rivals {
         progress
-            .tell("starting the rivals: keepalived, strongSwan by DPD and with its ha plugin ...");
+            .tell("Starting the baselines: keepalived, strongSwan with DPD, strongSwan with the ha plugin ...");
         rivals = Rivals::start(folder.path())?;
     }
     results.quiet_gap_ms = holdfast.quiet_gap_ms(QUIET)?;
-    progress.tell(&format!("quiet: longest gap between answers {:.1} ms", results.quiet_gap_ms));
+    progress.tell(&format!(
+        "Longest gap between probe replies without any failure: {:.1} ms",
+        results.quiet_gap_ms
+    ));
     for &sas in &options.sas {
         match perform_with(options, holdfast, &mut rivals, sas, results, progress) {
             Ok(()) => {}
             // What was measured before is worth telling.
             Err(error) if sas >= MANY_SAS && !matches!(error, BedError::Interrupted) => {
-                progress.tell(&format!("{sas} SAs cannot be measured: {error}"));
+                progress.tell(&format!("Cannot measure with {sas} Child SAs: {error}"));
                 results.skipped.push(format!("{sas} SAs: {}", first_line(&error.to_string())));
                 break;
             }
@@ -172,10 +179,11 @@ fn perform_with(
     progress: &mut dyn Progress,
 ) -> Result<(), BedError> {
     holdfast.grow_to(sas)?;
+    let size = counted(sas, "SA");
     let part = |count: usize| if sas >= MANY_SAS { (count / 10).max(FEWEST) } else { count };
     for round in 0..part(options.kills) {
         let outage_ms = holdfast.kill_owner(false, options.by.as_deref())?;
-        progress.tell(&format!("{sas:>6} SAs  kill {:>3}: {outage_ms:8.1} ms", round + 1));
+        progress.tell(&format!("{size:>10}  kill {:>3}: {outage_ms:8.1} ms", round + 1));
         if options.guardians {
             let outage_ms = holdfast.kill_owner(true, options.by.as_deref())?;
             progress.tell(&format!("             with guardians: {outage_ms:8.1} ms"));
@@ -184,7 +192,7 @@ fn perform_with(
     }
     for round in 0..part(options.handovers) {
         let (outage_ms, refused) = holdfast.hand_over()?;
-        progress.tell(&format!("{sas:>6} SAs  handover {:>3}: {outage_ms:.1} ms", round + 1));
+        progress.tell(&format!("{size:>10}  switchover {:>3}: {outage_ms:.1} ms", round + 1));
         if let Some(refusal) = refused {
             progress.tell(&format!("            refused: {}", first_line(&refusal.to_string())));
         }

@@ -4,6 +4,7 @@ use super::parts::Parts;
 use super::stats::Summary;
 use crate::report::Machine;
 use crate::time::{Wall, rounded};
+use crate::tool::counted;
 use serde::Serialize;
 use std::fmt::Write;
 
@@ -45,9 +46,9 @@ impl System {
     pub fn title(&self) -> &'static str {
         match self {
             Self::HoldfastKill => "Holdfast, kill -9 of the owner",
-            Self::HoldfastGuarded => "Holdfast, the same, with guardians",
-            Self::HoldfastBrisk => "Holdfast, the same, brisk timing",
-            Self::HoldfastHandover => "Holdfast, handover",
+            Self::HoldfastGuarded => "Holdfast, kill -9, with guardians",
+            Self::HoldfastBrisk => "Holdfast, kill -9, brisk timing",
+            Self::HoldfastHandover => "Holdfast, planned switchover",
             Self::Keepalived => "keepalived VRRP, advert 10 ms",
             Self::StrongswanHa => "strongSwan ha plugin, heartbeat 100 ms",
             Self::StrongswanDpd => "strongSwan client, DPD 1 s",
@@ -58,12 +59,12 @@ impl System {
     pub fn remark(&self) -> &'static str {
         match self {
             Self::HoldfastKill | Self::HoldfastGuarded | Self::HoldfastBrisk => {
-                "same SAs, quorum of three"
+                "tunnels stay up, 3 members"
             }
-            Self::HoldfastHandover => "same SAs, planned",
-            Self::Keepalived => "a bare address: no SA, no quorum",
-            Self::StrongswanHa => "grows with the traffic before (3 s here)",
-            Self::StrongswanDpd => "new SAs, 2 retries of 0.5 s",
+            Self::HoldfastHandover => "tunnels stay up",
+            Self::Keepalived => "moves only an IP address: no IPsec, no quorum",
+            Self::StrongswanHa => "grows with prior traffic (3 s here)",
+            Self::StrongswanDpd => "reconnects after 2 retries of 0.5 s",
         }
     }
 }
@@ -189,29 +190,35 @@ impl Results {
     pub fn table(&self) -> String {
         let mut out = format!(
             "{:<40} {:>7} {:>4}  {:>8} {:>8} {:>8} {:>8}   lost probes\n",
-            "outage in ms (1 kHz prober)", "SAs", "n", "p50", "p90", "p99", "max"
+            "Outage in ms (1000 probes/s)", "SAs", "n", "p50", "p90", "p99", "max"
         );
         for series in &self.series {
             let Summary { count, p50_ms, p90_ms, p99_ms, max_ms, .. } = series.outage;
             let _ = writeln!(
                 out,
                 "{:<40} {:>7} {count:>4}  {p50_ms:>8.1} {p90_ms:>8.1} {p99_ms:>8.1} {max_ms:>8.1}   \
-                 {} (none in {} of {count}){}",
+                 {} (no loss in {} of {count}){}",
                 series.system.title(),
                 series.sas,
                 series.probes_lost,
                 series.without_loss,
-                if series.not_recovered > 0 { "  NOT ALL CAME BACK" } else { "" },
+                if series.not_recovered > 0 { "  SERVICE DID NOT ALWAYS RECOVER" } else { "" },
             );
         }
-        out.push_str("\nparts of a takeover in ms: p50 / p99\n");
+        out.push_str("\nPhases of a failover in ms (p50 / p99)\n");
         for series in self.series.iter().filter(|series| !series.parts.is_empty()) {
             let parts: Vec<String> = series
                 .parts
                 .iter()
                 .map(|p| format!("{} {:.1} / {:.1}", p.name, p.time.p50_ms, p.time.p99_ms))
                 .collect();
-            let _ = writeln!(out, "{:>7} SAs: {}", series.sas, parts.join(", "));
+            let _ = writeln!(
+                out,
+                "{:>11} ({}): {}",
+                counted(series.sas, "SA"),
+                series.system.title(),
+                parts.join(", ")
+            );
         }
         for skipped in &self.skipped {
             let _ = writeln!(out, "not measured: {skipped}");
@@ -291,6 +298,9 @@ mod tests {
     #[test]
     fn the_table_tells_what_did_not_come_back() {
         let table = results().table();
-        assert!(table.contains("NOT ALL CAME BACK") && table.contains("detect 40.0"), "{table}");
+        assert!(
+            table.contains("SERVICE DID NOT ALWAYS RECOVER") && table.contains("detect 40.0"),
+            "{table}"
+        );
     }
 }

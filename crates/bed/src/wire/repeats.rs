@@ -87,15 +87,15 @@ pub struct ToldRepeat {
 impl std::fmt::Display for ToldRepeat {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let what = match (self.number_repeated, self.iv_repeated) {
-            (true, true) => "number and IV",
-            (true, false) => "number",
+            (true, true) => "sequence number and IV",
+            (true, false) => "sequence number",
             _ => "IV",
         };
-        let kind = if self.same_frame { "the same frame" } else { "ANOTHER FRAME" };
+        let kind = if self.same_frame { "an identical frame" } else { "a DIFFERENT frame" };
         write!(
             f,
-            "SPI {} number {}: {what} at {:.6} s from {}, and {:.3} ms later from {}: {kind}; never seen \
-             near it: {:?} before, {:?} after",
+            "SPI {}, sequence number {}: the {what} appeared at {:.6} s from {}, and {:.3} ms later from {} in {kind}; \
+             nearby sequence numbers never seen: {:?} before, {:?} after",
             self.spi,
             self.sequence,
             self.first_at_s,
