@@ -34,7 +34,7 @@ use zeroize::Zeroizing;
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
     /// The cryptography does not compute what it should.
-    #[error("the self-test of the cryptography failed: {0}")]
+    #[error("the cryptographic self-test failed: {0}")]
     SelfTest(CryptoError),
     /// The member's file cannot be read a second time.
     #[error(transparent)]
@@ -86,7 +86,7 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
     choose_aead(config.traffic.as_ref().and_then(|traffic| traffic.dpdk.aead))
         .map_err(DaemonError::SelfTest)?;
     if let Err(error) = stay_in_memory() {
-        tracing::info!(%error, "memory may be swapped out: keys with it, and the controller may wait for it");
+        tracing::info!(%error, "cannot lock memory; keys may be written to swap, and swapping may delay heartbeats");
     }
     // Before anything else that another member could hear of: who starts is somebody new.
     let cluster = &config.cluster;
@@ -94,14 +94,14 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
     let store = open_store(&config, &credentials)?;
     if clock::stops_with_the_machine() {
         tracing::warn!(
-            "this machine's clock (kvm-clock) stands still while it is paused: hand over before \
-             pausing, migrating or snapshotting it"
+            "the clock of this virtual machine (kvm-clock) stops while the machine is paused: if this member is \
+             the owner, run `holdfast switchover` before you pause, migrate or snapshot the machine"
         );
     }
     let shared = Shared::of(config, path, &store)?;
     let parts = assemble(shared, store, credentials, log)?;
-    Controller::new(parts).map_err(io("controller"))?.run()?;
-    tracing::info!("stopped");
+    Controller::new(parts).map_err(io("cannot start the controller thread"))?.run()?;
+    tracing::info!("holdfastd stopped");
     Ok(())
 }
 
@@ -109,11 +109,11 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
 fn choose_aead(configured: Option<Level>) -> Result<(), CryptoError> {
     let (fastest, _) = Level::fastest();
     for (level, error) in Level::broken() {
-        tracing::warn!(%level, %error, "this AES-GCM gives wrong answers here and is not used");
+        tracing::warn!(%level, %error, "the {level} implementation of AES-GCM failed its self-test on this CPU and is not used");
     }
     let level = configured.unwrap_or(fastest);
     level.choose()?;
-    tracing::info!(%level, "AES-GCM gives the known answers");
+    tracing::info!(%level, "using the {level} implementation of AES-GCM, which passed its self-test");
     holdfast_crypto::self_test()
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn open_store(config: &Config, credentials: &Credentials) -> Result<S
             segment = torn.segment,
             offset = torn.offset,
             bytes = torn.bytes,
-            "the log's last write was torn and is dropped; nobody relied on it"
+            "discarded an incomplete last write to the replicated log; no acknowledged data was lost"
         );
     }
     Ok(store)
@@ -164,7 +164,10 @@ impl Shared {
         }
         match document.config(logged.in_force()) {
             Ok(config) => {
-                tracing::info!(revision = generation, "the configuration is the cluster's");
+                tracing::info!(
+                    revision = generation,
+                    "starting with revision {generation} of the cluster-wide configuration"
+                );
                 let settings = logged.in_force().clone();
                 Ok(Self { path, config, document, generation, settings })
             }
@@ -182,7 +185,7 @@ fn assemble(
 ) -> Result<Parts, DaemonError> {
     let config = shared.config.clone();
     let incarnation = store.incarnation;
-    let foundation = Foundation::new().map_err(io("poll"))?;
+    let foundation = Foundation::new().map_err(io("cannot create the event loop"))?;
     let lease = LeaseCell::new();
     let mut tables = TablesPublisher::new();
     let seed = fresh_seed()?;
@@ -193,10 +196,12 @@ fn assemble(
         ward.expect(workers.count());
     }
     let stations = Stations { outside: workers.outside_mac(), inside: workers.inside_mac() };
-    let kernel_ports = foundation.kernel_ports(&config, stations).map_err(io("kernel"))?;
+    let kernel_ports = foundation
+        .kernel_ports(&config, stations)
+        .map_err(io("cannot create a kernel interface"))?;
     let checker = Checker::new(config.traffic.as_ref(), Arc::new(foundation.wake()));
     let (recovered, storage) =
-        store.start_thread(foundation.wake()).map_err(io("storage thread"))?;
+        store.start_thread(foundation.wake()).map_err(io("cannot start the storage thread"))?;
     let mut member_config = member_config(&config, incarnation, &workers, &credentials);
     member_config.settings_generation = shared.generation;
     member_config.file_settings = shared.document.settings().clone();
@@ -204,24 +209,27 @@ fn assemble(
     let seeds = [member_config.maglev_seed, member_config.flow_seed];
     let mut member = Member::new(member_config, recovered, *seed, clock::now())?;
     member.offload_jobs();
-    let listening = config.own_address().map(|address| format!("listening on {address}"));
+    let listening =
+        config.own_address().map(|address| format!("cannot listen for other members on {address}"));
     let heard = config.traffic.as_ref().and_then(|traffic| traffic.notice_address);
-    let heard = heard.map(|address| format!("listening on {address}"));
-    let radius = foundation.radius(&config).map_err(io("RADIUS"))?;
+    let heard = heard.map(|address| format!("cannot listen for target agents on {address}"));
+    let radius = foundation.radius(&config).map_err(io("cannot set up the RADIUS client"))?;
     let of_traffic = config.traffic.as_ref();
     let tls = of_traffic.map(|it| {
         let identities = std::iter::once(&it.ike.local_id).chain(&it.ike.other_local_ids);
         TlsServer::new(&it.connections, &it.credentials, identities.cloned().collect())
     });
     let tls = tls.unwrap_or_else(|| TlsServer::new(&[], &[], Vec::new()));
-    let public_key =
-        PublicKeyThreads::start(tls, foundation.wake()).map_err(io("public-key threads"))?;
+    let public_key = PublicKeyThreads::start(tls, foundation.wake())
+        .map_err(io("cannot start the threads for public-key operations"))?;
     let notices =
         foundation.notices(&config, credentials.clone()).map_err(io(heard.unwrap_or_default()))?;
     let transport =
         foundation.transport(&config, credentials).map_err(io(listening.unwrap_or_default()))?;
     let socket = &config.member.socket;
-    let server = foundation.server(&config).map_err(io(socket.display().to_string()))?;
+    let server = foundation
+        .server(&config)
+        .map_err(io(format!("cannot create the operator socket {}", socket.display())))?;
     let statistics = statistics(&config, &workers)?;
     let origin = Origin {
         path: shared.path,
@@ -232,19 +240,20 @@ fn assemble(
         seed: settings_seed,
         connection_seeds: seeds,
     };
-    let settings =
-        SettingsReader::start(origin, foundation.wake()).map_err(io("settings thread"))?;
+    let settings = SettingsReader::start(origin, foundation.wake())
+        .map_err(io("cannot start the configuration thread"))?;
     // A routing daemon can speak on the outside network only through the kernel's interface there.
     let outside = config.traffic.as_ref().map(|traffic| &traffic.outside);
     let speaker = outside.filter(|port| port.kernel.is_some()).and_then(|port| port.address);
-    let host_watch = HostWatch::start(speaker).map_err(io("host thread"))?;
+    let host_watch =
+        HostWatch::start(speaker).map_err(io("cannot start the host monitoring thread"))?;
     tracing::info!(
         version = env!("HOLDFAST_VERSION"),
         member = config.member.id,
         incarnation,
         workers = workers.count(),
         common = config.traffic.as_ref().map(|traffic| traffic.addresses.common.to_string()),
-        "started"
+        "holdfastd started"
     );
     Ok(Parts {
         config,
@@ -275,19 +284,22 @@ fn ward(config: &Config, process: u64) -> Option<Ward> {
     let config::Cluster { ca, certificate, key, .. } = config.cluster.clone();
     let ward =
         Ward::new(&config.member.socket, config.member.id, process, Proof { ca, certificate, key });
-    ward.inspect_err(|error| tracing::warn!(%error, "a guardian cannot watch this daemon")).ok()
+    ward.inspect_err(|error| tracing::warn!(%error, "the guardian (crash monitor) cannot watch this daemon; the other members will take longer to detect a crash")).ok()
 }
 
 fn fresh_seed() -> Result<Zeroizing<[u8; 32]>, DaemonError> {
     let mut seed = Zeroizing::new([0; 32]);
-    getrandom::fill(&mut *seed).map_err(|error| io("randomness")(io::Error::other(error)))?;
+    getrandom::fill(&mut *seed).map_err(|error| {
+        io("cannot get random numbers from the kernel")(io::Error::other(error))
+    })?;
     Ok(seed)
 }
 
 fn statistics(config: &Config, workers: &WorkerSet) -> Result<stats::Writer, DaemonError> {
     let path = stats::path_beside(&config.member.socket);
     let workers = usize::try_from(workers.count()).unwrap_or(0);
-    stats::Writer::create(&path, workers).map_err(io(path.display().to_string()))
+    stats::Writer::create(&path, workers)
+        .map_err(io(format!("cannot create the statistics file {}", path.display())))
 }
 
 fn start_workers(

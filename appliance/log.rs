@@ -78,7 +78,11 @@ impl Log {
     /// Sends log lines to the standard error output, as the configuration says.
     pub fn start(log: &config::Log) -> Self {
         let report = |lines| {
-            tracing::warn!(event = "log_lines_left_out", lines, "the log was not read in time")
+            tracing::warn!(
+                event = "log_lines_left_out",
+                lines,
+                "log output was not read fast enough; lines dropped: {lines}"
+            )
         };
         let outlet = Outlet::new(errors_unlocked(), is_journal(), report);
         let filter = EnvFilter::try_new(&log.level).unwrap_or_else(|_| EnvFilter::new("info"));
@@ -126,7 +130,7 @@ impl Drop for Log {
 /// What a thread says when it panics.
 fn last_words(panic: &PanicHookInfo<'_>) -> String {
     let (thread, backtrace) = (thread::current(), Backtrace::capture());
-    let name = thread.name().unwrap_or("without a name");
+    let name = thread.name().unwrap_or("<unnamed>");
     match backtrace.status() {
         BacktraceStatus::Captured => format!("thread '{name}' {panic}\n{backtrace}\n"),
         _ => format!("thread '{name}' {panic}\n"),

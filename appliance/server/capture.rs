@@ -24,13 +24,14 @@ pub(super) fn wish(request: &CaptureRequest) -> Result<CaptureWish, &'static str
         "" => None,
         "outside" => Some(Side::Outside),
         "inside" => Some(Side::Inside),
-        _ => return Err("a side is outside or inside"),
+        _ => return Err("the side to capture on must be `outside` or `inside`"),
     };
     let protocol = match (request.arp, request.protocol) {
         (true, _) => Some(CaptureProtocol::Arp),
         (false, None) => None,
         (false, Some(number)) => {
-            let number = u8::try_from(number).map_err(|_| "a protocol is above 255")?;
+            let number =
+                u8::try_from(number).map_err(|_| "the IP protocol number must not exceed 255")?;
             Some(CaptureProtocol::Ip(number))
         }
     };
@@ -39,10 +40,14 @@ pub(super) fn wish(request: &CaptureRequest) -> Result<CaptureWish, &'static str
         "" => CaptureFate::Any,
         name => {
             let reason = DropReason::ALL.iter().find(|reason| reason.name() == name);
-            CaptureFate::DroppedFor(*reason.ok_or("there is no such drop reason")?)
+            CaptureFate::DroppedFor(*reason.ok_or("the capture filter names an unknown drop reason; `holdfast drop-reasons --all` lists the valid names")?)
         }
     };
-    let port = request.port.map(u16::try_from).transpose().map_err(|_| "a port is above 65535")?;
+    let port = request
+        .port
+        .map(u16::try_from)
+        .transpose()
+        .map_err(|_| "a port number must not exceed 65535")?;
     let filter = CaptureFilter {
         side,
         host: network(&request.host)?,
@@ -65,7 +70,9 @@ fn network(text: &str) -> Result<Option<Prefix>, &'static str> {
     let network = text.split_once('/').and_then(|(address, length)| {
         Some(Prefix { address: address.parse().ok()?, length: length.parse().ok()? })
     });
-    network.map(Some).ok_or("a network is written as 10.77.0.0/16")
+    network
+        .map(Some)
+        .ok_or("the network in the capture filter must be in CIDR notation, such as 10.77.0.0/16")
 }
 
 #[cfg(test)]

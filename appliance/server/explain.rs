@@ -1,6 +1,7 @@
 //! What becomes of a flow, step by step, in the operator's words.
 
 use super::translate::{child_sa, protocol, selector};
+use crate::plural::counted;
 use holdfast_api::{ExplainRequest, Explanation, Journey, Step};
 use holdfast_ipsec::DropReason;
 use holdfast_member::{ChildSaReply, Delivery, ExplainReply, FlowName, TargetReply};
@@ -11,15 +12,18 @@ pub(super) fn flow_name(request: &ExplainRequest) -> Result<FlowName, &'static s
     let port = |port: Option<u32>| match port.map(u16::try_from) {
         None => Ok(None),
         Some(Ok(port)) => Ok(Some(port)),
-        Some(Err(_)) => Err("a port is above 65535"),
+        Some(Err(_)) => Err("a port number must not exceed 65535"),
     };
-    let address = |text: &str| text.parse::<IpAddr>().map_err(|_| "an address is no IP address");
+    let address = |text: &str| {
+        text.parse::<IpAddr>().map_err(|_| "the source or destination is not an IP address")
+    };
     let destination = match request.destination.as_str() {
         "" => None,
         text => Some((address(text)?, port(request.destination_port)?)),
     };
     Ok(FlowName {
-        protocol: u8::try_from(request.protocol).map_err(|_| "a protocol is above 255")?,
+        protocol: u8::try_from(request.protocol)
+            .map_err(|_| "the IP protocol number must not exceed 255")?,
         source: (address(&request.source)?, port(request.source_port)?),
         destination,
     })
@@ -58,8 +62,8 @@ fn to_target(reply: &ExplainReply) -> Journey {
     let mut steps: Vec<Step> = reply.child.iter().flat_map(sa_steps).collect();
     if let Some(pair) = reply.explanation.pair.as_ref() {
         let found = format!(
-            "{} packets accepted, {} refused; the last number is {}, accepted are up to {}",
-            pair.inbound_packets,
+            "{} accepted, {} rejected; the highest sequence number so far is {}, and the current limit is {}",
+            counted(pair.inbound_packets, "packet"),
             pair.inbound_refused.total(),
             pair.right_edge,
             pair.horizon
@@ -72,9 +76,9 @@ fn to_target(reply: &ExplainReply) -> Journey {
     if let Some(via) = reply.explanation.via {
         let (_, destination) = reply.flow.addresses();
         let found = if destination == via {
-            "no service: a host of the inside network".to_owned()
+            "not load-balanced: delivered directly to a host on the inside network".to_owned()
         } else {
-            format!("no service: through the inside gateway {via}")
+            format!("not load-balanced: routed through the inside gateway {via}")
         };
         steps.push(step("way", found));
         return finished(steps, end, reply, &via.to_string());
@@ -82,17 +86,20 @@ fn to_target(reply: &ExplainReply) -> Journey {
     if !reply.ports_known {
         steps.push(step(
             "target",
-            "depends on the ports of both ends, or a ping's identifier: name them",
+            "depends on the source and destination ports (for ping, the ICMP identifier); specify them to see the target",
         ));
         return Journey {
             steps,
-            outcome: "Packets go to a target that their ports decide.".to_owned(),
+            outcome: "Packets go to a target that is chosen by their ports.".to_owned(),
             ..Journey::default()
         };
     }
     steps.push(step("flow", known(reply)));
     let (row, rows) = reply.explanation.row;
-    steps.push(step("row", format!("{row} of {rows} in the table of the targets")));
+    steps.push(step(
+        "row",
+        format!("the flow hashes to row {row} of {rows} in the load-balancing table"),
+    ));
     if let Some(target) = &reply.target {
         steps.push(step("target", format!("{}: {}", target.name, why(reply))));
         steps.push(step("way", way(target, reply.local)));
@@ -105,13 +112,14 @@ fn to_peer(reply: &ExplainReply) -> Journey {
     let end = &reply.explanation.to_peer;
     let mut steps = Vec::new();
     if let Some(sa) = &reply.child {
-        let found = format!("{} to {}, {}", sa.outbound_spi, sa.peer, sa.suite);
+        let found = format!("outbound SPI {} to peer {}, {}", sa.outbound_spi, sa.peer, sa.suite);
         steps.push(step("sa", found));
     }
     if let Some(pair) = reply.explanation.pair.as_ref() {
         let found = format!(
-            "{} packets sent; {} numbers left",
-            pair.outbound_packets, pair.outbound_remaining
+            "{} sent; {} left in the reserved range",
+            counted(pair.outbound_packets, "packet"),
+            counted(pair.outbound_remaining, "sequence number")
         );
         steps.push(step("numbers", found));
     }
@@ -121,15 +129,15 @@ fn to_peer(reply: &ExplainReply) -> Journey {
 
 fn sa_steps(sa: &ChildSaReply) -> [Step; 2] {
     let join = |selectors: &[_]| selectors.iter().map(selector).collect::<Vec<_>>().join(", ");
-    let readiness =
-        if sa.takeover.ready { "ready for a takeover" } else { "not ready for a takeover" };
-    let continuity = sa.continuity.map_or(String::new(), |c| format!(", numbers {}", c.name()));
+    let readiness = if sa.takeover.ready { "ready for failover" } else { "not ready for failover" };
+    let continuity =
+        sa.continuity.map_or(String::new(), |c| format!(", sequence number state: {}", c.name()));
     [
-        step("policy", format!("{} <> {}", join(&sa.remote), join(&sa.local))),
+        step("policy", format!("remote {} <> local {}", join(&sa.remote), join(&sa.local))),
         step(
             "sa",
             format!(
-                "{} of {} from {}, {readiness}{continuity}",
+                "inbound SPI {} of connection {} from peer {}, {readiness}{continuity}",
                 sa.inbound_spi, sa.connection, sa.peer
             ),
         ),
@@ -138,19 +146,23 @@ fn sa_steps(sa: &ChildSaReply) -> [Step; 2] {
 
 fn known(reply: &ExplainReply) -> String {
     match reply.explanation.known {
-        Some(flow) => format!("known; its last packet came {} ms ago", flow.idle_ms),
-        None => "not known: the next packet makes it so".to_owned(),
+        Some(flow) => format!("in the flow table; its last packet arrived {} ms ago", flow.idle_ms),
+        None => "not in the flow table yet; the next packet creates the entry".to_owned(),
     }
 }
 
 /// Why a flow has its target.
 fn why(reply: &ExplainReply) -> String {
     match (&reply.passed_over, reply.explanation.known) {
-        (None, Some(_)) => "it keeps the target it has".to_owned(),
-        (None, None) => "its row is this target's".to_owned(),
-        (Some(other), Some(_)) => format!("{}, which it had, {}", other.name, fault(other)),
+        (None, Some(_)) => "the flow stays with its current target".to_owned(),
+        (None, None) => {
+            "the flow's row in the load-balancing table belongs to this target".to_owned()
+        }
+        (Some(other), Some(_)) => {
+            format!("the flow's previous target {} {}", other.name, fault(other))
+        }
         (Some(other), None) => {
-            format!("its row would be {}'s, but that one {}", other.name, fault(other))
+            format!("the flow would go to {}, but that target {}", other.name, fault(other))
         }
     }
 }
@@ -159,19 +171,21 @@ fn why(reply: &ExplainReply) -> String {
 const fn fault(target: &TargetReply) -> &'static str {
     match target {
         TargetReply { up: false, .. } => "does not answer ARP",
-        TargetReply { draining: true, .. } => "drains",
+        TargetReply { draining: true, .. } => "is draining",
         TargetReply { weight: 0, .. } => "has weight 0",
-        TargetReply { open: false, .. } => "is not well or does not follow this owner",
-        _ => "has fewer rows now",
+        TargetReply { open: false, .. } => "is unhealthy or has not acknowledged this owner",
+        _ => "now has a smaller share of the load-balancing table",
     }
 }
 
 fn way(target: &TargetReply, local: bool) -> String {
-    let station = target.mac.map(|mac| format!(" to station {mac}")).unwrap_or_default();
+    let station = target.mac.map(|mac| format!(" to MAC address {mac}")).unwrap_or_default();
     match target.delivery {
-        _ if local => "local, never on the inside network".to_owned(),
-        Delivery::Clear => format!("distributed, clear{station}"),
-        Delivery::Marked => format!("distributed, marked{station}"),
+        _ if local => "delivered locally on this host, without using the inside network".to_owned(),
+        Delivery::Clear => format!("sent over the inside network{station}, without encapsulation"),
+        Delivery::Marked => {
+            format!("sent over the inside network{station}, GUE-encapsulated and authenticated")
+        }
     }
 }
 
@@ -196,11 +210,15 @@ fn finished(
 }
 
 fn length(meant: usize, whole_max: usize) -> String {
-    let longer = "in fragments if their sender allows that, else it is told (too_big)";
+    let longer = "are fragmented if the sender allows it, and otherwise dropped with an ICMP error (too_big)";
     match meant {
-        0 => format!("up to {whole_max} octets go whole, longer ones {longer}"),
-        fits if fits <= whole_max => format!("{fits} octets go whole; {whole_max} would"),
-        long => format!("{long} octets do not go whole, only {whole_max} do: {longer}"),
+        0 => {
+            format!("packets of up to {whole_max} bytes pass unfragmented; longer packets {longer}")
+        }
+        fits if fits <= whole_max => {
+            format!("{fits}-byte packets pass unfragmented; the limit is {whole_max} bytes")
+        }
+        long => format!("{long}-byte packets exceed the limit of {whole_max} bytes and {longer}"),
     }
 }
 
@@ -209,7 +227,7 @@ fn dropped(steps: Vec<Step>, end: &Result<usize, DropReason>, reply: &ExplainRep
     let selectors = [DropReason::SelectorMismatch, DropReason::NoPolicy];
     let next_action = match reason {
         Some(reason) if selectors.contains(&reason) && !reply.ports_known => {
-            "name the ports of both ends: an SA may take some only"
+            "specify the source and destination ports, because an SA's traffic selectors may cover only some ports"
         }
         Some(reason) => remedy(reason),
         None => "",
@@ -227,29 +245,31 @@ fn dropped(steps: Vec<Step>, end: &Result<usize, DropReason>, reply: &ExplainRep
 const fn remedy(reason: DropReason) -> &'static str {
     match reason {
         DropReason::NotOwner | DropReason::LeaseExpired => {
-            "see `holdfast status`: is a majority of the members connected?"
+            "run `holdfast status` and check that a majority of the members is connected"
         }
         DropReason::SelectorMismatch | DropReason::NoPolicy => {
-            "see `holdfast sa list --wide`: is the peer connected, with selectors for this flow?"
+            "run `holdfast sa list --wide` and check that the peer is connected and that its traffic selectors cover this flow"
         }
         DropReason::UnknownSpi | DropReason::NoSa => {
-            "see `holdfast status`: are SAs still being taken over? If not, have the peer connect anew"
+            "run `holdfast status` to see whether SAs are still being loaded after a failover; if not, reconnect the peer"
         }
         DropReason::NotForUs => {
-            "use a service address; others are reached with inside_gateway or inside_hosts in [addresses]"
+            "send to a service address, or set `addresses.inside_gateway` or `addresses.inside_hosts` to reach other addresses"
         }
-        DropReason::NoRoute => "name the router inside as inside_gateway in [addresses]",
-        DropReason::NoTarget => "see `holdfast target list`: start a target, or undrain one",
+        DropReason::NoRoute => "set `addresses.inside_gateway` to the router on the inside network",
+        DropReason::NoTarget => "run `holdfast target list`, then start or undrain a target",
         DropReason::NeighbourUnresolved => {
-            "the first packet has this asked by ARP; if it stays so, check the next hop or the target"
+            "the first packet triggers an ARP or ND request; if the drops continue, check the next hop or the target"
         }
-        DropReason::MarkKeyMissing => "nothing; the key comes with the owner's first entry",
+        DropReason::MarkKeyMissing => {
+            "wait: the owner creates the key for GUE delivery with its first write to the replicated log"
+        }
         DropReason::RangeExhausted => {
-            "nothing, if it passes; if it stays so, see `holdfast cluster status`: is a majority connected?"
+            "if the drops continue, run `holdfast cluster status` and check that a majority of the members is connected"
         }
         DropReason::SequenceEnd => {
-            "nothing; the SA is being renewed. If it stays so, check the peer"
+            "wait while the SA is rekeyed; if the drops continue, check the peer"
         }
-        _ => "see `holdfast drop-reasons --all`",
+        _ => "look up the drop reason in docs/troubleshoot.md",
     }
 }

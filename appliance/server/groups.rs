@@ -89,7 +89,7 @@ pub(super) fn bind_for(path: &Path, group: u32) -> io::Result<UnixListener> {
 /// load NSS modules into the daemon and could not be given a timeout.
 ///
 /// # Errors
-/// [`ErrorKind::NotFound`] when there is no such group; others when the name service does not answer.
+/// [`ErrorKind::NotFound`] when the group does not exist; others when the name service does not answer.
 pub(crate) fn find_group(group: &str) -> io::Result<u32> {
     match group_id(group, &fs::read_to_string("/etc/group").unwrap_or_default()) {
         Some(id) => Ok(id),
@@ -123,7 +123,7 @@ pub(super) fn ask_name_service(
     })?;
     // The name is not compared: SSSD may change its case or add the domain.
     let id = String::from_utf8_lossy(&entry).split(':').nth(2).and_then(|id| id.parse().ok());
-    id.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "there is no such group"))
+    id.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "the group does not exist"))
 }
 
 /// The number of a group, as `/etc/group` has it.
@@ -149,7 +149,10 @@ pub(super) fn open_folder(folder: &Path, socket: &Path, group: u32) -> io::Resul
     let own = socket.file_name().unwrap_or_default().as_encoded_bytes();
     for entry in fs::read_dir(folder)? {
         if !entry?.file_name().as_encoded_bytes().starts_with(own) {
-            let what = format!("{} is closed to it and holds other files", folder.display());
+            let what = format!(
+                "the group cannot enter the directory {}, and holdfastd does not change the permissions of a directory that contains other files",
+                folder.display()
+            );
             return Err(io::Error::new(ErrorKind::PermissionDenied, what));
         }
     }

@@ -61,18 +61,19 @@ pub(super) fn sa_order(order: ChangeSas) -> Result<OperatorRequest, &'static str
     let change = match api::SaChange::try_from(order.change) {
         Ok(api::SaChange::Rekey) => SaChange::Rekey,
         Ok(api::SaChange::Close) => SaChange::Close,
-        Err(_) => return Err("this daemon does not know what is to be done to the SAs"),
+        Err(_) => return Err("holdfastd does not support the requested operation on SAs"),
     };
     let child_spi = order.child_spi.map(Spi::new).transpose();
     let some = |text: String| (!text.is_empty()).then_some(text);
     let selection = SaSelection {
         ike_spi: order.ike_spi,
-        child_spi: child_spi.map_err(|_| "that is the SPI of no Child SA")?,
+        child_spi: child_spi
+            .map_err(|_| "the given SPI is reserved and cannot belong to a Child SA")?,
         peer: some(order.peer),
         connection: some(order.connection),
     };
     if selection == SaSelection::default() {
-        return Err("the order does not say which SAs it means");
+        return Err("the request does not select any SAs: specify an SPI, a peer or a connection");
     }
     Ok(OperatorRequest::ChangeSas { change, selection })
 }

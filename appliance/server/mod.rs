@@ -315,7 +315,7 @@ impl Server {
                     self.accept_failures = self.accept_failures.saturating_add(1);
                     if self.accept_failures.is_power_of_two() {
                         let count = self.accept_failures;
-                        tracing::warn!(%error, count, "cannot accept an operator's connection");
+                        tracing::warn!(%error, count, "cannot accept a client on the operator socket");
                     }
                     return;
                 }
@@ -356,7 +356,7 @@ impl Server {
                 limit = CLIENTS_MAX,
                 uid = victim.map_or(newcomer, |(_, user)| user),
                 count = self.evictions,
-                "an operator socket has too many clients; closing a connection of this user"
+                "an operator socket has too many clients; disconnecting a client of the user with this uid"
             );
         }
         victim.map(|(token, _)| self.close(token)).is_some()
@@ -433,7 +433,10 @@ impl Drop for Server {
 
 fn remove_stale(path: &Path) -> io::Result<()> {
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        return Err(io::Error::new(ErrorKind::AddrInUse, "another daemon listens on the socket"));
+        return Err(io::Error::new(
+            ErrorKind::AddrInUse,
+            "another holdfastd is already listening on this socket",
+        ));
     }
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -453,17 +456,17 @@ fn frame(kind: ResponseKind) -> Vec<u8> {
 fn only_for_readers() -> ResponseKind {
     ResponseKind::Failure(Failure {
         kind: FailureKind::Usage.into(),
-        message: "this socket is for those who look, not for those who change something or see keys and packets"
+        message: "this user has read-only access, which does not allow making changes, showing keys or capturing packets"
             .into(),
-        next_action: "run holdfast as root, or as a user of the group `holdfast`".into(),
+        next_action: "run the command as root, or as a user in the group `holdfast`".into(),
     })
 }
 
 fn not_understood() -> ResponseKind {
     ResponseKind::Failure(Failure {
         kind: FailureKind::Usage.into(),
-        message: "this daemon does not know the request".into(),
-        next_action: "use the CLI of the daemon's version".into(),
+        message: "holdfastd does not support this request".into(),
+        next_action: "use `holdfast` from the same release as holdfastd".into(),
     })
 }
 

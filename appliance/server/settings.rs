@@ -76,7 +76,7 @@ pub fn wish(
     for api::Setting { name, rank, text } in change.settings {
         let text = text.map(|text| with_keys(&text, &keys).ok_or(&name)).transpose();
         let text = text.map_err(|name| {
-            format!("{name}: a digest stands for no key there is; give the key or its file instead")
+            format!("{name}: a digest does not match any key or password in the current configuration; replace the digest with the secret itself or with its file")
         })?;
         texts.push((name, rank, text));
     }

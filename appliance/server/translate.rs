@@ -5,6 +5,7 @@ use super::store::store_list;
 use super::{explain, list, settings};
 use crate::clock::{self, Calendar};
 use crate::config::Config;
+use crate::plural::counted;
 use crate::store::DiskFigures;
 use crate::transport::Refusal;
 use crate::worker::{WorkerSet, port_loss_names};
@@ -233,7 +234,7 @@ impl Context<'_> {
         let messages = self.ike.refusals().map(|(refusal, count)| api::DropReason {
             name: format!("ike_{}", refusal.name()),
             packets: count,
-            description: format!("IKE did not act upon a message. {}", refusal.description()),
+            description: format!("An IKE message was not accepted. {}", refusal.description()),
         });
         ResponseKind::DropReasons(api::DropReasons {
             reasons: self.port_losses().chain(packets).chain(messages).collect(),
@@ -263,7 +264,8 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
     reply.problems.extend(broken_aead(Level::broken(), Level::chosen()));
     reply.problems.extend(context.shortage.map(|what| Problem {
         what: what.to_owned(),
-        next_action: "make room there, or move data_dir to a larger disk".to_owned(),
+        next_action:
+            "free space on that disk, or move `member.data_dir` to a larger disk".to_owned(),
     }));
     reply.problems.extend(ending_certificates(context));
     let hooks = context.failing_hooks.iter().cloned();
@@ -307,8 +309,10 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
 /// a slower one serves, and something is the matter with the machine.
 fn broken_aead(broken: &[(Level, CryptoError)], chosen: Level) -> Option<Problem> {
     let (level, error) = broken.first()?;
-    let what = format!("AES-GCM runs at level {chosen}, for {level} gives wrong answers: {error}");
-    let next_action = "replace this machine: its processor computes wrongly".to_owned();
+    let what = format!(
+        "AES-GCM uses the {chosen} implementation because the {level} implementation gives wrong results: {error}"
+    );
+    let next_action = "replace this machine, because its CPU appears to be faulty".to_owned();
     Some(Problem { what, next_action })
 }
 
@@ -319,24 +323,28 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
     let next_action = if refused(Refusal::CertificateNotValidNow) {
         Refusal::CertificateNotValidNow.next_action()
     } else if refused(Refusal::ForeignCertificate) || refused(Refusal::OurCertificateRefused) {
-        "start it with a certificate of this cluster's authority"
+        "start that member with a certificate issued by this cluster's CA"
     } else {
-        "start it, or check its management address"
+        "start holdfastd on that member, or check its management address"
     };
     let others = reply.cluster.members.iter().filter(|member| !member.this);
     let absent: Vec<u64> =
         others.map(|member| member.id.0).filter(|id| !context.connected.contains(id)).collect();
     if !absent.is_empty() && refused(Refusal::CertificateNotValidNow) {
         // Whatever else is missing follows from it.
-        let what = "members refuse each other: a certificate is not valid at this time".to_owned();
+        let what = "members cannot connect to each other because a certificate has expired or is not yet valid".to_owned();
         reply.problems.insert(0, Problem { what, next_action: next_action.to_owned() });
     }
     for (id, ways) in context.missing_ways.iter().filter(|(id, _)| !absent.contains(id)) {
         let what = match ways[..] {
-            [1] => format!("the first way to member {id} has failed; the second one serves"),
-            _ => format!("the second way to member {id} has failed; the first one serves"),
+            [1] => format!(
+                "the first management link to member {id} has failed; the second link is in use"
+            ),
+            _ => format!(
+                "the second management link to member {id} has failed; the first link is in use"
+            ),
         };
-        let next_action = "look at that network between the members".to_owned();
+        let next_action = "check the network of the failed link between the two members".to_owned();
         reply.problems.push(Problem { what, next_action });
     }
     for id in absent {
@@ -381,12 +389,11 @@ fn ending_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
     let (members, authority) = &context.certificate_days;
     let own =
         members.iter().map(|(member, days)| (format!("the certificate of member {member}"), *days));
-    let authority =
-        authority.map(|days| ("the certificate of an authority in ca.pem".to_owned(), days));
+    let authority = authority.map(|days| ("a CA certificate in ca.pem".to_owned(), days));
     let ending = own.chain(authority).filter(|(_, days)| *days < ENDING_DAYS);
     ending.map(|(whose, days)| Problem {
-        what: format!("{whose} is valid for {} more days", days.max(0)),
-        next_action: "make a new one and take it over with `holdfast cluster renew`: see \"A new authority\" in docs/operate.md".to_owned(),
+        what: format!("{whose} is valid for only {}", counted(days.max(0), "more day")),
+        next_action: "issue a new certificate and install it with `holdfast cluster renew`; see docs/operate.md".to_owned(),
     })
 }
 
@@ -691,7 +698,10 @@ mod tests {
         assert_eq!(broken_aead(&[], Level::chosen()), None);
         let wrong = (Level::Vaes512, CryptoError::SelfTest("a tag"));
         let problem = broken_aead(&[wrong], Level::Portable).expect("there is one");
-        let what = "AES-GCM runs at level portable, for vaes512 gives wrong answers: self test failed: a tag";
+        let what = format!(
+            "AES-GCM uses the portable implementation because the vaes512 implementation gives wrong results: {}",
+            CryptoError::SelfTest("a tag")
+        );
         assert_eq!(problem.what, what);
     }
 

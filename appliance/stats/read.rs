@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum StatsError {
     /// The file cannot be opened or mapped.
-    #[error("cannot read the statistics segment {path}: {source}")]
+    #[error("cannot read the statistics file {path}: {source}")]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -22,12 +22,12 @@ pub enum StatsError {
         source: io::Error,
     },
     /// The file is something else.
-    #[error("{0} is not a statistics segment of Holdfast")]
+    #[error("{0} is not a Holdfast statistics file")]
     NotASegment(PathBuf),
     /// The layout is another one.
     #[error(
-        "{path} has layout version {found}, and this program reads version {VERSION}; \
-         use the holdfast that belongs to the daemon"
+        "the statistics file {path} has layout version {found}, but this program reads version {VERSION}; \
+         use `holdfast` from the same release as holdfastd"
     )]
     Version {
         /// The file.
@@ -36,7 +36,7 @@ pub enum StatsError {
         found: u64,
     },
     /// Header, names and length of the file contradict each other.
-    #[error("the statistics segment {path} is damaged: {what}")]
+    #[error("the statistics file {path} is damaged: {what}")]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -117,7 +117,8 @@ fn parse(words: &[u64], path: &Path) -> Result<Segment, StatsError> {
     if words.first() != Some(&MAGIC) {
         return Err(StatsError::NotASegment(path.to_owned()));
     }
-    let field = |at: usize| words.get(at).copied().ok_or_else(|| damaged("its header is cut off"));
+    let field =
+        |at: usize| words.get(at).copied().ok_or_else(|| damaged("its header is truncated"));
     let found = field(1)?;
     if found != VERSION {
         return Err(StatsError::Version { path: path.to_owned(), found });
@@ -126,22 +127,24 @@ fn parse(words: &[u64], path: &Path) -> Result<Segment, StatsError> {
         let number = usize::try_from(field(at)?).unwrap_or(usize::MAX);
         if number <= limit { Ok(number) } else { Err(damaged(what)) }
     };
-    let workers = limited(WORD_WORKERS, WORKERS_MAX, "too many workers")?;
-    let per_worker = limited(WORD_COUNTERS, COUNTERS_MAX, "too many counters")?;
-    let names_bytes = limited(WORD_NAMES_BYTES, NAMES_BYTES_MAX, "too long a names table")?;
+    let workers = limited(WORD_WORKERS, WORKERS_MAX, "its header lists too many workers")?;
+    let per_worker = limited(WORD_COUNTERS, COUNTERS_MAX, "its header lists too many counters")?;
+    let names_bytes =
+        limited(WORD_NAMES_BYTES, NAMES_BYTES_MAX, "its table of counter names is too long")?;
     let (created_unix_ms, process) = (field(WORD_CREATED)?, field(WORD_PROCESS)?);
     let updated_unix_ms = field(WORD_UPDATED)?;
 
     let rest = words.get(HEADER_WORDS..).unwrap_or_default();
-    let cut = || damaged("its length does not fit its header");
+    let cut = || damaged("its length does not match its header");
     let (names, values) =
         rest.split_at_checked(names_bytes.div_ceil(WORD_BYTES)).ok_or_else(cut)?;
     if values.len() != workers.saturating_mul(per_worker) {
         return Err(cut());
     }
-    let mut counters = read_names(names, names_bytes).ok_or_else(|| damaged("unreadable names"))?;
+    let mut counters = read_names(names, names_bytes)
+        .ok_or_else(|| damaged("its counter names are unreadable"))?;
     if counters.len() != per_worker {
-        return Err(damaged("its names do not fit its counters"));
+        return Err(damaged("the number of names does not match the number of counters"));
     }
     for (at, value) in values.iter().enumerate() {
         // `per_worker` is not zero where there are values.

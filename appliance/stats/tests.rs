@@ -114,7 +114,7 @@ fn foreign_files_are_refused() {
         fs::write(&path, content).unwrap();
         assert!(matches!(Segment::read(&path), Err(StatsError::NotASegment(_))));
     }
-    assert!(read_with_word(0, MAGIC ^ 1).contains("is not a statistics segment"));
+    assert!(read_with_word(0, MAGIC ^ 1).contains("is not a Holdfast statistics file"));
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn another_version_is_refused_with_both_numbers_and_the_remedy() {
     let message = read_with_word(1, 2);
     assert!(message.contains("layout version 2"), "{message}");
     assert!(message.contains("reads version 1"), "{message}");
-    assert!(message.contains("use the holdfast that belongs to the daemon"), "{message}");
+    assert!(message.contains("use `holdfast` from the same release as holdfastd"), "{message}");
 }
 
 #[test]
@@ -130,8 +130,10 @@ fn contradictions_are_refused() {
     assert!(read_with_word(WORD_WORKERS, 2).contains("length"));
     assert!(read_with_word(WORD_WORKERS, u64::MAX).contains("too many workers"));
     assert!(read_with_word(WORD_COUNTERS, 1 << 40).contains("too many counters"));
-    assert!(read_with_word(WORD_NAMES_BYTES, 1 << 40).contains("names table"));
-    assert!(read_with_word(HEADER_WORDS, u64::MAX).contains("unreadable names"));
+    assert!(
+        read_with_word(WORD_NAMES_BYTES, 1 << 40).contains("table of counter names is too long")
+    );
+    assert!(read_with_word(HEADER_WORDS, u64::MAX).contains("counter names are unreadable"));
 }
 
 #[test]

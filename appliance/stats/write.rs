@@ -37,7 +37,10 @@ impl Writer {
     /// allows.
     pub fn create(path: &Path, workers: usize) -> io::Result<Self> {
         if workers > WORKERS_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "too many workers"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "there are more workers than the statistics file can hold",
+            ));
         }
         let mut words = header(workers);
         let first_value = words.len();

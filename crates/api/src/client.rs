@@ -31,7 +31,9 @@ pub enum ClientError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The answer cannot be decoded, or it is of a kind this CLI does not know.
-    #[error("the daemon's answer is not understood; are both of the same version?")]
+    #[error(
+        "cannot understand the daemon's response; check that `holdfast` and holdfastd are from the same release"
+    )]
     NotUnderstood,
 }
 

@@ -9,7 +9,7 @@ const PREFIX_BYTES: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// A frame longer than [`FRAME_BYTES_MAX`].
-    #[error("a frame of {0} bytes exceeds the {FRAME_BYTES_MAX} bytes allowed")]
+    #[error("an API message of {0} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes")]
     TooLong(usize),
 }
 
