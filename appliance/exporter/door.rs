@@ -40,7 +40,7 @@ pub struct Door {
 pub enum DoorError {
     /// Anybody could read names of connections and peers' traffic.
     #[error(
-        "{0} is no loopback address: give --certificate, --key and --token-file, so that nobody else looks"
+        "{0} is not a loopback address, so the exporter requires TLS and a token: specify --certificate, --key and --token-file"
     )]
     Open(SocketAddr),
     /// A file cannot be used.
@@ -208,7 +208,7 @@ fn read_token(path: &Path) -> Result<String, DoorError> {
     let text = files::read_text(path, SECRET_BYTES_MAX).map_err(|error| bad(error.to_string()))?;
     let token = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim();
     if token.len() < TOKEN_LEN_MIN {
-        return Err(bad(format!("the token wants at least {TOKEN_LEN_MIN} characters")));
+        return Err(bad(format!("the token must be at least {TOKEN_LEN_MIN} characters long")));
     }
     Ok(token.to_owned())
 }

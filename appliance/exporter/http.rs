@@ -64,7 +64,7 @@ impl Answer {
     }
 
     pub(super) fn not_found() -> Self {
-        Self::text(404, "there are /, /metrics, /owner, /ready and /live\n")
+        Self::text(404, "not found; the exporter serves /, /metrics, /owner, /ready and /live\n")
     }
 
     fn text(status: u16, text: &str) -> Self {
@@ -112,8 +112,8 @@ impl Policy {
     pub(super) fn respond(&self, head: &[u8], answer: &impl Fn(&Request) -> Answer) -> Vec<u8> {
         let (answer, allow) = match parse(head) {
             Some(Ok(request)) => self.decide(&request, answer),
-            Some(Err(what)) => (Answer::text(400, &format!("{what}\n")), ""),
-            None => (Answer::text(400, "the request's head is too long\n"), ""),
+            Some(Err(what)) => (Answer::text(400, &format!("malformed request: {what}\n")), ""),
+            None => (Answer::text(400, "the request headers are too long\n"), ""),
         };
         let body = if head.starts_with(b"HEAD ") { &[][..] } else { &answer.body };
         [answer.head(allow).as_bytes(), body].concat()
@@ -133,7 +133,9 @@ impl Policy {
             "GET" | "HEAD" => {}
             // HAProxy's `option httpchk` uses this method unless it is given another.
             "OPTIONS" if is_verdict => return (status_only(), allow),
-            _ => return (Answer::text(405, "only GET and HEAD are answered\n"), allow),
+            _ => {
+                return (Answer::text(405, "this method is not allowed; use GET or HEAD\n"), allow);
+            }
         }
         let answer = match self.refusal(request) {
             None => answer(request),
@@ -146,7 +148,7 @@ impl Policy {
     fn refusal(&self, request: &Request) -> Option<Answer> {
         let (status, text) = match self {
             Self::Token(token) if !request.shows(token) => {
-                (401, "a token is needed: Authorization: Bearer ...\n")
+                (401, "a valid token is required; send the header `Authorization: Bearer TOKEN`\n")
             }
             Self::Hosts(names) if !request.is_for(names) => (
                 421,
@@ -185,7 +187,7 @@ fn parse(head: &[u8]) -> Option<Result<Request, String>> {
         named.map(|it| String::from_utf8_lossy(it.value).into_owned())
     };
     if values("host").count() > 1 {
-        return Some(Err("the request has more than one Host field".into()));
+        return Some(Err("more than one Host header".into()));
     }
     let target = request.path.unwrap_or_default();
     let target = target.split_once('?').map_or(target, |(target, _)| target);

@@ -135,7 +135,7 @@ impl State {
             if let Some(problem) = &self.logged {
                 let _closed = writeln!(
                     log,
-                    "holdfast exporter: {problem}; the metrics of ports and workers are missing until this user can read it"
+                    "holdfast exporter: {problem}; port and worker metrics are omitted until the exporter's user can read that file"
                 );
             }
         }

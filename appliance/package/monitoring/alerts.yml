@@ -4,9 +4,9 @@ groups:
   - name: holdfast
     rules:
       - alert: HoldfastNobodyOwns
-        # Every cluster that Prometheus knows, unless there is evidence of an owner. The owner's own word is evidence.
-        # While some member cannot be scraped, so is the word of another member that sees the owner. Older exporters
-        # lack holdfast_owner_seen; for them it is enough that the member is connected to all others.
+        # Fires for every cluster that Prometheus knows, unless a member reports that it is the owner. While a member
+        # cannot be scraped, it is enough that another member sees the owner. Older exporters lack holdfast_owner_seen,
+        # so for them it is enough that the member is connected to all other members.
         expr: |
           (
             group by (cluster) (up{job="holdfast"} or holdfast_up{job="holdfast"})
@@ -30,74 +30,74 @@ groups:
         for: 10s
         labels: { severity: page }
         annotations:
-          summary: "No member owns the common address, or no member can be scraped"
-          action: "holdfast status, on any member"
+          summary: "No member owns the common address (the cluster VIP), or no member can be scraped"
+          action: "Run `holdfast status` on any member"
       - alert: HoldfastNoSuccessor
         expr: max by (cluster) (holdfast_successors_ready{job="holdfast"}) == 0
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "If the owner fails now, nobody takes over at once"
-          action: "holdfast cluster status, at the owner"
+          summary: "No standby is ready to take over if the owner fails"
+          action: "Run `holdfast cluster status` on the owner"
       - alert: HoldfastMemberDown
         expr: (holdfast_up{job="holdfast"} == 0) or (up{job="holdfast"} == 0)
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "The member on {{ $labels.instance }} does not answer"
-          action: "journalctl -u holdfastd"
+          summary: "holdfastd or its exporter on {{ $labels.instance }} is not responding"
+          action: "Run `journalctl -u holdfastd -u holdfast-exporter` on that member"
       - alert: HoldfastMemberUnfit
         # This also covers a stalled disk, which completes no write and so cannot raise HoldfastDiskSlow.
         expr: min by (cluster, member) (holdfast_member_fit{job="holdfast"}) == 0
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "Member {{ $labels.member }} is unhealthy or out of reach, and cannot serve"
-          action: "holdfast status: it names the cause"
+          summary: "Member {{ $labels.member }} is unhealthy or unreachable and cannot serve traffic"
+          action: "Run `holdfast status` to see the cause"
       - alert: HoldfastUnwell
         expr: holdfast_healthy{job="holdfast"} == 0
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} has problems"
-          action: "holdfast status: it says what to do next"
+          summary: "The member on {{ $labels.instance }} reports that the cluster is degraded or has failed"
+          action: "Run `holdfast status` on that member to see each problem and its next action"
       - alert: HoldfastConnectionDown
         expr: holdfast_connection_peers{job="holdfast"} == 0
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "Connection {{ $labels.connection }} is configured and has no peer"
-          action: "holdfast connection list, and holdfast refusals, at the owner"
+          summary: "Connection {{ $labels.connection }} is configured, but no peer is connected"
+          action: "Run `holdfast connection list` and `holdfast refusals` on the owner"
       - alert: HoldfastTargetDown
         expr: max by (cluster, target) (holdfast_target_up{job="holdfast"}) == 0
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "Target {{ $labels.target }} does not answer"
-          action: "holdfast target list"
+          summary: "Target {{ $labels.target }} is unreachable"
+          action: "Run `holdfast target list`, and check the host and network of that target"
       - alert: HoldfastOwnerChanged
         expr: max by (cluster) (changes(holdfast_epoch{job="holdfast"}[10m])) > 0
         labels: { severity: info }
         annotations:
-          summary: "Another member has taken the common address over"
-          action: "holdfast events --since 1h"
+          summary: "The owner of the common address has changed (failover or switchover)"
+          action: "Run `holdfast events --since 1h` to see the cause"
       - alert: HoldfastDiskSlow
         expr: rate(holdfast_log_write_seconds_total{job="holdfast"}[5m]) / rate(holdfast_log_writes_total{job="holdfast"}[5m]) > 0.02
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "The log's disk on {{ $labels.instance }} takes more than 20 ms for a write"
-          action: "Give the log a disk of its own"
+          summary: "Writes to the replicated log on {{ $labels.instance }} take more than 20 ms on average"
+          action: "Move the data directory (`member.data_dir`) to a dedicated or faster disk"
       - alert: HoldfastDiskFull
         expr: holdfast_log_disk_free_bytes{job="holdfast"} < 256 * 1024 * 1024
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "The log's disk on {{ $labels.instance }} has little room"
-          action: "Free some: a full disk ends the member"
+          summary: "The data directory on {{ $labels.instance }} has less than 256 MiB of free disk space"
+          action: "Free disk space, because holdfastd exits when the disk is full"
       - alert: HoldfastCertificateEnds
         expr: min by (cluster, member) (holdfast_certificate_days{job="holdfast"}) < 30
         labels: { severity: ticket }
         annotations:
-          summary: "The certificate of member {{ $labels.member }} ends in {{ $value }} days"
-          action: "holdfast cluster certificate"
+          summary: "The certificate of member {{ $labels.member }} expires soon (days left: {{ $value }})"
+          action: "Issue a new certificate with `holdfast cluster certificate` and install it with `holdfast cluster renew`"
