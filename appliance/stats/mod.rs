@@ -66,4 +66,6 @@ pub fn path_beside(socket: &Path) -> PathBuf {
 }
 
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 mod tests;
