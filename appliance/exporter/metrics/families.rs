@@ -52,149 +52,256 @@ const BYTES: &Unit = &Unit::Bytes;
 /// The only family that is exported while the daemon does not respond.
 pub(super) const UP: Family = gauge(
     "up",
-    "1 if holdfastd responds to the exporter, otherwise 0. While it is 0, all other metrics are absent.",
+    "1 if holdfastd responds to the exporter, otherwise 0. While it is 0, all other metrics \
+         are absent.",
     |_| flag(true),
 );
 
 /// Every family, in the order of the output.
 pub(super) const FAMILIES: &[Family] = &[
     UP,
-    gauge("release", "Always 1. The label contains the Holdfast release that this member runs.", |it| {
-        vec![(vec![it.status.version.clone()], 1.0)]
-    })
+    gauge(
+        "release",
+        "Always 1. The label contains the Holdfast release that this member runs.",
+        |it| vec![(vec![it.status.version.clone()], 1.0)],
+    )
     .labels(&["version"]),
-    gauge("healthy", "1 if `holdfast status` on this member reports no problem, otherwise 0.", |it| {
-        flag(it.status.health == i32::from(Health::Ok))
-    }),
+    gauge(
+        "healthy",
+        "1 if `holdfast status` on this member reports no problem, otherwise 0.",
+        |it| flag(it.status.health == i32::from(Health::Ok)),
+    ),
     gauge("problems", "Number of problems that `holdfast status` reports on this member.", |it| {
         single(it.status.problems.len() as f64)
     }),
-    gauge("owner", "1 if this member is the owner (the active member, which serves the common address), otherwise 0.", |it| {
-        flag(it.is_owner())
-    }),
-    gauge("ready", "1 if this member is the owner or could take over immediately, otherwise 0.", |it| flag(it.is_ready())),
-    gauge("lease_left", "Time until this member's ownership lease expires unless it is extended. 0 if this member has no ownership lease.", |it| {
-        single(it.status.lease_left_us as f64 / 1e6)
-    })
+    gauge(
+        "owner",
+        "1 if this member is the owner (the active member, which serves the common address), \
+         otherwise 0.",
+        |it| flag(it.is_owner()),
+    ),
+    gauge(
+        "ready",
+        "1 if this member is the owner or could take over immediately, otherwise 0.",
+        |it| flag(it.is_ready()),
+    ),
+    gauge(
+        "lease_left",
+        "Time until this member's ownership lease expires unless it is extended. 0 if this \
+         member has no ownership lease.",
+        |it| single(it.status.lease_left_us as f64 / 1e6),
+    )
     .unit(SECONDS),
-    gauge("start_time", "Time at which holdfastd started, in seconds since the Unix epoch.", |it| {
-        single(it.status.started_unix_ms as f64 / 1e3)
-    })
+    gauge(
+        "start_time",
+        "Time at which holdfastd started, in seconds since the Unix epoch.",
+        |it| single(it.status.started_unix_ms as f64 / 1e3),
+    )
     .unit(SECONDS),
     gauge("ike_sas", "Number of IKE SAs.", |it| single(f64::from(it.status.ike_sas))),
-    gauge("child_sas", "Number of Child SAs. An inbound and an outbound ESP SA count as one Child SA.", |it| {
-        single(it.status.child_sas_total as f64)
-    }),
-    gauge("child_sas_ready", "Number of Child SAs that a new owner could continue immediately after a failover.", |it| {
-        single(it.status.child_sas_ready as f64)
-    }),
+    gauge(
+        "child_sas",
+        "Number of Child SAs. An inbound and an outbound ESP SA count as one Child SA.",
+        |it| single(it.status.child_sas_total as f64),
+    ),
+    gauge(
+        "child_sas_ready",
+        "Number of Child SAs that a new owner could continue immediately after a failover.",
+        |it| single(it.status.child_sas_ready as f64),
+    ),
     gauge("port_up", "1 if the link of the outside or inside port is up, otherwise 0.", |it| {
         let ports = [("outside", it.status.outside_up), ("inside", it.status.inside_up)];
         ports.map(|(side, up)| (vec![side.to_owned()], truth(up))).into()
     })
     .labels(&["side"]),
-    counter("log_writes", "Number of times that the replicated log was written and synced to disk.", |it| {
-        single(it.status.disk_writes as f64)
-    }),
-    counter("log_write", "Total time spent writing and syncing the replicated log to disk.", |it| {
-        single(it.status.disk_writes_us as f64 / 1e6)
-    })
+    counter(
+        "log_writes",
+        "Number of times that the replicated log was written and synced to disk.",
+        |it| single(it.status.disk_writes as f64),
+    ),
+    counter(
+        "log_write",
+        "Total time spent writing and syncing the replicated log to disk.",
+        |it| single(it.status.disk_writes_us as f64 / 1e6),
+    )
     .unit(SECONDS),
-    counter("commits", "Number of committed entries of the replicated log whose commit latency was measured.", |it| {
-        single(it.status.commits as f64)
-    }),
-    counter("commit", "Total commit latency of entries of the replicated log, measured from when this member received an entry or, as the leader, proposed it.", |it| {
-        single(it.status.commits_us as f64 / 1e6)
-    })
+    counter(
+        "commits",
+        "Number of committed entries of the replicated log whose commit latency was measured.",
+        |it| single(it.status.commits as f64),
+    ),
+    counter(
+        "commit",
+        "Total commit latency of entries of the replicated log, measured from when this member \
+         received an entry or, as the leader, proposed it.",
+        |it| single(it.status.commits_us as f64 / 1e6),
+    )
     .unit(SECONDS),
-    gauge("log_disk_free", "Free space on the disk of the data directory, which holds the replicated log.", |it| {
-        single(it.status.disk_free_bytes as f64)
-    })
+    gauge(
+        "log_disk_free",
+        "Free space on the disk of the data directory, which holds the replicated log.",
+        |it| single(it.status.disk_free_bytes as f64),
+    )
     .unit(BYTES),
-    gauge("epoch", "Epoch of the current owner, which increases with every failover or switchover. 0 if there is no owner.", |it| {
-        of_cluster(it, |cluster| Some(cluster.owner.as_ref().map_or(0, |owner| owner.epoch) as f64))
-    }),
-    gauge("owner_seen", "1 if the cluster has an owner that is also the Raft leader, and this member is that owner or is connected to it, otherwise 0.", |it| {
-        of_cluster(it, |cluster| Some(truth(is_owner_seen(cluster))))
-    }),
+    gauge(
+        "epoch",
+        "Epoch of the current owner, which increases with every failover or switchover. 0 if \
+         there is no owner.",
+        |it| {
+            of_cluster(it, |cluster| {
+                Some(cluster.owner.as_ref().map_or(0, |owner| owner.epoch) as f64)
+            })
+        },
+    ),
+    gauge(
+        "owner_seen",
+        "1 if the cluster has an owner that is also the Raft leader, and this member is that \
+         owner or is connected to it, otherwise 0.",
+        |it| of_cluster(it, |cluster| Some(truth(is_owner_seen(cluster)))),
+    ),
     gauge("members", "Number of members in the cluster, including witnesses.", |it| {
         of_cluster(it, |cluster| Some(cluster.members.len() as f64))
     }),
-    gauge("members_connected", "Number of members that this member is connected to, including itself.", |it| {
-        of_cluster(it, |cluster| Some(cluster.members.iter().filter(|it| it.this || it.connected).count() as f64))
-    }),
-    gauge("successors_ready", "Number of standbys that could take over immediately. Only the owner exports this metric.", |it| {
-        of_cluster(it, |cluster| cluster.successors_ready.map(f64::from))
-    }),
-    counter("log_applied", "Number of entries of the replicated log that this member has applied.", |it| {
-        of_cluster(it, |cluster| Some(cluster.applied_index as f64))
-    }),
-    gauge("member_fit", "1 if the labelled member reports that it is healthy and could serve traffic, otherwise 0. Witnesses are omitted.", |it| {
-        by_member(it, |member| (!member.witness).then(|| truth(member.fitness == "fit")))
-    })
+    gauge(
+        "members_connected",
+        "Number of members that this member is connected to, including itself.",
+        |it| {
+            of_cluster(it, |cluster| {
+                Some(cluster.members.iter().filter(|it| it.this || it.connected).count() as f64)
+            })
+        },
+    ),
+    gauge(
+        "successors_ready",
+        "Number of standbys that could take over immediately. Only the owner exports this \
+         metric.",
+        |it| of_cluster(it, |cluster| cluster.successors_ready.map(f64::from)),
+    ),
+    counter(
+        "log_applied",
+        "Number of entries of the replicated log that this member has applied.",
+        |it| of_cluster(it, |cluster| Some(cluster.applied_index as f64)),
+    ),
+    gauge(
+        "member_fit",
+        "1 if the labelled member reports that it is healthy and could serve traffic, otherwise \
+         0. Witnesses are omitted.",
+        |it| by_member(it, |member| (!member.witness).then(|| truth(member.fitness == "fit"))),
+    )
     .labels(&["member"]),
-    gauge("member_round_trip", "Typical round-trip time from this member to the labelled member.", |it| {
-        by_member(it, |member| member.round_trip_us.map(|us| us as f64 / 1e6))
-    })
+    gauge(
+        "member_round_trip",
+        "Typical round-trip time from this member to the labelled member.",
+        |it| by_member(it, |member| member.round_trip_us.map(|us| us as f64 / 1e6)),
+    )
     .unit(SECONDS)
     .labels(&["member"]),
-    gauge("certificate_days", "Days until the cluster certificate of the labelled member expires.", |it| {
-        by_member(it, |member| member.certificate_days.map(|days| days as f64))
-    })
+    gauge(
+        "certificate_days",
+        "Days until the cluster certificate of the labelled member expires.",
+        |it| by_member(it, |member| member.certificate_days.map(|days| days as f64)),
+    )
     .labels(&["member"]),
     gauge("authority_days", "Days until the cluster's CA certificate expires.", |it| {
         of_cluster(it, |cluster| cluster.authority_days.map(|days| days as f64))
     }),
-    counter("member_refusals", "Number of rejected management connections and messages between this member and other members or target agents.", |it| {
-        let refusals = it.cluster().into_iter().flat_map(|cluster| &cluster.refusals);
-        refusals.map(|refusal| (vec![refusal.reason.clone()], refusal.count as f64)).collect()
-    })
+    counter(
+        "member_refusals",
+        "Number of rejected management connections and messages between this member and other \
+         members or target agents.",
+        |it| {
+            let refusals = it.cluster().into_iter().flat_map(|cluster| &cluster.refusals);
+            refusals.map(|refusal| (vec![refusal.reason.clone()], refusal.count as f64)).collect()
+        },
+    )
     .labels(&["reason"]),
-    gauge("connections_left_out", "1 if the per-connection metrics are omitted because there are too many Child SAs, otherwise 0.", |it| {
-        flag(it.status.child_sas_total > CHILD_SAS_MAX)
-    }),
-    gauge("connection_peers", "Number of IKE SAs of a connection. 0 means that the connection is configured but down. Only the owner exports this metric.", |it| {
-        connections(it).map(|(name, connection)| (vec![name.clone()], connection.peers as f64)).collect()
-    })
+    gauge(
+        "connections_left_out",
+        "1 if the per-connection metrics are omitted because there are too many Child SAs, \
+         otherwise 0.",
+        |it| flag(it.status.child_sas_total > CHILD_SAS_MAX),
+    ),
+    gauge(
+        "connection_peers",
+        "Number of IKE SAs of a connection. 0 means that the connection is configured but down. \
+         Only the owner exports this metric.",
+        |it| {
+            connections(it)
+                .map(|(name, connection)| (vec![name.clone()], connection.peers as f64))
+                .collect()
+        },
+    )
     .labels(&["connection"]),
-    counter("connection", "Bytes that the tunnels of a connection carried while this member was the owner. Only the owner exports this metric.", |it| {
-        by_direction(it, |connection| [connection.octets_in, connection.octets_out])
-    })
+    counter(
+        "connection",
+        "Bytes that the tunnels of a connection carried while this member was the owner. Only \
+         the owner exports this metric.",
+        |it| by_direction(it, |connection| [connection.octets_in, connection.octets_out]),
+    )
     .unit(BYTES)
     .labels(&["connection", "direction"]),
-    counter("connection_packets", "Packets that the tunnels of a connection carried while this member was the owner. Only the owner exports this metric.", |it| {
-        by_direction(it, |connection| [connection.packets_in, connection.packets_out])
-    })
+    counter(
+        "connection_packets",
+        "Packets that the tunnels of a connection carried while this member was the owner. Only \
+         the owner exports this metric.",
+        |it| by_direction(it, |connection| [connection.packets_in, connection.packets_out]),
+    )
     .labels(&["connection", "direction"]),
-    gauge("target_up", "1 if a target (backend server) is reachable, otherwise 0. A target on the inside network is reachable if it answers ARP or neighbour discovery.", |it| {
-        by_target(it, |target| truth(!target.mac.is_empty()))
-    })
+    gauge(
+        "target_up",
+        "1 if a target (backend server) is reachable, otherwise 0. A target on the inside \
+         network is reachable if it answers ARP or neighbour discovery.",
+        |it| by_target(it, |target| truth(!target.mac.is_empty())),
+    )
     .labels(&["target"]),
-    gauge("target_open", "1 if a target accepts new flows and is not draining, otherwise 0.", |it| {
-        by_target(it, |target| truth(target.open && !target.draining))
-    })
+    gauge(
+        "target_open",
+        "1 if a target accepts new flows and is not draining, otherwise 0.",
+        |it| by_target(it, |target| truth(target.open && !target.draining)),
+    )
     .labels(&["target"]),
-    gauge("target_weight", "Load-balancing weight of a target, which sets its share of new flows.", |it| {
-        by_target(it, |target| f64::from(target.weight))
-    })
+    gauge(
+        "target_weight",
+        "Load-balancing weight of a target, which sets its share of new flows.",
+        |it| by_target(it, |target| f64::from(target.weight)),
+    )
     .labels(&["target"]),
-    counter("target_connections", "Number of flows that this member has assigned to a target as the owner.", |it| {
-        by_target(it, |target| target.connections as f64)
-    })
+    counter(
+        "target_connections",
+        "Number of flows that this member has assigned to a target as the owner.",
+        |it| by_target(it, |target| target.connections as f64),
+    )
     .labels(&["target"]),
-    counter("dropped_packets", "Packets that this member dropped or that were lost at one of its ports, by drop reason.", |it| {
-        it.drops.iter().map(|drop| (vec![drop.name.clone()], drop.packets as f64)).collect()
-    })
+    counter(
+        "dropped_packets",
+        "Packets that this member dropped or that were lost at one of its ports, by drop \
+         reason.",
+        |it| it.drops.iter().map(|drop| (vec![drop.name.clone()], drop.packets as f64)).collect(),
+    )
     .labels(&["reason"]),
-    counter("port", "Bytes received (rx) or sent (tx) on the outside or inside port, including Ethernet headers.", |it| by_port(it, "bytes"))
-        .unit(BYTES)
-        .labels(&["side", "direction"]),
-    counter("port_packets", "Packets received (rx) or sent (tx) on the outside or inside port.", |it| by_port(it, "packets"))
-        .labels(&["side", "direction"]),
-    counter("worker_events", "Other counters of the worker threads, under the names that `holdfast counters` shows.", |it| {
-        let others = it.counters.iter().filter(|it| it.kind != Kind::Drop && !is_of_port(&it.name));
-        others.map(|it| (vec![it.name.clone()], it.value as f64)).collect()
-    })
+    counter(
+        "port",
+        "Bytes received (rx) or sent (tx) on the outside or inside port, including Ethernet \
+         headers.",
+        |it| by_port(it, "bytes"),
+    )
+    .unit(BYTES)
+    .labels(&["side", "direction"]),
+    counter(
+        "port_packets",
+        "Packets received (rx) or sent (tx) on the outside or inside port.",
+        |it| by_port(it, "packets"),
+    )
+    .labels(&["side", "direction"]),
+    counter(
+        "worker_events",
+        "Other counters of the worker threads, under the names that `holdfast counters` shows.",
+        |it| {
+            let others =
+                it.counters.iter().filter(|it| it.kind != Kind::Drop && !is_of_port(&it.name));
+            others.map(|it| (vec![it.name.clone()], it.value as f64)).collect()
+        },
+    )
     .labels(&["counter"]),
 ];
 
