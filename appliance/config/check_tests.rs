@@ -252,6 +252,8 @@ fn a_remote_id_that_admits_every_peer_gets_a_warning() {
     for id in ["%any", "*"] {
         let more = site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}"));
         assert_found(&findings(&more), "warning", "in earlier releases it admitted nobody");
+        let config = Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap();
+        assert!(config.carrying().connections[0].is_remote_id_any);
     }
 }
 

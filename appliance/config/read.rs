@@ -240,7 +240,7 @@ impl<'p, 'i> Section<'p, 'i> {
         for (key, value) in self.table {
             let name: &str = key.get_ref();
             let documented = aliases::documented(kind, name);
-            if asked.iter().any(|known| *known == documented) {
+            if asked.contains(&documented) {
                 let is_list = kind.is_empty() && value.get_ref().as_array().is_some();
                 if let Some(alias) = Alias::find(kind, name)
                     && name != documented

@@ -144,19 +144,19 @@ fn every_problem_is_told_at_once_and_nothing_is_written() {
     let ran = new_cluster(&home.path().join("a lab"), words);
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""));
     for part in [
-        "\"a lab\" cannot be the cluster's name; give --name",
-        "--member m1: \"10.99.0\" is no address; write m1=10.99.0.1",
+        "\"a lab\" is not a valid cluster name; set --name",
+        "--member m1: \"10.99.0\" is not an IP address; write m1=10.99.0.1",
         "--member m2 is given twice; ",
-        "--member m2: another has 10.99.0.2:7000; ",
-        "--member peers: something else has this name; ",
+        "--member m2: another member already uses 10.99.0.2:7000; ",
+        "--member peers: this name is reserved; ",
         "--witness m9: no such member; ",
-        "--common 198.51.100.0/24: no address of a host with the length of its network; ",
-        "--ports m1=0000:41:00.0: 1 given, two are needed; ",
-        "m2 has no ports; write --ports OUTSIDE,INSIDE for all, or --ports m2=OUTSIDE,INSIDE",
+        "--common 198.51.100.0/24: expected an IPv4 host address with a prefix length; ",
+        "--ports m1=0000:41:00.0: expected 2 devices, found 1; ",
+        "m2 has no ports; write --ports OUTSIDE,INSIDE for all members, or --ports m2=OUTSIDE,INSIDE",
         "--target web1: 192.0.3.1 is not within 192.0.2.0/24; ",
-        "--target web2: 192.0.2.100 is another's; ",
+        "--target web2: 192.0.2.100 is already in use; ",
         "did you mean 10.77.0.0/16?",
-        "--connection six: fd77::/64 is of IPv6; ",
+        "--connection six: fd77::/64 is an IPv6 prefix, which this command does not support; ",
         "--psk-file other: no such connection; ",
         "NEXT ACTION: ",
     ] {
@@ -164,14 +164,18 @@ fn every_problem_is_told_at_once_and_nothing_is_written() {
     }
     let empty = new_cluster(&home.path().join("lab"), "");
     for option in ["--member", "--common", "--inside", "--target", "--connection"] {
-        assert!(empty.complaints.contains(&format!("no {option}; write ")), "{}", empty.complaints);
+        assert!(
+            empty.complaints.contains(&format!("{option} is required; write ")),
+            "{}",
+            empty.complaints
+        );
     }
     let two = WORDS
         .replace("--member m3=10.99.0.3", "")
         .replace("--gateway 198.51.100.1", "--gateway 192.0.2.1");
     let two = new_cluster(&home.path().join("lab"), &two).complaints;
     assert!(
-        two.contains("of two members neither can go on alone") && two.contains("not reachable"),
+        two.contains("a cluster of two members loses its quorum") && two.contains("not reachable"),
         "{two}"
     );
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
@@ -183,13 +187,13 @@ fn nothing_is_overwritten_and_nothing_half_made_stays() {
     let before: Vec<_> = files(&lab).iter().map(|path| fs::read(path).unwrap()).collect();
     let again = new_cluster(&lab, WORDS);
     assert_eq!(again.exit, Exit::Failure);
-    assert!(again.complaints.contains("nothing is overwritten"), "{}", again.complaints);
+    assert!(again.complaints.contains("never overwritten"), "{}", again.complaints);
     let after: Vec<_> = files(&lab).iter().map(|path| fs::read(path).unwrap()).collect();
     assert!(before == after);
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
 
     let nowhere = new_cluster(&home.path().join("none/lab"), WORDS);
-    assert!(nowhere.complaints.contains("make the folder in which"), "{}", nowhere.complaints);
+    assert!(nowhere.complaints.contains("create the parent directory"), "{}", nowhere.complaints);
 }
 
 #[test]
@@ -220,7 +224,8 @@ fn a_key_that_a_peer_has_already_is_taken_from_its_file() {
     let refused = new_cluster(&home.path().join("third"), &words);
     assert_eq!(refused.exit, Exit::Usage);
     assert!(
-        refused.complaints.contains("no key of one line") && !refused.complaints.contains("secret")
+        refused.complaints.contains("the key must be one line")
+            && !refused.complaints.contains("secret")
     );
 }
 
@@ -276,8 +281,10 @@ fn a_lost_cluster_needs_its_keys_and_takes_no_second_opinion() {
     let words = format!("--from {} {ANEW}", shown.display());
     let ran = new_cluster(&home.path().join("anew"), &words);
     assert_eq!(ran.exit, Exit::Usage);
-    for part in ["connection.road has a digest, not its key", "target.web1 was on a member's host"]
-    {
+    for part in [
+        "connection.road contains a digest instead of its key",
+        "target.web1 ran on the host of a previous member",
+    ] {
         assert!(ran.complaints.contains(part), "{part}\n{}", ran.complaints);
     }
     let both = new_cluster(&home.path().join("anew"), &format!("{words} --common 10.0.0.1/8"));
