@@ -504,4 +504,6 @@ impl Config {
 #[cfg(test)]
 mod check_tests;
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 mod tests;

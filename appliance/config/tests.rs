@@ -775,8 +775,7 @@ fn configurations(page: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_manual_has_the_example_whole_and_a_first_cluster_that_is_sound() {
-    assert_eq!(configurations(include_str!("../../docs/configure.md")), [EXAMPLE]);
+fn the_first_cluster_of_the_manual_is_valid() {
     let folder = tempfile::tempdir().unwrap();
     example_in(folder.path());
     let [first] = &configurations(include_str!("../../docs/start.md"))[..] else { panic!("one") };

@@ -300,13 +300,12 @@ fn read(
         return Ok(shared_config(&cluster, &config, later));
     }
     // Until the next start the rest is to fit what this process speaks for.
-    let stays = |name: &str| name.starts_with("addresses.") || name.starts_with("ike.");
     let mut present: SettingMap = settings
         .iter()
-        .filter(|(name, _)| !stays(name))
+        .filter(|(name, _)| !needs_restart(name))
         .map(|(n, s)| (n.clone(), s.clone()))
         .collect();
-    let before = origin.started_settings.iter().filter(|(name, _)| stays(name));
+    let before = origin.started_settings.iter().filter(|(name, _)| needs_restart(name));
     present.extend(before.map(|(name, setting)| (name.clone(), setting.clone())));
     let now = origin.document.config(&present).ok().and_then(|config| config.traffic);
     let Some(now) = now else {
@@ -315,6 +314,11 @@ fn read(
         return Ok(SharedConfig { at_next_start: later, ..used.clone() });
     };
     Ok(shared_config(&cluster, &now, later))
+}
+
+/// Returns whether a change of a cluster-wide setting takes effect only when a member starts.
+pub(crate) fn needs_restart(setting: &str) -> bool {
+    setting.starts_with("addresses.") || setting.starts_with("ike.")
 }
 
 /// The first problems in one line. Their places are those of a text that nobody has.
