@@ -21,7 +21,7 @@ impl State {
         children: &[Spi],
     ) -> Result<Vec<Effect>, Refusal> {
         if ike_sas.len().saturating_add(children.len()) > limits::CARRIED_MAX {
-            return Err(Refusal::TooLarge("the list of records"));
+            return Err(Refusal::TooLarge("the list of SA records"));
         }
         let ike = ike_sas.iter().map(|spi| RecordName::Ike(*spi));
         let names = ike.chain(children.iter().map(|spi| RecordName::Child(*spi)));
@@ -49,7 +49,7 @@ impl State {
         hold: Option<&Hold>,
     ) -> Result<Vec<Effect>, Refusal> {
         if hold.is_some_and(|hold| hold.reason.len() > limits::HOLD_REASON_BYTES_MAX) {
-            return Err(Refusal::TooLarge("the reason"));
+            return Err(Refusal::TooLarge("the reason stored with an inactive SA"));
         }
         if self.standing(record).is_none() {
             return Err(match record {

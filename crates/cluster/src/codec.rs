@@ -27,7 +27,7 @@ use zeroize::Zeroizing;
 pub enum CodecError {
     /// Written by a newer release: upgrade this member before the others use new features.
     #[error(
-        "written by a newer release (format {found}; this one knows {known}): upgrade this member"
+        "the data was written by a newer release (format {found}; this release reads up to format {known}): upgrade this member"
     )]
     Newer {
         /// The major version found.
@@ -37,7 +37,9 @@ pub enum CodecError {
     },
     /// The cluster is of a level this release does not know: there may be fields in its records that
     /// would be lost here, in the next snapshot.
-    #[error("the cluster is of level {found}, this release of {known}: upgrade this member")]
+    #[error(
+        "the cluster is at feature level {found}, but this release supports only feature level {known}: upgrade this member"
+    )]
     Level {
         /// The cluster's level.
         found: u32,
@@ -45,13 +47,13 @@ pub enum CodecError {
         known: u32,
     },
     /// Not the protobuf messages of this release.
-    #[error("malformed")]
+    #[error("the data is malformed")]
     Malformed,
     /// A field is absent or outside its range.
     #[error("{0} is missing or out of range")]
     Invalid(&'static str),
     /// Longer than [`limits::COMMAND_BYTES_MAX`].
-    #[error("{0} bytes are too many for one command")]
+    #[error("a change of {0} bytes is too large for one entry of the replicated log")]
     TooLarge(usize),
 }
 
@@ -259,7 +261,7 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
         wire::Body::Settings(change) => Command::Settings {
             owner: required_owner(change.owner)?,
             command: SettingsCommand::from_wire(
-                change.step.ok_or(CodecError::Invalid("the change of the configuration"))?,
+                change.step.ok_or(CodecError::Invalid("the configuration change"))?,
             )?,
         },
         wire::Body::TakeOwnership(owner) => {
@@ -288,7 +290,7 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
             Command::DrainUntil { target: TargetId(drain.target), unix_s: drain.unix_s }
         }
         wire::Body::SetMarkSecret(set) => {
-            let secret = set.secret.ok_or(CodecError::Invalid("the secret of the marks"))?;
+            let secret = set.secret.ok_or(CodecError::Invalid("the secret for GUE delivery"))?;
             Command::SetMarkSecret {
                 owner: required_owner(set.owner)?,
                 secret: mark_secret_from_wire(secret)?,
@@ -310,7 +312,7 @@ fn hold_command_from_wire(set: wire::SetHold) -> Result<Command, CodecError> {
     Ok(Command::Hold {
         owner: required_owner(set.owner)?,
         under: required_owner(set.under)?,
-        record: match set.record.ok_or(CodecError::Invalid("the record"))? {
+        record: match set.record.ok_or(CodecError::Invalid("the SA record"))? {
             wire::RecordName::Ike(spi) => RecordName::Ike(IkeSpi(spi)),
             wire::RecordName::Child(spi) => RecordName::Child(spi_from_wire(spi)?),
         },
@@ -406,7 +408,7 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
 
 fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError> {
     let under = change.under.as_ref().map(owner_from_wire);
-    Ok(match change.change.ok_or(CodecError::Invalid("a change"))? {
+    Ok(match change.change.ok_or(CodecError::Invalid("an SA change"))? {
         wire::Change::PutIke(Kept { message: ike, later }) => StateChange::PutIkeSa {
             spi: IkeSpi(ike.spi),
             connection: ike.connection,
@@ -416,7 +418,8 @@ fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError
         },
         wire::Change::DeleteIke(spi) => StateChange::DeleteIkeSa { spi: IkeSpi(spi), under },
         wire::Change::PutChild(Kept { message: put, later }) => {
-            let parameters = put.parameters.ok_or(CodecError::Invalid("the parameters"))?;
+            let parameters =
+                put.parameters.ok_or(CodecError::Invalid("the parameter set of a Child SA"))?;
             StateChange::PutChildSa {
                 ike: IkeSpi(put.ike),
                 parameters: Box::new(parameters_from_wire(parameters.message)?),
@@ -483,7 +486,9 @@ fn settle_item_to_wire(item: &SettleItem) -> wire::SettleItem {
 }
 
 fn settle_item_from_wire(item: wire::SettleItem) -> Result<SettleItem, CodecError> {
-    let settled = item.settled.ok_or(CodecError::Invalid("the numbers of a settled SA"))?;
+    let settled = item
+        .settled
+        .ok_or(CodecError::Invalid("the sequence number state of an SA in a switchover"))?;
     let Settled { outbound_next, edge } = settled_from_wire(settled)?;
     Ok(SettleItem { spi: spi_from_wire(item.spi)?, outbound_next, edge })
 }
@@ -532,7 +537,7 @@ fn settlement_from_wire(settlement: u32) -> Result<Settlement, CodecError> {
         1 => Settlement::Begun,
         2 => Settlement::Complete,
         3 => Settlement::Void,
-        _ => return Err(CodecError::Invalid("the settlement")),
+        _ => return Err(CodecError::Invalid("the switchover state")),
     })
 }
 
@@ -562,7 +567,8 @@ fn child_from_wire(
     Kept { message: child, later }: Kept<wire::ChildSa>,
     unsaid: Owner,
 ) -> Result<ChildRecord, CodecError> {
-    let parameters = child.parameters.ok_or(CodecError::Invalid("the parameters"))?;
+    let parameters =
+        child.parameters.ok_or(CodecError::Invalid("the parameter set of a Child SA"))?;
     let later = LaterFields::new(later, parameters.later);
     let parameters = parameters_from_wire(parameters.message)?;
     let last = numbers::last_number(parameters.esn);
@@ -573,7 +579,7 @@ fn child_from_wire(
     };
     let ordered = ordered && edge.right_edge <= child.horizon;
     if !ordered || child.horizon > last || child.outbound_high.saturating_sub(1) > last {
-        return Err(CodecError::Invalid("the sequence numbers of a Child SA"));
+        return Err(CodecError::Invalid("the sequence number state of a Child SA"));
     }
     let settled = child.settled.map(settled_from_wire).transpose()?.map(Box::new);
     Ok(ChildRecord {

@@ -89,7 +89,7 @@ pub enum Effect {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The proposer does not own the common address (any more).
-    #[error("made by {claimed}, but the owner is {current:?}")]
+    #[error("the change was made by {claimed}, but {}", current.map_or("there is no owner".to_owned(), |owner| format!("the owner is {owner}")))]
     NotOwner {
         /// Who the command says made it.
         claimed: Owner,
@@ -97,10 +97,10 @@ pub enum Refusal {
         current: Option<Owner>,
     },
     /// The owner said that it has stopped; it gets and changes nothing any more.
-    #[error("{0} has settled")]
+    #[error("{0} has stopped for a switchover and can make no further changes")]
     Settled(Owner),
     /// A takeover must name a higher epoch than every ownership before it.
-    #[error("takeover by {claimed} does not follow epoch {}", current.epoch)]
+    #[error("{claimed} cannot become the owner: its epoch is not newer than the current epoch {}", current.epoch)]
     EpochNotNewer {
         /// The would-be owner.
         claimed: Owner,
@@ -108,7 +108,9 @@ pub enum Refusal {
         current: Owner,
     },
     /// The change means a record that another ownership has recorded since.
-    #[error("{record} of {named} is meant, but the record is of {stands}")]
+    #[error(
+        "the change is for {record} as recorded by {named}, but the record now belongs to {stands}"
+    )]
     StaleRecord {
         /// The record.
         record: RecordName,
@@ -118,43 +120,45 @@ pub enum Refusal {
         stands: Owner,
     },
     /// The members of the configuration file are not in the log yet.
-    #[error("the members are not recorded yet: each must have run a release that knows how")]
+    #[error(
+        "the membership is not in the replicated log yet: every member must first run a release that supports membership changes"
+    )]
     MembersNotRecorded,
     /// Members are changed one at a time.
-    #[error("another change of the members is under way")]
+    #[error("another membership change is in progress")]
     MemberChangeUnderWay,
     /// There is nothing to cancel.
-    #[error("no change of the members is under way")]
+    #[error("no membership change is in progress")]
     NoMemberChange,
     /// The old and the new majority are being asked.
-    #[error("the change of the members is too far to be cancelled")]
+    #[error("the membership change has gone too far to be cancelled")]
     TooLateToCancel,
     /// Whoever has this id now may have forgotten what it acknowledged before.
-    #[error("id {0} was used before; give the member a new one")]
+    #[error("member ID {0} was used before; give the new member an unused ID")]
     MemberRetired(MemberId),
     /// There is such a member.
-    #[error("member {0} is there already")]
+    #[error("member {0} is already in the cluster")]
     MemberExists(MemberId),
     /// There is no such member.
     #[error("there is no member {0}")]
     NoSuchMember(MemberId),
     /// Nobody could own the common address.
-    #[error("member {0} is the last one that can own the common address")]
+    #[error("member {0} cannot be removed: it is the last member that can own the common address")]
     LastFullMember(MemberId),
     /// More members than [`limits::MEMBERS_MAX`], or more removals than are remembered.
-    #[error("no further member: at most {}", limits::MEMBERS_MAX)]
+    #[error("the cluster already has the maximum of {} members", limits::MEMBERS_MAX)]
     TooManyMembers,
     /// No such IKE SA.
-    #[error("no IKE SA {0}")]
+    #[error("IKE SA {0} does not exist")]
     UnknownIkeSa(IkeSpi),
     /// No such Child SA.
-    #[error("no Child SA {0:?}")]
+    #[error("Child SA {0} does not exist")]
     UnknownChildSa(Spi),
     /// A Child SA of this SPI exists with other parameters.
-    #[error("Child SA {0:?} exists with other parameters")]
+    #[error("Child SA {0} already exists with different parameters")]
     ChildSaExists(Spi),
     /// The Child SA has used up its sequence numbers and needs a rekey (RFC 4303 section 3.3.3).
-    #[error("sequence numbers of Child SA {spi:?} are used up ({direction:?})")]
+    #[error("Child SA {spi} has used up its sequence numbers ({direction:?})")]
     SequenceSpaceExhausted {
         /// The Child SA.
         spi: Spi,
@@ -162,16 +166,18 @@ pub enum Refusal {
         direction: Direction,
     },
     /// The cluster holds as many IKE SAs as it may.
-    #[error("more than {} IKE SAs", limits::IKE_SAS_MAX)]
+    #[error("the limit of {} IKE SAs is reached", limits::IKE_SAS_MAX)]
     TooManyIkeSas,
     /// The cluster holds as many Child SAs as it may.
-    #[error("more than {} Child SAs", limits::CHILD_SAS_MAX)]
+    #[error("the limit of {} Child SAs is reached", limits::CHILD_SAS_MAX)]
     TooManyChildSas,
     /// More targets draining than there can be.
-    #[error("more than {} draining targets", limits::DRAINING_TARGETS_MAX)]
+    #[error("the limit of {} draining targets is reached", limits::DRAINING_TARGETS_MAX)]
     TooManyTargets,
     /// The settings have changed since whoever asks looked at them.
-    #[error("revision {meant} was to follow, but revision {current} is in force")]
+    #[error(
+        "the configuration change was prepared as revision {meant}, but revision {current} is now in force"
+    )]
     SettingsChanged {
         /// The revision that the change would be.
         meant: u64,
@@ -179,10 +185,10 @@ pub enum Refusal {
         current: u64,
     },
     /// Settings are changed one change at a time.
-    #[error("another change of the configuration is under way")]
+    #[error("another configuration change is in progress")]
     SettingsChangeUnderWay,
     /// There is nothing to activate, withdraw, confirm or revert.
-    #[error("there is no such change of the configuration")]
+    #[error("that configuration change is no longer pending")]
     NoSettingsChange,
     /// A field or a list of the command is larger than it may be.
     #[error("{0} is larger than allowed")]

@@ -249,7 +249,7 @@ impl Settings {
         // The last edit of a setting counts, whatever the order becomes.
         let mut edits: Vec<_> = merged(edits.iter()).cloned().collect();
         if edits.iter().any(|edit| edit.bytes() > limits::SETTING_BYTES_MAX) {
-            return Err(Refusal::TooLarge("one entry of the configuration"));
+            return Err(Refusal::TooLarge("an entry of the configuration"));
         }
         check(&self.in_force, &edits)?;
         edits.sort_by_cached_key(|edit| match (self.in_force.get(&edit.name), &edit.to) {
@@ -366,6 +366,7 @@ impl Settings {
     fn revert(&mut self, generation: u64, unix_s: u64) -> Result<Vec<Effect>, Refusal> {
         let latest = self.latest_on_trial(generation)?;
         let (undo, is_tracked) = (self.way_back(latest), latest.occasion.is_tracked);
+        // The note is part of the replicated state, so every release must write the same text.
         let note = match &self.earlier_trial {
             Some(earlier) => {
                 format!("revisions {} to {generation} were not confirmed", earlier.first)
@@ -466,17 +467,17 @@ fn merged<'a>(
 
 fn check_note(note: &str) -> Result<(), Refusal> {
     if note.len() > limits::SETTINGS_NOTE_BYTES_MAX {
-        return Err(Refusal::TooLarge("the note of a change"));
+        return Err(Refusal::TooLarge("the note of the configuration change"));
     }
     Ok(())
 }
 
 fn check(in_force: &SettingMap, edits: &[SettingEdit]) -> Result<(), Refusal> {
     if edits.iter().any(|edit| edit.name.len() > limits::SETTING_NAME_BYTES_MAX) {
-        return Err(Refusal::TooLarge("the name of a setting"));
+        return Err(Refusal::TooLarge("the name of a configuration entry"));
     }
     if edits.len() > limits::SETTINGS_MAX {
-        return Err(Refusal::TooLarge("the change of the settings"));
+        return Err(Refusal::TooLarge("the configuration change"));
     }
     let result = edited(in_force, edits);
     let text =

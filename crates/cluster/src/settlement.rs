@@ -81,7 +81,7 @@ impl State {
         last: bool,
     ) -> Result<Vec<Effect>, Refusal> {
         if items.len() > limits::SETTLE_ITEMS_MAX {
-            return Err(Refusal::TooLarge("the list of settled SAs"));
+            return Err(Refusal::TooLarge("the list of SAs in the switchover"));
         }
         if self.settlement == Settlement::Complete {
             return Err(Refusal::Settled(owner));

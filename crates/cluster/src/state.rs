@@ -204,7 +204,7 @@ impl State {
         changes: &[StateChange],
     ) -> Result<Vec<Effect>, Refusal> {
         if changes.len() > limits::CHANGES_MAX {
-            return Err(Refusal::TooLarge("the list of changes"));
+            return Err(Refusal::TooLarge("the list of SA changes"));
         }
         let mut undo = Vec::new();
         let mut effects = Vec::new();
@@ -269,7 +269,7 @@ impl State {
         }
         let bytes = state.as_bytes().len();
         if bytes > limits::IKE_STATE_BYTES_MAX {
-            return Err(Refusal::TooLarge("the IKE SA"));
+            return Err(Refusal::TooLarge("the state of the IKE SA"));
         }
         let replaced = self.ike_sas.get(spi).map(|record| record.state.as_bytes().len());
         if replaced.is_none() && self.ike_sas.len() >= limits::IKE_SAS_MAX {
@@ -277,7 +277,7 @@ impl State {
         }
         let others = self.ike_bytes.saturating_sub(replaced.unwrap_or(0));
         if others.saturating_add(bytes) > limits::IKE_STATE_BYTES_TOTAL_MAX {
-            return Err(Refusal::TooLarge("the sum of all IKE SAs"));
+            return Err(Refusal::TooLarge("the total size of all IKE SAs"));
         }
         Ok(())
     }
@@ -311,7 +311,7 @@ impl State {
             None if self.selectors.saturating_add(count_selectors(parameters))
                 > limits::SELECTORS_TOTAL_MAX =>
             {
-                return Err(Refusal::TooLarge("the sum of all traffic selectors"));
+                return Err(Refusal::TooLarge("the total number of traffic selectors"));
             }
             None => {
                 let standing = Standing::under(owner);
@@ -445,7 +445,7 @@ impl State {
 
     fn grant_all(&mut self, grants: &[GrantItem]) -> Result<Vec<Effect>, Refusal> {
         if grants.len() > limits::GRANTS_MAX {
-            return Err(Refusal::TooLarge("the list of grants"));
+            return Err(Refusal::TooLarge("the list of sequence number grants"));
         }
         // Items stand alone: one that names a deleted SA must not starve the others.
         Ok(grants.iter().map(|item| self.grant(*item).unwrap_or_else(Effect::Refused)).collect())
@@ -472,7 +472,7 @@ impl State {
     /// Whoever asks second gets what the first one drew: a target may have been told a key of it.
     fn agree_mark_secret(&mut self, secret: &SecretBytes) -> Result<Vec<Effect>, Refusal> {
         if secret.len() != limits::MARK_SECRET_BYTES {
-            return Err(Refusal::TooLarge("the secret of the marks"));
+            return Err(Refusal::TooLarge("the secret for GUE delivery"));
         }
         if self.mark_secret.is_some() {
             return Ok(Vec::new());

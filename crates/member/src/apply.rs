@@ -135,7 +135,8 @@ impl Member {
             Effect::Settled(_) => {}
             Effect::TargetChanged { target, draining } => {
                 self.tables.touch();
-                self.event(MemberEvent::TargetDraining { target, draining });
+                let name = self.config.target_name(target);
+                self.event(MemberEvent::TargetDraining { target, name, draining });
             }
             Effect::MarkSecretSet => self.on_mark_secret(now),
             Effect::SettingsProposed

@@ -129,6 +129,12 @@ impl MemberConfig {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.targets)
     }
 
+    /// Returns the name of a target for the log. A witness knows no names, and the log may mention a removed target.
+    pub(crate) fn target_name(&self, id: TargetId) -> String {
+        let target = self.targets().iter().find(|target| target.id == id);
+        target.map_or_else(|| format!("(unknown to this member, ID {id})"), |it| it.name.clone())
+    }
+
     /// The addresses that this member may come to speak for.
     pub(crate) fn addresses(&self) -> Option<&Addresses> {
         self.traffic.as_ref().map(|traffic| &traffic.addresses)

@@ -119,7 +119,10 @@ impl Member {
     /// This member owns no more.
     pub(crate) fn end_dialling(&mut self) {
         for waiting in std::mem::take(&mut self.dialling.waiting) {
-            self.refuse_failed(waiting.operator, "the ownership moved before the connection stood");
+            self.refuse_failed(
+                waiting.operator,
+                "the owner changed before the connection was established",
+            );
         }
     }
 
@@ -272,17 +275,22 @@ impl Member {
     fn no_start(&self, name: &str) -> (RefusedKind, String, String) {
         let known = self.connection(name);
         if self.dialling.lines.contains_key(name) {
-            let message = "many connections are being started already".to_owned();
+            let message = "too many connections are already being initiated".to_owned();
             return (RefusedKind::Degraded, message, "try again in a moment".to_owned());
         }
         if known.is_some() {
-            let message = format!("it is not said where the peer of connection {name:?} is");
-            return (RefusedKind::Usage, message, "give it remote_addresses".to_owned());
+            let message =
+                format!("connection {name:?} cannot be initiated because it has no peer address");
+            return (
+                RefusedKind::Usage,
+                message,
+                "set `remote_addresses` in the connection".to_owned(),
+            );
         }
         let names: Vec<&str> = self.dialling.lines.keys().map(String::as_str).collect();
         let next_action = match names.as_slice() {
-            [] => "see `holdfast connection list`; give it remote_addresses".to_owned(),
-            names => format!("there are: {}", names.join(", ")),
+            [] => "see `holdfast connection list`; only a connection with `remote_addresses` can be initiated".to_owned(),
+            names => format!("these connections can be initiated: {}", names.join(", ")),
         };
         (RefusedKind::Usage, format!("there is no connection {name:?} to start"), next_action)
     }
@@ -292,7 +300,7 @@ impl Member {
         for waiting in std::mem::take(&mut self.dialling.waiting) {
             let Waiting { operator, connection, until } = &waiting;
             let Some(line) = self.dialling.lines.get(connection) else {
-                self.refuse_failed(*operator, "the connection was taken out of the configuration");
+                self.refuse_failed(*operator, "the connection was removed from the configuration");
                 continue;
             };
             let is_up = matches!(line.state(), DialState::Up { .. });
@@ -301,8 +309,8 @@ impl Member {
                 self.reply(*operator, OperatorReply::Dials(vec![reply]));
             } else if !line.is_ordered() {
                 let reason = line.refusal().map_or("unknown", Refusal::name).replace('_', " ");
-                let message = format!("connection {connection} could not be begun: {reason}");
-                let next_action = "see docs/peers.md for what must fit; the peer's log tells more";
+                let message = format!("could not initiate connection {connection}: {reason}");
+                let next_action = "check the peer's log; docs/peers.md lists the options that must match on both sides";
                 self.refuse(*operator, RefusedKind::Failed, &message, next_action);
             } else {
                 self.dialling.due = self.dialling.due.min(*until);

@@ -14,9 +14,11 @@ pub enum MemberError {
     #[error("the number of workers must be a power of two, not {0}")]
     Workers(u32),
     /// More targets than a member distributes over.
-    #[error("{0} targets are more than {max}", max = limits::TARGETS_MAX)]
+    #[error("{0} targets are configured, but the limit is {max}", max = limits::TARGETS_MAX)]
     TooManyTargets(usize),
     /// Two targets share what must tell them apart.
-    #[error("two targets have the same id, name or address as {0}")]
+    #[error(
+        "target {0} has the same ID, name or address as another target; make each target unique"
+    )]
     DuplicateTarget(String),
 }

@@ -4,6 +4,7 @@ use crate::Fault;
 use crate::ike::refused_peers::RefusedPeerReply;
 use crate::networks::conflicts::AddressConflict;
 use crate::operator::sa_order::SaChange;
+use crate::plural::counted;
 use holdfast_cluster::{
     Epoch, Hold, HoldKind, IkeSpi, MemberId, Owner, RecordName, Refusal, TargetId,
 };
@@ -148,6 +149,8 @@ pub enum MemberEvent {
     TargetUp {
         /// Which one.
         target: TargetId,
+        /// The target's configured name.
+        name: String,
         /// Its station address.
         mac: MacAddr,
     },
@@ -155,11 +158,15 @@ pub enum MemberEvent {
     TargetDown {
         /// Which one.
         target: TargetId,
+        /// The target's configured name.
+        name: String,
     },
     /// A target gets new connections by its own account, or gets none.
     TargetStanding {
         /// Which one.
         target: TargetId,
+        /// The target's configured name.
+        name: String,
         /// Whether it gets new connections.
         open: bool,
         /// Its weight in quarters of the configured one.
@@ -169,6 +176,8 @@ pub enum MemberEvent {
     TargetAcknowledged {
         /// Which one.
         target: TargetId,
+        /// The target's configured name.
+        name: String,
         /// Of which epoch.
         epoch: Epoch,
     },
@@ -176,6 +185,8 @@ pub enum MemberEvent {
     TargetRefused {
         /// Which one.
         target: TargetId,
+        /// The target's configured name.
+        name: String,
         /// The epoch it was told.
         epoch: Epoch,
         /// The epoch it knows.
@@ -185,6 +196,8 @@ pub enum MemberEvent {
     TargetDraining {
         /// Which one.
         target: TargetId,
+        /// The target's configured name.
+        name: String,
         /// Whether it drains now.
         draining: bool,
     },
@@ -484,206 +497,223 @@ impl fmt::Display for MemberEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OwnershipTaken { owner, previous: Some(previous), child_sas } => {
-                write!(f, "took over from {previous} as {owner}, with {child_sas} child SAs")
+                let child_sas = counted(child_sas, "Child SA");
+write!(f, "took over from {previous} as {owner}, with {child_sas}")
             }
             Self::OwnershipTaken { owner, previous: None, child_sas } => {
-                write!(f, "took the common address as {owner}, with {child_sas} child SAs")
+                let child_sas = counted(child_sas, "Child SA");
+write!(f, "became the owner of the common address as {owner}, with {child_sas}")
             }
             Self::SasOrdered { change, ike_sas, child_sas, left } => {
                 let done = match change {
-                    SaChange::Close => "closes",
-                    SaChange::Rekey => "rekeys",
+                    SaChange::Close => "closing",
+                    SaChange::Rekey => "rekeying",
                 };
-                write!(f, "{done} {ike_sas} IKE SAs and {child_sas} child SAs as ordered")?;
+                let (ike_sas, child_sas) = (counted(ike_sas, "IKE SA"), counted(child_sas, "Child SA"));
+write!(f, "{done} {ike_sas} and {child_sas} at the operator's request")?;
                 if *left > 0 {
-                    write!(f, ", but for {left} exchanges: the ownership moved")?;
+                    let left = counted(left, "IKE exchange");
+write!(f, "; {left} did not start because the owner changed")?;
                 }
                 Ok(())
             }
             Self::SettingsUsed { generation } => {
-                write!(f, "goes by revision {generation} of the configuration")
+                write!(f, "this member now uses revision {generation} of the configuration")
             }
             Self::SettingsUnusable { generation, problem } => {
-                write!(f, "cannot use revision {generation} of the configuration: {problem}")
+                write!(f, "this member cannot use revision {generation} of the configuration: {problem}")
             }
             Self::SettingsRefused { reason } => {
-                write!(f, "the members' files are not taken as their configuration: {reason}")
+                write!(f, "the members' local files were not adopted as the cluster-wide configuration: {reason}")
             }
             Self::KeysSpent { child_sas } => write!(
                 f,
-                "too few members ran through since there was an owner (a loss of power everywhere, or restored \
-                 directories): renewing all {child_sas} child SAs"
+                "rekeying every Child SA ({child_sas} in total) because the stored sequence numbers may be out of date: \
+                 too few members kept running since the last owner (after a cluster-wide power loss or a restore from backup)"
             ),
-            Self::OwnershipLost { owner, cause } => write!(f, "no longer {owner}: {cause}"),
+            Self::OwnershipLost { owner, cause } => write!(f, "{owner} is no longer the owner: {cause}"),
             Self::OwnerChanged { owner } => write!(f, "the common address is owned by {owner}"),
             Self::OwnerFailed { owner, cause, detected_in_ms } => {
-                write!(f, "owner {owner} failed: {}, detected in {detected_in_ms} ms", cause.name())
+                let cause = match cause {
+FailureCause::Died => "its guardian reported that the daemon died",
+FailureCause::Disconnected => "its replication links closed",
+FailureCause::Silent => "it stopped sending heartbeats",
+};
+write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             }
             Self::LeaderChanged { term, leader: Some(leader) } => {
-                write!(f, "member {leader} leads in term {term}")
+                write!(f, "member {leader} is the leader in Raft term {term}")
             }
-            Self::LeaderChanged { term, leader: None } => write!(f, "nobody leads in term {term}"),
-            Self::LeaseLost => f.write_str("lease lost: silent until it is back"),
-            Self::LeaseRegained => f.write_str("lease is back"),
+            Self::LeaderChanged { term, leader: None } => write!(f, "no leader is known in Raft term {term}"),
+            Self::LeaseLost => f.write_str("this member lost the ownership lease and forwards no traffic until a majority of members renews the lease"),
+            Self::LeaseRegained => f.write_str("this member regained the ownership lease and forwards traffic again"),
             Self::SaEstablished { spi, ike, connection, peer } => {
-                write!(f, "child SA {spi} of {connection} with {peer} established (IKE SA {ike})")
+                write!(f, "Child SA {spi} of connection {connection} with {peer} established (IKE SA {ike})")
             }
-            Self::SaRemoved { spi } => write!(f, "child SA {spi} removed"),
+            Self::SaRemoved { spi } => write!(f, "Child SA {spi} removed"),
             Self::SaRenewing { spi, urgent: true } => {
-                write!(f, "renewing child SA {spi}: its peer uses numbers that became ambiguous")
+                write!(f, "rekeying Child SA {spi} after the failover: its peer sends sequence numbers that the previous owner may already have accepted")
             }
-            Self::SaRenewing { spi, urgent: false } => write!(f, "renewing silent child SA {spi}"),
+            Self::SaRenewing { spi, urgent: false } => write!(f, "rekeying idle Child SA {spi} after the failover"),
             Self::IkeSynchronising { ike, delta } => {
-                write!(f, "asking the peer of IKE SA {ike} to count on by {delta}")
+                write!(f, "asking the peer of IKE SA {ike} to advance its ESP sequence numbers by {delta} (RFC 6311)")
             }
-            Self::IkeReestablishing { ike } => write!(f, "negotiating IKE SA {ike} anew"),
+            Self::IkeReestablishing { ike } => write!(f, "re-establishing IKE SA {ike} after the failover"),
             Self::IkeReestablished { old, new } => {
-                write!(f, "IKE SA {new} stands in place of {old}")
+                write!(f, "IKE SA {old} was re-established as IKE SA {new}")
             }
             Self::IkeNotReestablished { ike, reason } => {
-                write!(f, "IKE SA {ike} could not be negotiated anew: {reason}")
+                write!(f, "IKE SA {ike} could not be re-established: {reason}")
             }
             Self::Dialled { connection, ike } => {
-                write!(f, "connection {connection} stands, begun here (IKE SA {ike})")
+                write!(f, "connection {connection} is established, initiated by this member (IKE SA {ike})")
             }
             Self::NotDialled { connection, address, reason } => {
-                write!(f, "connection {connection} could not be begun with {address}: {reason}")
+                write!(f, "could not initiate connection {connection} to {address}: {reason}")
             }
             Self::ChildNotOpened { connection, pair, reason } => {
                 write!(
                     f,
-                    "the peer of connection {connection} makes no child SA for {pair}: {reason}"
+                    "the peer of connection {connection} did not accept a Child SA for {pair}: {reason}"
                 )
             }
             Self::KeyRead { connection, reading } => {
-                write!(f, "a peer of connection {connection} knows its key {reading}")
+                write!(f, "a peer of connection {connection} authenticated with this form of the pre-shared key: {reading}")
             }
-            Self::SequenceEnd { spi } => write!(f, "sequence numbers of child SA {spi} used up"),
+            Self::SequenceEnd { spi } => write!(f, "Child SA {spi} has used up its sequence numbers and must be rekeyed"),
             Self::VolumeSpent { spi } => {
                 write!(
                     f,
-                    "child SA {spi} carried all that its lifetime allows: no more before it is replaced"
+                    "Child SA {spi} has reached its volume limit and carries no more traffic until it is rekeyed"
                 )
             }
-            Self::TargetUp { target, mac } => write!(f, "target {target} is up at {mac}"),
-            Self::TargetDown { target } => write!(f, "target {target} does not answer"),
-            Self::TargetStanding { target, open: false, .. } => {
-                write!(f, "target {target} gets no new connections by its own account")
+            Self::TargetUp { name, mac, .. } => write!(f, "target {name} is up at MAC address {mac}"),
+            Self::TargetDown { name, .. } => {
+                write!(f, "target {name} is down: it does not answer ARP or neighbour discovery")
             }
-            Self::TargetStanding { target, quarters, .. } => {
-                write!(f, "target {target} gets new connections, with {quarters}/4 of its weight")
+            Self::TargetStanding { name, open: false, .. } => write!(
+                f,
+                "target {name} gets no new flows: it fails its health check, or its agent reports a fault or does not follow the owner"
+            ),
+            Self::TargetStanding { name, quarters, .. } => {
+                write!(f, "target {name} gets new flows, at {quarters}/4 of its configured weight")
             }
-            Self::TargetAcknowledged { target, epoch } => {
-                write!(f, "target {target} acknowledged epoch {epoch}")
+            Self::TargetAcknowledged { name, epoch, .. } => {
+                write!(f, "target {name} acknowledged this member as the owner (epoch {epoch})")
             }
-            Self::TargetRefused { target, epoch, known } => {
-                write!(f, "target {target} refused epoch {epoch}: it knows epoch {known}")
+            Self::TargetRefused { name, epoch, known, .. } => write!(
+                f,
+                "target {name} refused this member as the owner (epoch {epoch}): it already follows the owner of epoch {known}"
+            ),
+            Self::TargetDraining { name, draining: true, .. } => {
+                write!(f, "target {name} is draining: it keeps its flows and gets no new flows")
             }
-            Self::TargetDraining { target, draining: true } => write!(f, "target {target} drains"),
-            Self::TargetDraining { target, .. } => write!(f, "target {target} is in service"),
+            Self::TargetDraining { name, .. } => write!(f, "target {name} is back in service"),
             Self::TargetVacated { target, cause } => {
                 let (flows, why) = match cause {
-                    VacateCause::Silent => ("flows", "it does not answer"),
+                    VacateCause::Silent => ("flows", "the target does not answer"),
                     VacateCause::Unhealthy => {
                         ("UDP and other non-TCP flows", "its service is down")
                     }
-                    VacateCause::Deadline => ("flows", "the deadline of its drain has passed"),
+                    VacateCause::Deadline => ("flows", "its drain deadline has passed"),
                 };
-                write!(f, "{flows} leave target {target}: {why}")
+                write!(f, "moving {flows} away from target {target}: {why}")
             }
             Self::FailOpen { active: true } => f.write_str(FAILING_OPEN),
             Self::FailOpen { .. } => f.write_str("new flows no longer go to unhealthy targets"),
             Self::FlowTableFull { worker } => write!(
                 f,
-                "the flow table of worker {worker} is full and loses established TCP connections: raise `flows` in [dpdk]"
+                "the flow table of worker {worker} is full and loses established TCP flows: raise `flows` in [dpdk]"
             ),
             Self::AddressConflict(conflict) => write!(f, "{conflict}"),
             Self::AddressClaimed { side, address, by } => {
-                write!(f, "{address} {} is claimed by {by} too", side.name())
+                write!(f, "address conflict: MAC address {by} also claims this member's address {address} on the {} network", side.name())
             }
             Self::HealthChanged { fault, present: true } => {
                 write!(f, "this member is unhealthy: {fault}")
             }
             Self::HealthChanged { fault, present: false } => {
-                write!(f, "this fault of this member has gone: {fault}")
+                write!(f, "this member has recovered from a fault: {fault}")
             }
             Self::SteppedDown { fault } => {
-                write!(f, "this member steps down so that another can take over: {fault}")
+                write!(f, "this member steps down as leader so that another member can take over: {fault}")
             }
             Self::HandoverStarted { to, cause } => {
-                write!(f, "handing over to member {to}: {cause}")
+                write!(f, "starting a switchover to member {to}: {cause}")
             }
             Self::RecordsCarriedOn { from, records } => {
-                write!(f, "{records} records of {from} carried on and cleared")
+                let records = counted(records, "SA record");
+write!(f, "the new owner has adopted {records} from {from}")
             }
             Self::StoreCurrent { owner, records, after_ms } => {
                 write!(
                     f,
-                    "store current: all {records} records are of {owner}, {after_ms} ms after the takeover"
+                    "the SA store is current: every record ({records} in total) belongs to {owner}, {after_ms} ms after it became the owner"
                 )
             }
-            Self::RecordHeld { record, hold: None } => write!(f, "{record} runs again"),
+            Self::RecordHeld { record, hold: None } => write!(f, "{record} is active again"),
             Self::RecordHeld { record, hold: Some(hold) } => {
                 let what = match hold.kind {
                     HoldKind::Pending => "is being re-established",
-                    HoldKind::Failed => "could not be carried on",
+                    HoldKind::Failed => "could not be restored on the new owner",
                 };
                 let keep_s = hold.keep_ms / 1_000;
                 write!(f, "{record} {what}: {}; its record is kept for {keep_s} s", hold.reason)
             }
             Self::HandoverFailed { to, reason } => {
-                write!(f, "handover to member {to} failed: {reason}")
+                write!(f, "the switchover to member {to} failed: {reason}")
             }
             Self::HandoverDone { owner, took_us, passed_on_us, frames } => write!(
                 f,
-                "handed over to {owner} in {took_us} us, {passed_on_us} us of them passing on {frames} frames"
+                "the switchover to {owner} took {took_us} us, including {passed_on_us} us in which this member relayed {} to the new owner", counted(frames, "frame")
             ),
-            Self::SettlementVoid => f.write_str("the settled numbers contradict the records"),
-            Self::CommandRefused(refusal) => write!(f, "command refused: {refusal}"),
+            Self::SettlementVoid => f.write_str("the final sequence numbers of this switchover contradict the replicated SA records, so the new owner proceeds as after a crash"),
+            Self::CommandRefused(refusal) => write!(f, "the cluster refused a change to its replicated state: {refusal}"),
             Self::SpiDisowned { spi, peer, deleted } => {
-                let gone = if *deleted { "is gone" } else { "is unknown" };
-                write!(f, "{peer} sends to SPI {spi}, which {gone}, and was told so")
+                let gone = if *deleted { "deleted" } else { "unknown" };
+                write!(f, "peer {peer} sends ESP to the {gone} SPI {spi} and was notified through its IKE SA")
             }
             Self::PeerMoved { spi, peer } => {
-                write!(f, "the peer of child SA {spi} sends from {peer} now, and is followed there")
+                write!(f, "the peer of Child SA {spi} has moved to {peer} (NAT mapping changed); its traffic now goes there")
             }
             Self::PathNarrow { peer, mtu } => {
-                write!(f, "the path to {peer} takes packets of {mtu} bytes at most")
+                write!(f, "the path MTU to peer {peer} is {mtu} bytes")
             }
             Self::PeerRefused(refused) => write!(f, "{refused}"),
             Self::IdentityInTwoPlaces { identity, connection, known, new, replaces } => {
-                let outcome = if *replaces { "the later one stays" } else { "both stay" };
+                let outcome = if *replaces { "the newer IKE SA replaces the older IKE SA" } else { "both IKE SAs are kept" };
                 write!(
                     f,
-                    "{identity} of connection {connection} is at {known} and at {new}: {outcome}"
+                    "identity {identity} of connection {connection} is connected from both {known} and {new}: {outcome}"
                 )
             }
-            Self::IkeReloaded => f.write_str("IKE SAs loaded anew from the replicated records"),
+            Self::IkeReloaded => f.write_str("the IKE SAs were reloaded because they disagreed with their replicated records"),
             Self::IkeUnreadable { reason } => f.write_str(reason),
             Self::MemberMessageRefused { from, reason } => {
-                write!(f, "message of member {from} refused: {reason}")
+                write!(f, "refused a message from member {from}: {reason}")
             }
             Self::NoSuccessor { address, missing } => {
-                write!(f, "nobody could take {address} over at once: {missing}")
+                write!(f, "no standby is ready to take over {address}: {missing}")
             }
             Self::SuccessorReady { address, ready } => {
-                write!(f, "{ready} of the others could take {address} over at once")
+                write!(f, "{} could now take over {address}", counted(ready, "standby"))
             }
             Self::PlacementsLeftOut { connections } => {
-                write!(f, "{connections} connections would get another target in a takeover")
+                let flows = counted(connections, "flow");
+write!(f, "{flows} would move to another target in a failover: the list of flow placements sent to the standbys is full")
             }
             Self::MembersChanged { voters, learners, joint } => {
                 let list = |ids: &[MemberId]| {
                     ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
                 };
-                write!(f, "members {} vote", list(voters))?;
+                write!(f, "the cluster's membership changed; voting members: {}", list(voters))?;
                 if !learners.is_empty() {
-                    write!(f, ", {} learns", list(learners))?;
+                    write!(f, "; non-voting members (learners): {}", list(learners))?;
                 }
-                if *joint { f.write_str(", with the majority before") } else { Ok(()) }
+                if *joint { f.write_str("; until the change completes, a majority of the previous voters is also needed") } else { Ok(()) }
             }
-            Self::StorageFailed { reason } => write!(f, "the log cannot be stored: {reason}"),
-            Self::QueueFull { queue } => write!(f, "{queue} is full"),
+            Self::StorageFailed { reason } => write!(f, "cannot write the replicated log to disk: {reason}"),
+            Self::QueueFull { queue } => write!(f, "dropped an IKE message because {queue} is full"),
         }
     }
 }
@@ -691,7 +721,7 @@ impl fmt::Display for MemberEvent {
 impl fmt::Display for LossCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Leadership => "it does not lead any more",
+            Self::Leadership => "it is no longer the leader",
             Self::Superseded => "another member took over",
         })
     }
@@ -700,14 +730,20 @@ impl fmt::Display for LossCause {
 impl fmt::Display for HandoverCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Operator => f.write_str("the operator asked for it"),
+            Self::Operator => f.write_str("the operator requested it"),
             Self::PortDown(side) => write!(f, "the {} port has no link", side.name()),
-            Self::WorkerStalled(worker) => write!(f, "worker {worker} does not poll"),
-            Self::Takeback => f.write_str("a preferred member is fit again"),
-            Self::LeaseSuspended => f.write_str("no lease in this term any more"),
-            Self::StorageFailed => f.write_str("its log cannot be stored"),
+            Self::WorkerStalled(worker) => write!(f, "worker {worker} has stopped polling"),
+            Self::Takeback => f.write_str("failback to a preferred member that is healthy again"),
+            Self::LeaseSuspended => {
+                f.write_str("this member cannot regain the ownership lease in this Raft term")
+            }
+            Self::StorageFailed => {
+                f.write_str("this member cannot write the replicated log to disk")
+            }
             Self::Unhealthy(fault) => write!(f, "{fault}"),
-            Self::Unverified(side) => write!(f, "nothing has ever answered it {}", side.name()),
+            Self::Unverified(side) => {
+                write!(f, "no host on the {} network has ever answered this member", side.name())
+            }
         }
     }
 }

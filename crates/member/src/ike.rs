@@ -115,7 +115,9 @@ impl Member {
             if station.is_some() {
                 self.transmit(Side::Outside, frame.into_boxed_slice());
             } else if !self.networks.hold(now, hop, frame) {
-                self.event(MemberEvent::QueueFull { queue: "the queue for unresolved next hops" });
+                self.event(MemberEvent::QueueFull {
+                    queue: "the queue of frames that wait for the next hop's MAC address",
+                });
             }
         }
     }
@@ -127,7 +129,9 @@ impl Member {
         }
         let source = self.ike.source_of(datagram);
         if !self.exchanges.outbox.has_room_for(source) {
-            return self.event(MemberEvent::QueueFull { queue: "the IKE outbox" });
+            return self.event(MemberEvent::QueueFull {
+                queue: "the queue of IKE messages that wait for replication",
+            });
         }
         self.learn_next_hop(now, datagram, station);
         self.ike.set_partial(!self.ike_is_complete());

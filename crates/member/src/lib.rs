@@ -65,6 +65,7 @@ mod member;
 mod networks;
 mod operator;
 mod ownership;
+mod plural;
 mod sas;
 mod settings;
 mod succession;

@@ -263,11 +263,13 @@ impl Member {
         }
         let change = self.settings.change.as_ref();
         let is_led = change.is_some_and(|it| it.generation == generation && it.reason.is_none());
-        let judgement = match number {
-            Some(number) => self.judgement(now, number, since)?,
-            None if is_led => return None,
-            None => Err("the owner that had the rest of it failed".to_owned()),
-        };
+        let judgement =
+            match number {
+                Some(number) => self.judgement(now, number, since)?,
+                None if is_led => return None,
+                None => Err("the previous owner failed before it had replicated the whole change"
+                    .to_owned()),
+            };
         self.settings.proposal = Some((number, since, true));
         Some(match judgement {
             Ok(()) => SettingsCommand::Activate(generation),
@@ -299,16 +301,18 @@ impl Member {
             match verdict.filter(|verdict| verdict.proposal == proposal) {
                 None => is_waiting = Some(id),
                 Some(Verdict { problem, .. }) if !problem.is_empty() => {
-                    return Some(Err(format!("member {id} cannot use it: {problem}")));
+                    return Some(Err(format!(
+                        "member {id} cannot use the new configuration: {problem}"
+                    )));
                 }
                 Some(_) => {}
             }
         }
         let is_late = now.ms_since(since) > limits::SETTINGS_PATIENCE_MS;
         match is_waiting {
-            Some(id) if is_late => {
-                Some(Err(format!("member {id} does not say whether it can use it")))
-            }
+            Some(id) if is_late => Some(Err(format!(
+                "member {id} did not report in time whether it can use the new configuration"
+            ))),
             Some(_) => None,
             None => Some(Ok(())),
         }
@@ -351,10 +355,13 @@ impl Member {
         let edits = settings.towards(&self.config.file_settings);
         self.settings.files_due = now.plus_ms(limits::FILES_AGAIN_MS);
         let (note, confirm_within_s) = if lacking.is_empty() {
-            ("as the members' files say".to_owned(), 0)
+            ("imported from the members' local files".to_owned(), 0)
         } else {
-            let note =
-                format!("as the file of member {} says: {}", self.config.id, lacking.join(", "));
+            let note = format!(
+                "imported from the local file of member {}, although {}",
+                self.config.id,
+                lacking.join(", ")
+            );
             (shortened(note), Occasion::UNTIL_CONFIRMED)
         };
         let occasion =
@@ -372,14 +379,17 @@ impl Member {
         occasion: Occasion,
     ) {
         let Some(owner) = self.ownership.owner() else {
-            return self.answer_requester(requester, Err(not_now("this member does not own")));
+            return self.answer_requester(requester, Err(not_now("this member is not the owner")));
         };
         let settings = self.replica.state().settings();
         if settings.proposal().is_some() || self.settings.change.is_some() {
-            return self.answer_requester(requester, Err(not_now("another change is under way")));
+            return self.answer_requester(
+                requester,
+                Err(not_now("another configuration change is in progress")),
+            );
         }
         if settings.generation().saturating_add(1) != generation {
-            let why = "the configuration has just been changed by somebody else";
+            let why = "someone else has just changed the configuration";
             return self.answer_requester(requester, Err(not_now(why)));
         }
         // A member that is away gives no verdict, and could not parse the option when it comes back.
@@ -388,9 +398,11 @@ impl Member {
             level::option_above(level, &edit.name, edit.to.as_ref()?.text().as_bytes())
         });
         if let Some((name, needed)) = written.next() {
+            // The replicated text keeps the released name of the section.
+            let name = name.replace("authority.", "ca.");
             let refused = RefusedReply {
                 kind: RefusedKind::Degraded,
-                message: format!("{name} needs cluster level {needed}, and the cluster is at level {level}"),
+                message: format!("{name} needs feature level {needed}, and the cluster is at feature level {level}"),
                 next_action: "finish the upgrade of all members (see `holdfast cluster status`), or leave the option out".to_owned(),
             };
             return self.answer_requester(requester, Err(refused));
@@ -406,7 +418,7 @@ impl Member {
             let (is_last, occasion) = (place == last, occasion.clone());
             let command = SettingsCommand::Propose { generation, edits, is_last, occasion };
             if let Err(error) = self.replica.propose(now, &Command::Settings { owner, command }) {
-                let why = format!("the log takes no change: {error}");
+                let why = format!("the cluster cannot accept a change right now: {error}");
                 // The next change must wait until the parts in the log are withdrawn, or it would complete them.
                 let reason = Some(why.clone());
                 let abandoned = Change { requester: Requester::Nobody, generation, reason };
@@ -422,13 +434,17 @@ impl Member {
         let (SettingsCommand::Confirm(generation), Some(owner), None) =
             (&command, self.ownership.owner(), &self.settings.change)
         else {
-            return self.answer_requester(requester, Err(not_now("another change is under way")));
+            return self.answer_requester(
+                requester,
+                Err(not_now("another configuration change is in progress")),
+            );
         };
         let generation = *generation;
         match self.replica.propose(now, &Command::Settings { owner, command }) {
             Ok(_) => self.settings.change = Some(Change { requester, generation, reason: None }),
             Err(error) => {
-                let refused = not_now(&format!("the log takes no change: {error}"));
+                let refused =
+                    not_now(&format!("the cluster cannot accept a change right now: {error}"));
                 self.answer_requester(requester, Err(refused));
             }
         }
@@ -445,14 +461,16 @@ impl Member {
             }),
             (SettingsCommand::Confirm(it), None) if *it == generation => Ok(DoneReply {
                 operation: generation,
-                text: format!("revision {generation} stays"),
+                text: format!("revision {generation} is confirmed"),
             }),
             (SettingsCommand::Withdraw(it), None) if *it == generation => {
                 let reason = change.reason.clone().unwrap_or_default();
                 Err(RefusedReply {
                     kind: RefusedKind::Failed,
                     message: format!("nothing has changed: {reason}"),
-                    next_action: "correct it there or here, then try again".to_owned(),
+                    next_action:
+                        "fix the configuration or the member named in the message, then try again"
+                            .to_owned(),
                 })
             }
             (
@@ -460,9 +478,9 @@ impl Member {
                 Some(why),
             ) if *it == generation => Err(not_now(&why)),
             // With it went whatever was put to the members on top of it.
-            (SettingsCommand::Revert { .. }, None) => {
-                Err(not_now("the revision before it was not confirmed and went back"))
-            }
+            (SettingsCommand::Revert { .. }, None) => Err(not_now(
+                "the previous revision was not confirmed and was rolled back, which cancelled this change",
+            )),
             _ => return,
         };
         self.settings.change = None;
@@ -474,8 +492,10 @@ impl Member {
         if let Some(change) = self.settings.change.take() {
             let refused = RefusedReply {
                 kind: RefusedKind::Failed,
-                message: "the owner changed before it was decided".to_owned(),
-                next_action: "see `holdfast config log` for whether it is in force".to_owned(),
+                message: "the owner changed while the configuration change was in progress"
+                    .to_owned(),
+                next_action: "run `holdfast config log` to see whether the change took effect"
+                    .to_owned(),
             };
             self.answer_requester(change.requester, Err(refused));
         }
@@ -498,7 +518,7 @@ impl Member {
     }
 }
 
-/// The advice that comes with a temporary refusal.
+/// The advice that comes with a temporary refusal. Members of other releases compare it, so it must not change.
 const TRY_AGAIN: &str = "try again in a moment";
 
 impl RefusedReply {
@@ -514,7 +534,7 @@ fn too_large(refusal: &Refusal) -> RefusedReply {
     RefusedReply {
         kind: RefusedKind::Usage,
         message: format!("nothing has changed: {refusal}"),
-        next_action: "make it smaller; docs/limits.md lists the limits".to_owned(),
+        next_action: "reduce the size; docs/limits.md lists the limits".to_owned(),
     }
 }
 

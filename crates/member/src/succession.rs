@@ -341,7 +341,7 @@ impl Member {
                 self.on_answer(now, from, number, refusal);
             }
             None => {
-                let reason = "it is not understood here".to_owned();
+                let reason = "the message is malformed or comes from a newer release".to_owned();
                 self.event(MemberEvent::MemberMessageRefused { from, reason });
             }
         }
@@ -392,7 +392,7 @@ impl Member {
         let able = |id: &MemberId| self.disables(now, *id).is_none();
         if let Some(wish) = wish {
             if let Some(reason) = too_far(wish) {
-                return Err(format!("member {wish} could not keep the address: {reason}"));
+                return Err(format!("member {wish} could not keep the ownership lease: {reason}"));
             }
             return match self.in_the_way_of(now, wish) {
                 Some(reason) if fit.is_some() || !able(&wish) => {
@@ -422,20 +422,20 @@ impl Member {
             return Some("not connected".to_owned());
         };
         if !self.replica.configuration().is_voter(id) {
-            return Some("it does not vote yet".to_owned());
+            return Some("not a voting member yet".to_owned());
         }
         if progress.witness {
-            return Some("it is a witness and owns nothing".to_owned());
+            return Some("it is a witness, which cannot become the owner".to_owned());
         }
         let missing = status.last.saturating_sub(progress.matched);
         if missing > HANDOVER_LAG_MAX {
-            return Some(format!("not up to date, {missing} entries are missing"));
+            return Some(format!("not up to date, {missing} log entries are missing"));
         }
         match self.succession.fellows.fitness(now, id) {
-            None => Some("has not said how it is".to_owned()),
+            None => Some("it has not reported its health".to_owned()),
             Some(fitness) if !fitness.is_able() => Some(fitness.to_string()),
             Some(_) if self.succession.health.is_lagging(id) => {
-                Some("its log does not follow the leader's".to_owned())
+                Some("its replicated log is behind the leader's log".to_owned())
             }
             Some(_) => self.too_far_to_own(now, id, None),
         }

@@ -113,19 +113,21 @@ impl Config {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicaError {
     /// The operator's list of members is unusable.
-    #[error("members must be 1 to {MEMBERS_MAX} different ids of at least 1, this one among them")]
+    #[error(
+        "the member list must have 1 to {MEMBERS_MAX} distinct IDs, each at least 1, and must include this member's ID"
+    )]
     Members,
     /// The operator's timing is unusable.
-    #[error("timing: {0}")]
+    #[error("the cluster timing is invalid: {0}")]
     Timing(#[from] TimingError),
     /// The stored log does not fit together.
-    #[error("stored log: {0}")]
+    #[error("the replicated log on disk is inconsistent: {0}")]
     Log(&'static str),
     /// This member acknowledged more than its log holds: its disk lost synced data or was put
     /// back to an older state. It must not vote under its id again.
     #[error(
-        "the leader has {commit} entries that this member acknowledged, but its log ends at \
-         {last}: its disk lost data; wipe it and add the member under a new id"
+        "this member acknowledged the replicated log up to entry {commit}, but its copy ends at entry \
+         {last}: its disk lost data; empty its data directory and add the member under a new ID"
     )]
     LogLost {
         /// What the leader says was acknowledged.
@@ -134,7 +136,7 @@ pub enum ReplicaError {
         last: u64,
     },
     /// A committed entry cannot be read, most likely because a newer release wrote it.
-    #[error("entry {index}: {error}")]
+    #[error("cannot read entry {index} of the replicated log: {error}")]
     Entry {
         /// Its place in the log.
         index: u64,
@@ -142,7 +144,7 @@ pub enum ReplicaError {
         error: CodecError,
     },
     /// A snapshot cannot be read.
-    #[error("snapshot at {index}: {error}")]
+    #[error("cannot read the snapshot at log entry {index}: {error}")]
     Snapshot {
         /// The last entry in it.
         index: u64,
@@ -150,18 +152,18 @@ pub enum ReplicaError {
         error: CodecError,
     },
     /// This member was taken out of the cluster.
-    #[error("member {0} was removed from the cluster; its id is not used again")]
+    #[error("member {0} was removed from the cluster; its ID cannot be used again")]
     Removed(MemberId),
     /// Another process has this member's id, its certificate and its address.
     #[error(
-        "member {0} was started once more, elsewhere: a copy of this machine, or of its directory, is running; \
-         switch one of them off, and add another machine under an id of its own"
+        "member {0} is also running elsewhere, from a copy of this machine or of its data directory; \
+         stop one of the two copies, and give any additional machine its own member ID"
     )]
     StartedElsewhere(MemberId),
     /// The files of the members disagree.
     #[error(
-        "the cluster was begun with members {recorded:?}, but this member is configured with \
-         {configured:?}; make the list of members equal"
+        "the cluster was created with members {recorded:?}, but this member is configured with \
+         {configured:?}; use the same member list on every member"
     )]
     OtherMembers {
         /// What the log says.
@@ -171,12 +173,12 @@ pub enum ReplicaError {
     },
     /// A member that joins with an empty disk has voted before.
     #[error(
-        "member {0} joins with an empty log, but it has voted before and may have forgotten what \
-         it acknowledged; add it under an id never used before"
+        "member {0} is joining with an empty replicated log, but it has voted before and may have lost \
+         entries that it acknowledged; add it under an ID that was never used before"
     )]
     VotedBefore(MemberId),
     /// Raft refused its configuration.
-    #[error("raft: {0}")]
+    #[error("Raft reported an error: {0}")]
     Raft(String),
 }
 
@@ -184,23 +186,23 @@ pub enum ReplicaError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Only the leader proposes; proposals are never forwarded, so none is ever doubled.
-    #[error("not the leader (that is {leader:?})")]
+    #[error("this member is not the leader{}", leader.map_or(String::new(), |id| format!(" (member {id} is)")))]
     NotLeader {
         /// Who leads, where known.
         leader: Option<MemberId>,
     },
     /// The command names an owner other than this process in this term.
-    #[error("made by another owner")]
+    #[error("the change was made by another owner")]
     OtherOwner,
     /// A transfer is under way, or too much is waiting for its commit: try again.
-    #[error("busy")]
+    #[error("a switchover is in progress, or too many changes are waiting to be replicated")]
     Busy,
     /// The command does not fit into an entry.
     #[error(transparent)]
     Codec(#[from] CodecError),
     /// Some member runs a release that could not read it.
     #[error(
-        "every member must run a release of level {needed} first; the cluster is at level \
+        "every member must first run a release with feature level {needed}; the cluster is at feature level \
          {cluster} (`holdfast cluster status` shows every member's release)"
     )]
     Level {
@@ -210,7 +212,7 @@ pub enum ProposeError {
         cluster: u32,
     },
     /// The replica stopped after an error.
-    #[error("halted")]
+    #[error("replication on this member has stopped after an error")]
     Halted,
 }
 
@@ -218,13 +220,13 @@ pub enum ProposeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// Only the leader can.
-    #[error("not the leader")]
+    #[error("this member is not the leader")]
     NotLeader,
     /// Not another configured member.
-    #[error("member {0} is not another member")]
+    #[error("member {0} is not one of the other members of the cluster")]
     NoSuchMember(MemberId),
     /// A witness owns nothing.
-    #[error("member {0} is a witness")]
+    #[error("member {0} is a witness and cannot become the owner")]
     Witness(MemberId),
 }
 

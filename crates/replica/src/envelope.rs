@@ -54,19 +54,21 @@ const SHARED_BYTES_MIN: usize = 8 * 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// Shorter than the header or longer than allowed.
-    #[error("{0} bytes are no message")]
+    #[error("the message has an invalid length ({0})")]
     Length(usize),
     /// Another format: a member of another release.
     #[error(
-        "it speaks format {0} and this release knows up to {VERSION}: one of the two is too old; \
-         upgrade the older one (`holdfast cluster status` shows every member's release)"
+        "the message has format {0}, and this release reads formats up to {VERSION}; \
+         upgrade the member with the older release (`holdfast cluster status` shows every member's release)"
     )]
     Version(u8),
     /// The Raft message inside is broken.
-    #[error("malformed")]
+    #[error("the message is malformed")]
     Malformed,
     /// The message does not come from or go to whom it says.
-    #[error("misdirected: says from {from} to {to}")]
+    #[error(
+        "the message names the wrong sender or receiver (from member {from} to member {to}); check the members' IDs and addresses"
+    )]
     Misdirected {
         /// The sender it names.
         from: u64,
@@ -74,19 +76,19 @@ pub enum MessageError {
         to: u64,
     },
     /// The sender is this member, or nobody.
-    #[error("member {0} cannot be another member")]
+    #[error("the sender's member ID {0} is invalid or is this member's own ID")]
     Stranger(MemberId),
     /// The sender was removed from the cluster.
     #[error(
         "member {0} was removed from the cluster, or was left behind by force-quorum; empty its \
-         data directory and add it under a new id"
+         data directory and add it under a new ID"
     )]
     Retired(MemberId),
     /// A kind of message that members do not send each other.
-    #[error("unexpected kind of message")]
+    #[error("the message has an unexpected type")]
     Kind,
     /// The replica stopped after an error.
-    #[error("halted")]
+    #[error("replication on this member has stopped after an error")]
     Halted,
 }
 

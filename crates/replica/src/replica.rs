@@ -772,7 +772,7 @@ pub(crate) fn open_store(
         state =
             State::restore(&image.data).map_err(|error| ReplicaError::Snapshot { index, error })?;
         if state.applied() != index {
-            return Err(ReplicaError::Log("the snapshot is of another entry than it says"));
+            return Err(ReplicaError::Log("the snapshot does not match its log index"));
         }
         begin = index;
     }
@@ -787,7 +787,7 @@ pub(crate) fn open_store(
     hard_state.term = hard_state.term.max(1);
     hard_state.commit = hard_state.commit.max(begin).max(known_committed(&entries));
     if hard_state.commit > begin + entries.len() as u64 {
-        return Err(ReplicaError::Log("it ends before the last committed entry"));
+        return Err(ReplicaError::Log("the log ends before the last committed entry"));
     }
     let configuration = match state.membership().configuration() {
         Some(recorded) => recorded.clone(),

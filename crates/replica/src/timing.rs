@@ -22,13 +22,13 @@ pub struct Timing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimingError {
     /// A tick or the heartbeat interval is zero.
-    #[error("tick and heartbeat interval must be at least 1")]
+    #[error("the tick and the heartbeat interval must not be zero")]
     Zero,
     /// The lease could not be renewed before it ends.
     #[error("the election timeout must be at least three heartbeat intervals")]
     ElectionTooShort,
     /// Two ranks would campaign in the same tick.
-    #[error("the stagger must be at least 1 tick")]
+    #[error("the delay between the members' election attempts must be at least 1 tick")]
     NoStagger,
     /// Longer than an hour: surely a wrong unit.
     #[error("the election timeout exceeds {0} ms")]

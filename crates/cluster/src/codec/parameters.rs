@@ -57,7 +57,7 @@ pub(super) fn parameters_from_wire(
 fn mode_from_wire(transport: Option<&wire::Transport>) -> Result<Mode, CodecError> {
     let Some(transport) = transport else { return Ok(Mode::Tunnel) };
     let checksum_change = u16::try_from(transport.checksum_change)
-        .map_err(|_| CodecError::Invalid("the change of a checksum"))?;
+        .map_err(|_| CodecError::Invalid("the NAT checksum adjustment"))?;
     Ok(Mode::Transport { checksum_change })
 }
 
@@ -125,7 +125,7 @@ fn key_from_wire(key: Option<wire::Key>) -> Result<SaKey, CodecError> {
 pub(super) fn mark_secret_from_wire(mut secret: wire::Secret) -> Result<SecretBytes, CodecError> {
     let bytes = SecretBytes::new(std::mem::take(&mut secret.bytes));
     let right = bytes.len() == limits::MARK_SECRET_BYTES;
-    if right { Ok(bytes) } else { Err(CodecError::Invalid("the secret of the marks")) }
+    if right { Ok(bytes) } else { Err(CodecError::Invalid("the secret for GUE delivery")) }
 }
 
 pub(super) fn secret_to_wire(secret: &SecretBytes) -> wire::Secret {
@@ -177,7 +177,7 @@ fn addresses_from_wire(first: &[u8], last: &[u8]) -> Result<AddressRange, CodecE
     match (host_from_wire(first)?, host_from_wire(last)?) {
         (IpAddr::V4(first), IpAddr::V4(last)) => Ok(AddressRange::V4(first, last)),
         (IpAddr::V6(first), IpAddr::V6(last)) => Ok(AddressRange::V6(first, last)),
-        _ => Err(CodecError::Invalid("a range of addresses")),
+        _ => Err(CodecError::Invalid("an address range")),
     }
 }
 

@@ -27,7 +27,7 @@ impl MemberCommand {
     }
 
     pub(crate) fn from_wire(members: wire::Members) -> Result<Self, CodecError> {
-        let body = members.body.ok_or(CodecError::Invalid("the change of members"))?;
+        let body = members.body.ok_or(CodecError::Invalid("the membership change"))?;
         Ok(match body {
             wire::MembersBody::RaiseLevel(level) => {
                 check_level(level)?;

@@ -127,7 +127,7 @@ impl Settings {
         });
         Ok(Self {
             generation: settings.generation,
-            in_force: in_force.ok_or(CodecError::Invalid("a setting"))?,
+            in_force: in_force.ok_or(CodecError::Invalid("a configuration entry"))?,
             proposal: proposal.transpose()?,
             is_on_trial: settings.is_on_trial,
             revisions: settings
@@ -182,7 +182,7 @@ fn occasion_to_wire(occasion: &Occasion) -> wire::Occasion {
 
 fn occasion_from_wire(occasion: Option<wire::Occasion>) -> Result<Occasion, CodecError> {
     let wire::Occasion { note, unix_s, confirm_within_s, spares_users, is_tracked } =
-        occasion.ok_or(CodecError::Invalid("the occasion of a change"))?;
+        occasion.ok_or(CodecError::Invalid("the description of a configuration change"))?;
     Ok(Occasion { note, unix_s, confirm_within_s, spares_users, is_tracked })
 }
 

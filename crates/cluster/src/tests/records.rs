@@ -189,7 +189,7 @@ fn too_many_records_at_once_are_refused() {
     log.take_ownership(second);
     let many = vec![IKE; limits::CARRIED_MAX + 1];
     let effects = log.apply(&carry_on(second, first, &many, &[]));
-    assert_eq!(effects, [Effect::Refused(Refusal::TooLarge("the list of records"))]);
+    assert_eq!(effects, [Effect::Refused(Refusal::TooLarge("the list of SA records"))]);
     assert_eq!(log.0.inherited(), 3);
 }
 

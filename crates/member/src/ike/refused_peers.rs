@@ -35,7 +35,7 @@ pub struct RefusedPeerReply {
 
 impl fmt::Display for RefusedPeerReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { peer, identity, connection, reason, offered, accepted, count, .. } = self;
+        let Self { peer, identity, connection, reason, offered, count, .. } = self;
         write!(f, "peer {peer} refused")?;
         for (what, text) in [("as", identity), ("for connection", connection)] {
             if !text.is_empty() {
@@ -43,11 +43,10 @@ impl fmt::Display for RefusedPeerReply {
             }
         }
         write!(f, ": {}", reason.replace('_', " "))?;
-        for (what, text) in [("it offered", offered), ("accepted would be", accepted)] {
-            if !text.is_empty() {
-                write!(f, "; {what} {text}")?;
-            }
+        if !offered.is_empty() {
+            write!(f, "; it offered {offered}")?;
         }
+        f.write_str(&self.accepted_clause())?;
         if *count > 1 { write!(f, " ({count} times)") } else { Ok(()) }
     }
 }
@@ -63,6 +62,16 @@ enum Worth {
 }
 
 impl RefusedPeerReply {
+    /// Returns the clause about what would have been accepted, with its separator, or an empty string.
+    fn accepted_clause(&self) -> String {
+        match &self.accepted {
+            text if text.is_empty() => String::new(),
+            // This text is a whole sentence that names the holder of the address.
+            text if self.reason == Refusal::AddressTaken.name() => format!("; {text}"),
+            text => format!("; this gateway accepts {text}"),
+        }
+    }
+
     fn worth(&self) -> Worth {
         let unfinished = [Refusal::HalfOpenTimeout.name(), Refusal::HalfOpenEvicted.name()];
         match self.identity.is_empty() {
@@ -164,7 +173,7 @@ impl RefusedPeers {
         let theirs = rows.take_while(|((ip, name, _), _)| *ip == peer.ip() && name == identity);
         let of_sa = |row: &&RefusedPeerReply| AFTER_LOGIN.iter().any(|it| it.name() == row.reason);
         let row = theirs.map(|(_, row)| row).filter(of_sa).max_by_key(|row| row.last)?;
-        Some(format!("{}: asked for {}; {}", row.reason, row.offered, row.accepted))
+        Some(format!("{}: asked for {}{}", row.reason, row.offered, row.accepted_clause()))
     }
 }
 

@@ -179,9 +179,9 @@ impl fmt::Display for AddressConflict {
         let protocol = if address.is_ipv6() { "ND" } else { "ARP" };
         write!(f, "address conflict: two hosts answer {protocol} for {neighbour} ({address}); ")?;
         if *is_other_silent {
-            write!(f, "MAC address {other} fell silent, so its traffic now goes to {used}")
+            write!(f, "MAC address {other} stopped answering, so the traffic now goes to {used}")
         } else {
-            write!(f, "its traffic stays with MAC address {used}, and {other} is ignored")
+            write!(f, "the traffic stays with MAC address {used}, and {other} is ignored")
         }
     }
 }
@@ -210,7 +210,7 @@ impl Member {
         });
         for conflict in conflicts.take(limits::CONFLICTS_SHOWN) {
             let next_action = if conflict.is_other_silent {
-                "start the silent host; if the other one is the right host, announce the address there (arping -U)"
+                "start the host that stopped answering; if the host that now gets the traffic is the right host, announce the address on it (arping -U)"
             } else {
                 "remove the address, or proxy ARP for it, from the wrong host; on a host with two NICs in this network set arp_ignore=1"
             };

@@ -192,7 +192,8 @@ impl Member {
         if side == Side::Inside
             && let Some(target) = self.target_at(address)
         {
-            self.event(MemberEvent::TargetUp { target, mac });
+            let name = self.config.target_name(target);
+            self.event(MemberEvent::TargetUp { target, name, mac });
         }
     }
 
@@ -236,7 +237,8 @@ impl Member {
     fn on_silent(&mut self, address: IpAddr) {
         self.tables.touch();
         if let Some(target) = self.target_at(address) {
-            self.event(MemberEvent::TargetDown { target });
+            let name = self.config.target_name(target);
+            self.event(MemberEvent::TargetDown { target, name });
         }
     }
 

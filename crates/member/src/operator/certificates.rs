@@ -3,13 +3,17 @@
 use crate::config::Traffic;
 use crate::limits;
 use crate::member::Member;
+use crate::plural::counted;
 use holdfast_ike::{Identity, RemoteAuth};
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const DAY_S: u64 = 24 * 3_600;
-const OVER: &str = "is out of date";
+const OVER: &str = "has expired";
+const RENEW_CA: &str =
+    "put the renewed CA certificate into its [[ca]] section and run `holdfast config apply FILE`";
+const RENEW_CRL: &str = "put the CA's current CRL into its [[ca]] section and run `holdfast config apply FILE`; until then, new logins with that CA's certificates are refused";
 
 impl Member {
     pub(super) fn certificate_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
@@ -21,8 +25,8 @@ impl Member {
                 let name = credential.names().first().map(Identity::from);
                 let name = name.map_or_else(String::new, |name| format!(" for {name}"));
                 add(
-                    format!("our certificate{name} {left}"),
-                    "put a new one into its [[credential]]: `holdfast config apply FILE`",
+                    format!("the gateway's certificate{name} {left}"),
+                    "put a renewed certificate into its [[credential]] section and run `holdfast config apply FILE`",
                 );
             }
         }
@@ -45,13 +49,13 @@ impl Member {
             let (authority, crl) = trust.ends();
             // A new list comes shortly before the old one ends.
             let crl = crl.filter(|end| *end < now).map(|_| OVER.to_owned());
-            let ends = [("an authority", ending(now, authority)), ("the revocation list", crl)];
-            for (what, left) in ends {
+            let ends = [
+                ("a CA certificate", ending(now, authority), RENEW_CA),
+                ("a revocation list (CRL)", crl, RENEW_CRL),
+            ];
+            for (what, left, next_action) in ends {
                 if let Some(left) = left.filter(|left| told.insert((what, left.clone()))) {
-                    add(
-                        format!("{what} of connection {} {left}", connection.name),
-                        "put a new one into its [[authority]]: `holdfast config apply FILE`",
-                    );
+                    add(format!("{what} of connection {} {left}", connection.name), next_action);
                 }
             }
         }
@@ -63,8 +67,9 @@ fn ending(now: u64, end: u64) -> Option<String> {
     let days = end.saturating_sub(now) / DAY_S;
     match end < now {
         true => Some(OVER.to_owned()),
+        false if days == 0 => Some("expires in less than a day".to_owned()),
         false if days < limits::CERTIFICATE_ENDING_DAYS => {
-            Some(format!("is valid for {days} more days"))
+            Some(format!("expires in {}", counted(days, "day")))
         }
         false => None,
     }
@@ -79,9 +84,10 @@ mod tests {
         let now = 100 * DAY_S;
         for (end, expected) in [
             (140, None),
-            (110, Some("is valid for 10 more days")),
-            (100, Some("is valid for 0 more days")),
-            (99, Some("is out of date")),
+            (110, Some("expires in 10 days")),
+            (101, Some("expires in 1 day")),
+            (100, Some("expires in less than a day")),
+            (99, Some("has expired")),
         ] {
             assert_eq!(ending(now, end * DAY_S).as_deref(), expected);
         }

@@ -97,7 +97,8 @@ impl Member {
             return self.refuse_not_owner(operator);
         }
         if self.operations.explaining.len() >= limits::OPERATOR_PENDING_MAX {
-            let (message, next_action) = ("too many questions under way", "try again in a moment");
+            let (message, next_action) =
+                ("too many `holdfast explain` requests are in progress", "try again in a moment");
             return self.refuse(operator, RefusedKind::Degraded, message, next_action);
         }
         let Some(addresses) = self.config.addresses() else {
@@ -106,16 +107,18 @@ impl Member {
         let service = match (name.source.0, addresses.v6) {
             (IpAddr::V6(_), Some(own)) => own.service.into(),
             (IpAddr::V6(_), None) => {
-                let message = "this cluster has no service address of IPv6";
-                let next_action = "name a flow over IPv4";
+                let message = "this cluster has no IPv6 service address";
+                let next_action = "specify an IPv4 flow";
                 return self.refuse(operator, RefusedKind::Usage, message, next_action);
             }
             (IpAddr::V4(_), _) => addresses.service.into(),
         };
         let serves = |address| addresses.services().any(|service| service == address);
         let Some((flow, ports_known)) = name.resolve(service, serves) else {
-            let (message, next_action) =
-                ("the two ends are of different versions of IP", "name both by the same version");
+            let (message, next_action) = (
+                "the source and the destination have different IP versions",
+                "specify two IPv4 addresses or two IPv6 addresses",
+            );
             return self.refuse(operator, RefusedKind::Usage, message, next_action);
         };
         let sa = self.tables.policy(&flow.reversed());
@@ -183,8 +186,8 @@ impl Member {
         self.operations.explaining = going;
         for Explaining { operator, workers, .. } in late {
             let workers: Vec<String> = workers.iter().map(u32::to_string).collect();
-            let message = format!("worker {} did not answer in time", workers.join(" and "));
-            let next_action = "see `holdfast status`: does it poll?";
+            let message = format!("worker {} did not answer in time", workers.join(" and worker "));
+            let next_action = "run `holdfast status` to see whether a worker has stopped polling";
             self.refuse(operator, RefusedKind::Degraded, &message, next_action);
         }
     }

@@ -45,7 +45,8 @@ impl Member {
             return self.refuse_not_owner(operator);
         }
         if self.operations.flow_pages.len() >= limits::FLOW_LISTS_MAX {
-            let (message, next_action) = ("too many listings under way", "try again in a moment");
+            let (message, next_action) =
+                ("too many `holdfast flow list` requests are in progress", "try again in a moment");
             return self.refuse(operator, RefusedKind::Degraded, message, next_action);
         }
         let reply = FlowListReply::default();

@@ -79,11 +79,18 @@ impl Member {
     pub(crate) fn refuse_not_owner(&mut self, id: u64) {
         let owner = self.replica.leader();
         let next_action = match owner {
-            Some(owner) => format!("ask member {owner}"),
-            None => "wait for a leader to be elected, then ask it".to_owned(),
+            Some(owner) => format!("run the command on member {owner}"),
+            None => {
+                "wait until a leader is elected, then run the command on that member".to_owned()
+            }
         };
         let kind = RefusedKind::NotOwner { owner };
-        self.refuse(id, kind, "only the owner can do this", &next_action);
+        self.refuse(
+            id,
+            kind,
+            "only the owner can run this command, and this member is not the owner",
+            &next_action,
+        );
     }
 
     /// Answers once the entry of a change is applied.
@@ -113,7 +120,7 @@ impl Member {
         }
         if deadline_s.is_some() && self.level() < level::SAFE_OPERATIONS {
             let message = format!(
-                "a drain deadline needs cluster level {}, and the cluster is at level {}",
+                "a drain deadline needs feature level {}, and the cluster is at feature level {}",
                 level::SAFE_OPERATIONS,
                 self.level()
             );
@@ -125,10 +132,12 @@ impl Member {
         });
         let had_deadline = self.replica.state().drain_deadline(target).is_some();
         let verb = match deadline_s {
-            Some(in_s) => format!("drains; its remaining flows move to other targets in {in_s} s"),
-            None if !draining => "takes new connections".to_owned(),
-            None if had_deadline => "drains; its deadline is cancelled".to_owned(),
-            None => "drains".to_owned(),
+            Some(in_s) => {
+                format!("is draining; its remaining flows move to other targets in {in_s} s")
+            }
+            None if !draining => "accepts new flows".to_owned(),
+            None if had_deadline => "is draining; its drain deadline is cancelled".to_owned(),
+            None => "is draining".to_owned(),
         };
         let busy = self.operations.changes.len() >= limits::OPERATOR_PENDING_MAX;
         match self.replica.propose(now, &command) {
@@ -143,7 +152,7 @@ impl Member {
             _ => self.refuse(
                 operator,
                 RefusedKind::Degraded,
-                "the log takes no change now",
+                "the cluster cannot accept a change right now",
                 "try again in a moment",
             ),
         }
@@ -155,8 +164,13 @@ impl Member {
         let Some(at) = changes.iter().position(|change| change.id == id) else { return };
         let change = changes.swap_remove(at);
         if refused {
-            let message = format!("not done: {}", change.text);
-            self.refuse(change.operator, RefusedKind::Failed, &message, "see the event log");
+            let message = format!("the cluster refused the change \"{}\"", change.text);
+            self.refuse(
+                change.operator,
+                RefusedKind::Failed,
+                &message,
+                "see this member's log for the reason",
+            );
         } else {
             let done = DoneReply { operation: id.index, text: change.text };
             self.reply(change.operator, OperatorReply::Done(done));
@@ -169,12 +183,13 @@ impl Member {
             return;
         }
         for change in std::mem::take(&mut self.operations.changes) {
-            let message = format!("leadership moved before it was committed: {}", change.text);
+            let message =
+                format!("the leader changed before the change \"{}\" was committed", change.text);
             self.refuse(
                 change.operator,
                 RefusedKind::Failed,
                 &message,
-                "look whether it took effect, else ask the new owner",
+                "check whether the change took effect; if not, run the command again on the new owner",
             );
         }
     }
@@ -187,7 +202,7 @@ impl Member {
             return self.refuse(
                 operator,
                 RefusedKind::Usage,
-                "this member is the owner already",
+                "this member is already the owner",
                 "name another member",
             );
         }
@@ -195,8 +210,8 @@ impl Member {
             return self.refuse(
                 operator,
                 RefusedKind::Degraded,
-                "a handover is under way",
-                "wait for it",
+                "a switchover is already in progress",
+                "wait for the switchover to finish",
             );
         }
         match self.successor(now, to) {
@@ -205,13 +220,13 @@ impl Member {
                 operator,
                 RefusedKind::Degraded,
                 &message,
-                "see `holdfast cluster status`; hand over when the member is connected, up to date and fit",
+                "check `holdfast cluster status`, and try again when the standby is connected, up to date and healthy",
             ),
         }
     }
 
     pub(crate) fn refuse_failed(&mut self, operator: u64, why: &str) {
-        let next_action = "see `holdfast cluster status` for who owns the address now";
+        let next_action = "run `holdfast cluster status` to see which member is the owner now";
         self.refuse(operator, RefusedKind::Failed, why, next_action);
     }
 
@@ -225,8 +240,12 @@ impl Member {
             changes.into_iter().partition(|change| change.until <= now);
         self.operations.changes = going;
         for change in late {
-            let message = format!("not committed in time, may still be: {}", change.text);
-            let next_action = "see `holdfast cluster status`: is a majority connected?";
+            let message = format!(
+                "the change \"{}\" was not committed in time, but may still take effect",
+                change.text
+            );
+            let next_action =
+                "run `holdfast cluster status` and check that a majority of members is connected";
             self.refuse(change.operator, RefusedKind::Failed, &message, next_action);
         }
     }

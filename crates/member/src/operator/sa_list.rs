@@ -197,7 +197,7 @@ impl Member {
             peer: None,
             identity: String::new(),
             state: String::new(),
-            takeover: TakeoverReadiness { ready: false, reason: "not committed yet".to_owned() },
+            takeover: TakeoverReadiness { ready: false, reason: "not replicated yet".to_owned() },
             policy: self.policy(&sa.connection),
             refused: String::new(),
             lease: Vec::new(),

@@ -150,8 +150,8 @@ impl Member {
         }
         let has_room = self.operations.sa_orders.len() < limits::SA_ORDERS_MAX;
         if !has_room || !self.speaks(now) || !self.ike_serves() || !self.ike_is_complete() {
-            let message = "a takeover, a handover or other such orders are under way";
-            let next_action = "try again in a moment; `holdfast status` tells how far it is";
+            let message = "the owner is busy with a failover, a switchover or other requests to close or rekey SAs";
+            let next_action = "try again in a moment; `holdfast status` shows the progress";
             return self.refuse(operator, RefusedKind::Degraded, message, next_action);
         }
         self.operations.sa_orders.push(SaOrder {
@@ -185,7 +185,10 @@ impl Member {
     fn advance_sa_order(&mut self, now: Nanos, order: &mut SaOrder) -> bool {
         if !self.is_owner() {
             if let Some(operator) = order.operator {
-                self.refuse_failed(operator, "the ownership moved before anything was done");
+                self.refuse_failed(
+                    operator,
+                    "the owner changed before any SA was closed or rekeyed",
+                );
             }
             return false;
         }
@@ -216,8 +219,11 @@ impl Member {
             let message = format!("there is no established SA with {}", order.selection);
             let others: Vec<&str> = order.others.iter().map(String::as_str).collect();
             let next_action = match others.as_slice() {
-                [] => "see `holdfast sa list` for what there is".to_owned(),
-                others => format!("there are {}: see `holdfast sa list`", others.join(", ")),
+                [] => "run `holdfast sa list` to see the established SAs".to_owned(),
+                others => format!(
+                    "SAs exist for {}; run `holdfast sa list` to see all SAs",
+                    others.join(", ")
+                ),
             };
             return self.refuse(operator, RefusedKind::Failed, &message, &next_action);
         }

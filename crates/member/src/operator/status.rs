@@ -7,6 +7,7 @@ use crate::operator::{
     ChildSaReply, ClusterStatusReply, MemberReply, MemberRole, MemberStanding, Problem,
     StatusReply, TakeoverReadiness, TargetReply,
 };
+use crate::plural::counted;
 use crate::succession::distance::NEARER;
 use crate::targets::notices::NoticeState;
 use holdfast_cluster::{ChildRecord, MemberId, Occasion};
@@ -193,9 +194,11 @@ impl Member {
         if !self.replica.is_leader() {
             let reason = match status.leader {
                 Some(leader) => {
-                    format!("committed; whether a successor is ready, member {leader} knows")
+                    format!(
+                        "replicated; ask the leader, member {leader}, whether a standby is ready"
+                    )
                 }
-                None => "committed; nobody leads at the moment".to_owned(),
+                None => "replicated, but the cluster has no leader at the moment".to_owned(),
             };
             return TakeoverReadiness { ready: status.leader.is_some(), reason };
         }
@@ -207,16 +210,14 @@ impl Member {
         let full = active.iter().any(|id| !self.replica.is_witness(*id));
         let ready = majority && full;
         let reason = if majority && !full {
-            "committed, but only witnesses are connected, and they own nothing".to_owned()
+            "replicated, but only witnesses are connected, and a witness cannot take over"
+                .to_owned()
         } else if ready {
-            format!(
-                "committed; {connected} of {} other members are connected",
-                all.saturating_sub(1)
-            )
+            format!("replicated; other members connected: {connected} of {}", all.saturating_sub(1))
         } else {
             let quorum = all / 2 + 1;
             format!(
-                "committed, but only {connected} other members are connected and {quorum} must be"
+                "replicated, but too few other members are connected for a failover: {connected} connected, {quorum} needed"
             )
         };
         TakeoverReadiness { ready, reason }
@@ -232,40 +233,46 @@ impl Member {
         for side in Side::ALL.into_iter().filter(|side| !self.succession.is_port_up(*side)) {
             add(
                 format!("the {} port has no link", side.name()),
-                "check cable, switch port and driver",
+                "check the cable, the switch port and the NIC driver",
             );
         }
         for worker in self.succession.stalled_workers() {
             add(
-                format!("worker {worker} does not poll"),
-                "check its processor; restart this member",
+                format!("worker {worker} has stopped polling"),
+                "check whether another process uses the worker's CPU, then restart this member",
             );
         }
         let own = self.config.id;
         let configuration = self.replica.configuration();
         if configuration.is_empty() {
             add(
-                "this member joins and has not heard from the cluster yet".to_owned(),
-                "run `holdfast cluster add` (or replace) at the owner, and check the addresses",
+                "this member is waiting to join and has not heard from the cluster yet".to_owned(),
+                "run `holdfast cluster add` or `holdfast cluster replace` on the owner, and check the members' addresses",
             );
         } else if !configuration.voters.contains(&own) && !configuration.learners.contains(&own) {
-            add("this member was removed from the cluster".to_owned(), "stop it");
+            add(
+                "this member was removed from the cluster".to_owned(),
+                "stop the daemon on this member",
+            );
         }
         self.health_problems(now, &mut add);
         if let Some(what) = self.readiness_problem(now) {
-            add(what, "see `holdfast cluster status`: what does each member lack?");
+            add(what, "run `holdfast cluster status` to see why each standby is not ready");
         }
         for what in self.configuration_problems(now) {
             add(
                 what,
-                "`holdfast config apply FILE` gives all members one; `timing` and [addresses] want a restart, too",
+                "run `holdfast config apply FILE` to give all members the same configuration; a change of `timing` or [addresses] also needs a restart",
             );
         }
         self.settings_problems(&mut add);
         self.target_problems(now, &mut add);
         if !self.sas.are_loaded() {
-            let left = self.sas.left_to_load();
-            add(format!("{left} SAs are still being taken over"), "nothing; this ends by itself");
+            let left = counted(self.sas.left_to_load(), "SA");
+            add(
+                format!("the new owner still has {left} to load"),
+                "no action is needed; wait for loading to finish",
+            );
         }
         self.certificate_problems(now, &mut add);
         self.renewal_problems(&mut add);
@@ -276,24 +283,33 @@ impl Member {
     fn settings_problems(&self, add: &mut impl FnMut(String, &str)) {
         if let Some(problem) = self.settings.problem() {
             let what = format!("this member cannot use the cluster's configuration: {problem}");
-            add(what, "correct this member's own file and restart it, or the configuration");
+            add(
+                what,
+                "fix the cluster-wide configuration, or fix this member's local file and restart the member",
+            );
         }
         let settings = self.replica.state().settings();
         if settings.on_trial_s() == Some(Occasion::UNTIL_CONFIRMED)
             && let Some(latest) = settings.revisions().next_back()
         {
             add(
-                format!("the configuration is {}", latest.occasion.note),
-                "`holdfast config confirm` keeps it for all members, `holdfast config apply FILE` gives them another",
+                format!(
+                    "the cluster-wide configuration is not confirmed yet: {}",
+                    latest.occasion.note
+                ),
+                "run `holdfast config confirm` to keep this configuration on all members, or `holdfast config apply FILE` to replace it",
             );
         }
         let sections = self.settings.at_next_start();
         if !sections.is_empty() {
             let what = format!(
-                "{} changed: this member still uses what was before",
+                "{} changed, but this member uses the previous values until it is restarted",
                 sections.join(" and ")
             );
-            add(what, "restart the members one by one, the owner last and after a handover");
+            add(
+                what,
+                "restart the standbys one by one, then run `holdfast switchover` and restart the previous owner",
+            );
         }
     }
 
@@ -304,12 +320,18 @@ impl Member {
         let connect = "check the management network: a majority of members must be connected";
         let leads = self.replica.is_leader() && !self.replica.is_witness(self.config.id);
         if self.is_owner() && !self.speaks(now) {
-            add("the owner has no lease and is silent".to_owned(), &or(connect));
+            add(
+                "the owner has no ownership lease and forwards no traffic".to_owned(),
+                &or(connect),
+            );
         } else if leads && self.replica.lease_until(now).is_none() {
-            add("this member leads and gets no lease".to_owned(), &or(connect));
+            add(
+                "this member is the leader but cannot get the ownership lease".to_owned(),
+                &or(connect),
+            );
         }
         if self.replica.leader().is_none() {
-            add("no member leads".to_owned(), &or("start enough members for a majority"));
+            add("the cluster has no leader".to_owned(), &or("start enough members for a majority"));
         }
         if !self.replica.is_leader() {
             return;
@@ -325,7 +347,12 @@ impl Member {
         let has_culprit = heirs.iter().any(is_far);
         for heir in heirs.into_iter().filter(|id| !has_culprit || is_far(id)) {
             if let Some(reason) = self.too_far_to_own(now, heir, Some(own)) {
-                add(format!("member {heir} could not keep the address: {reason}"), NEARER);
+                add(
+                    format!(
+                        "member {heir} could not keep the ownership lease after a failover: {reason}"
+                    ),
+                    NEARER,
+                );
             }
         }
     }
@@ -334,21 +361,30 @@ impl Member {
         let census = self.sas.census();
         if census.failed > 0 {
             add(
-                format!("{} child SAs could not be renewed after the takeover", census.failed),
-                "look at their peers: holdfast sa list",
+                format!(
+                    "{} could not be rekeyed after the failover",
+                    counted(census.failed, "Child SA")
+                ),
+                "find the affected peers with `holdfast sa list`, and check their logs",
             );
         }
         if census.ambiguous > 0 {
             add(
-                format!("{} child SAs are in the ambiguous zone (strict)", census.ambiguous),
-                "nothing; each ends when its peer has counted beyond it",
+                format!(
+                    "packets of {} are dropped as possible replays after the failover (policy \"strict\")",
+                    counted(census.ambiguous, "Child SA")
+                ),
+                "no action is needed; traffic resumes when the peer's sequence numbers pass those that the previous owner may have accepted",
             );
         }
         let waiting = census.waiting.saturating_add(census.renewing);
         if waiting > 0 {
             add(
-                format!("{waiting} child SAs wait to be renewed after the takeover"),
-                "nothing; this ends by itself",
+                format!(
+                    "{} must still be rekeyed after the failover",
+                    counted(waiting, "Child SA")
+                ),
+                "no action is needed; wait for rekeying to finish",
             );
         }
     }
@@ -364,8 +400,8 @@ impl Member {
         };
         if !targets.iter().any(serves) {
             add(
-                "no target takes new connections".to_owned(),
-                "start one, or take one back into service",
+                "no target accepts new flows".to_owned(),
+                "start a target, or return a drained target to service with `holdfast target undrain NAME`",
             );
         }
         if self.tables.retention().fails_open() {
@@ -377,7 +413,7 @@ impl Member {
             let question = if target.address.is_ipv6() { "ND" } else { "ARP" };
             add(
                 format!("target {} ({}) does not answer {question}", target.name, target.address),
-                "start it, or check the inside network",
+                "start the target, or check the inside network",
             );
         }
         for target in &targets {
@@ -387,27 +423,26 @@ impl Member {
 
     fn notice_problems(&self, target: &TargetReply, add: &mut impl FnMut(String, &str)) {
         let name = &target.name;
-        let look_there = "see `holdfast-target status` there";
+        let look_there = "run `holdfast-target status` on the target";
         if target.overdue {
-            let count = target.connections;
-            add(
-                format!("target {name} ({count} connections) has not acknowledged the owner"),
-                look_there,
-            );
+            let flows = counted(target.connections, "flow");
+            add(format!("target {name} ({flows}) has not acknowledged the owner"), look_there);
         }
         if let NoticeState::Refused { known } = target.notice {
             add(
-                format!("target {name} follows the owner of epoch {known}"),
-                "see `holdfast cluster status` on the other members: who is the owner?",
+                format!(
+                    "target {name} refuses this owner because it follows the owner of epoch {known}"
+                ),
+                "run `holdfast cluster status` on the other members to see which member is the owner",
             );
         }
         if target.serves == Some(false) {
-            let what = format!("target {name} does not pass its check");
-            add(what, "what it said instead is in this member's log: event=\"check\"");
+            let what = format!("target {name} fails its health check");
+            add(what, "look for event=\"check\" in this member's log to see why the check fails");
         }
         if target.report.is_some_and(|report| !report.healthy) {
-            let what = "its services do not answer, or that its replies have no way back";
-            add(format!("target {name} says that {what}"), look_there);
+            let what = "its services do not answer, or that its replies have no route back";
+            add(format!("the agent on target {name} reports that {what}"), look_there);
         }
     }
 }

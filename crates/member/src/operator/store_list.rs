@@ -88,8 +88,8 @@ impl Member {
         if let Some(other) = address.filter(|address| *address != common) {
             return OperatorReply::Refused(RefusedReply {
                 kind: RefusedKind::Usage,
-                message: format!("this cluster holds no store of {other}"),
-                next_action: format!("leave --address out, or name {common}"),
+                message: format!("this cluster has no SA store for the address {other}"),
+                next_action: format!("omit --address, or use --address {common}"),
             });
         }
         let state = self.replica.state();

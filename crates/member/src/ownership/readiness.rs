@@ -76,7 +76,10 @@ impl Member {
         let successors = self.successors(now).filter(|_| self.is_owner())?;
         let address = self.address(Side::Outside);
         successors.are_missing().then(|| {
-            format!("nobody could take {address} over at once ({})", successors.missing.join("; "))
+            format!(
+                "no standby is ready to take over {address} ({})",
+                successors.missing.join("; ")
+            )
         })
     }
 }

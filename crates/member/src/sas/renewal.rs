@@ -220,7 +220,10 @@ impl Member {
 
     /// A peer that does not answer is tried again later; one that refuses is left with what it has.
     fn not_reestablished(&mut self, now: Nanos, ike: IkeSpi, reason: Refusal) {
-        self.event(MemberEvent::IkeNotReestablished { ike, reason: reason.name().to_owned() });
+        self.event(MemberEvent::IkeNotReestablished {
+            ike,
+            reason: reason.name().replace('_', " "),
+        });
         let readable = self.ike.sas().any(|sa| sa.spi.0 == ike.0);
         if reason == Refusal::PeerUnresponsive || !readable {
             self.sas.renewals.failed(now, Subject::Ike(ike));

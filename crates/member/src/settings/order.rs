@@ -108,8 +108,9 @@ impl Member {
             WishedSettings::BackTo(generation) => match settings.back_to(*generation) {
                 Some(edits) => edits,
                 None => {
-                    let message = format!("revision {generation} is not remembered");
-                    let next_action = "see `holdfast config log` for those that are";
+                    let message =
+                        format!("revision {generation} is not in the configuration history");
+                    let next_action = "run `holdfast config log` to see the available revisions";
                     return self.refuse(operator, RefusedKind::Usage, &message, next_action);
                 }
             },
@@ -125,7 +126,8 @@ impl Member {
             return self.begin_plan(operator, &edits, wish.spares_users);
         }
         if edits.is_empty() {
-            let text = format!("nothing to change: revision {generation} says the same");
+            let text =
+                format!("nothing to change: revision {generation} already has this configuration");
             let done = DoneReply { operation: generation, text };
             return self.reply(operator, OperatorReply::Done(done));
         }
@@ -146,7 +148,8 @@ impl Member {
     pub(crate) fn confirm_settings(&mut self, now: Nanos, operator: u64) {
         let settings = self.replica.state().settings();
         if settings.on_trial_s().is_none() {
-            let message = format!("revision {} waits for no confirmation", settings.generation());
+            let message =
+                format!("revision {} is not waiting for confirmation", settings.generation());
             let next_action = "see `holdfast config log`";
             return self.refuse(operator, RefusedKind::Usage, &message, next_action);
         }
@@ -162,19 +165,22 @@ impl Member {
             next_action: next_action.to_owned(),
         };
         if self.config.is_witness() {
-            return Err(refused("a witness has no such configuration", "ask another member"));
+            return Err(refused(
+                "a witness does not use the cluster-wide configuration",
+                "run the command on a member that is not a witness",
+            ));
         }
         if self.level() < level::SETTINGS {
             return Err(refused(
-                "a member runs an earlier release, or has not been heard yet, and could not follow",
+                "the cluster-wide configuration is not available yet: a member runs an older release or has never connected",
                 "upgrade and start every member; `holdfast cluster status` shows their releases",
             ));
         }
         let is_first = self.replica.state().settings().generation() == 0;
         if is_first && !matches!(change, WishedSettings::Whole(_)) {
             return Err(refused(
-                "the members go by their own files, which have not been found to agree",
-                "see `holdfast status` for what differs; `holdfast config apply FILE` gives all of them one",
+                "there is no cluster-wide configuration yet: the members use their local files, which differ or have not been compared",
+                "run `holdfast status` to see the differences, and `holdfast config apply FILE` to give all members the same configuration",
             ));
         }
         Ok(())
@@ -194,14 +200,19 @@ impl Member {
         let owner = self.replica.state().owner();
         let leader = owner.filter(|owner| self.replica.leader() == Some(owner.member));
         let Some(owner) = leader else {
-            let refused = not_now("nobody owns the common address");
+            let refused = not_now("the cluster has no owner at the moment");
             return self.reply(operator, OperatorReply::Refused(refused));
         };
         let commands = pieces(command).into_iter();
         let encoded = commands.map(|command| Command::Settings { owner, command }.encode());
         let Ok(pieces) = encoded.collect::<Result<Vec<_>, _>>() else {
-            let message = "one entry is too large for the log";
-            return self.refuse(operator, RefusedKind::Usage, message, "make it smaller");
+            let message = "an entry of the configuration is too large to replicate";
+            return self.refuse(
+                operator,
+                RefusedKind::Usage,
+                message,
+                "reduce the size; docs/limits.md lists the limits",
+            );
         };
         let orders = &mut self.settings.orders;
         // Not from 0 again after a restart: a late answer would be taken for that to a new order.
@@ -240,7 +251,10 @@ impl Member {
         let requester = Requester::Member(from, number);
         match Command::decode(order.as_bytes()) {
             Ok(Command::Settings { command, .. }) => self.carry_out_order(now, requester, command),
-            _ => self.answer_requester(requester, Err(not_now("the order is not understood"))),
+            _ => self.answer_requester(
+                requester,
+                Err(not_now("the owner cannot decode the forwarded configuration change")),
+            ),
         }
     }
 
@@ -258,10 +272,16 @@ impl Member {
             ..
         }) = Command::decode(part.as_bytes())
         else {
-            return self.answer_requester(requester, Err(not_now("the order is not understood")));
+            return self.answer_requester(
+                requester,
+                Err(not_now("the owner cannot decode the forwarded configuration change")),
+            );
         };
         if place as usize >= limits::SETTINGS_PARTS_MAX {
-            return self.answer_requester(requester, Err(not_now("the order has no end")));
+            return self.answer_requester(
+                requester,
+                Err(not_now("the forwarded configuration change has too many parts")),
+            );
         }
         let partial = &mut self.settings.orders.partial;
         if partial.get(&from).is_some_and(|newer| newer.number > number) {
@@ -337,7 +357,7 @@ impl Member {
                 self.reply(operator, OperatorReply::Done(done));
                 continue;
             }
-            let next_action = "see `holdfast config log` for whether it is in force";
+            let next_action = "run `holdfast config log` to see whether the change took effect";
             let message = "the owner did not answer in time";
             self.refuse(operator, RefusedKind::Failed, message, next_action);
         }

@@ -109,7 +109,7 @@ impl Member {
     pub(crate) fn begin_plan(&mut self, operator: u64, edits: &[SettingEdit], spares_users: bool) {
         let plans = &mut self.settings.plans;
         if plans.reading.len().saturating_add(plans.counting.len()) >= limits::PLANS_MAX {
-            let refused = not_now("too many changes are being planned at once");
+            let refused = not_now("too many configuration changes are being previewed at once");
             return self.reply(operator, OperatorReply::Refused(refused));
         }
         let settings = self.replica.state().settings();
@@ -140,7 +140,7 @@ impl Member {
         let shared = match outcome {
             Ok(shared) => shared,
             Err(problem) => {
-                let next_action = "correct the configuration; nothing was changed";
+                let next_action = "fix the configuration; nothing was changed";
                 return self.refuse(operator, RefusedKind::Usage, &problem, next_action);
             }
         };

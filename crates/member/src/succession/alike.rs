@@ -14,6 +14,7 @@
 use crate::config::{MemberConfig, Traffic};
 use crate::limits;
 use crate::member::Member;
+use crate::plural::counted;
 use holdfast_cluster::MemberId;
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_datapath::TunnelRules;
@@ -51,7 +52,7 @@ impl Section {
         self as u32
     }
 
-    /// What the operator finds in the file.
+    /// What the operator finds in the file. The digests cover this text, so it must not change.
     const fn name(self) -> &'static str {
         match self {
             Self::Release => "the release",
@@ -201,7 +202,9 @@ pub fn connection_digests(
     let connection = |it: &holdfast_ike::Connection| {
         let others = it.other_keys.iter().map(|other| &other.psk);
         let secrets: Vec<&SecretBytes> = std::iter::once(&it.psk).chain(others).collect();
-        (it.name.clone(), digest(Section::Connections, it, &secrets))
+        // The field is left out while it is off, so that members of an earlier release compute the same digest.
+        let text = format!("{it:?}").replace(", is_remote_id_any: false", "");
+        (it.name.clone(), digest(Section::Connections, &format_args!("{text}"), &secrets))
     };
     connections.iter().map(connection).collect()
 }
@@ -269,21 +272,25 @@ impl Sheet {
     fn compare(&self, other: &Self, id: MemberId, section: Section) -> Vec<String> {
         let (number, entry) = (section.number(), section.entry());
         let Some(((_, here), (_, there))) = self.list(number).zip(other.list(number)) else {
-            return vec![format!("{} of member {id} is not as it is here", section.name())];
+            return vec![format!("{} differs between member {id} and this member", section.name())];
         };
         let lacks = here.keys().filter(|name| !there.contains_key(*name));
-        let lacks = lacks.map(|name| format!("member {id} does not know {entry} {name}"));
+        let lacks = lacks
+            .map(|name| format!("{entry} {name} is missing from the configuration of member {id}"));
         let more = there.keys().filter(|name| !here.contains_key(*name));
-        let more = more.map(|name| format!("member {id} has {entry} {name}, unknown here"));
+        let more = more.map(|name| {
+            format!("{entry} {name} is configured on member {id} but not on this member")
+        });
         let other =
             here.iter().filter(|(name, it)| there.get(*name).is_some_and(|there| there != *it));
-        let other =
-            other.map(|(name, _)| format!("{entry} {name} of member {id} is not as it is here"));
+        let other = other
+            .map(|(name, _)| format!("{entry} {name} differs between member {id} and this member"));
         let mut all: Vec<String> = lacks.chain(more).chain(other).collect();
         let further = all.len().saturating_sub(limits::DIFFERENCES_SHOWN);
         if further > 0 {
             all.truncate(limits::DIFFERENCES_SHOWN);
-            all.push(format!("member {id} differs in {further} more of {}", section.name()));
+            let further = counted(further, "more difference");
+            all.push(format!("member {id} has {further} in {}", section.name()));
         }
         all
     }

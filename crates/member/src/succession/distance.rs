@@ -78,7 +78,9 @@ impl Member {
         let others = configuration.members().into_iter().filter(|id| Some(*id) != without);
         let (ns, id) = others.filter_map(|id| far_ns(id).map(|ns| (ns, id))).min()?;
         let (far, limit) = (milliseconds(ns), milliseconds(limit_ns));
-        Some(format!("{far} from member {id}, a lease allows {limit}"))
+        Some(format!(
+            "its round-trip time to member {id} is {far}, and the ownership lease allows at most {limit}"
+        ))
     }
 
     /// What to do where this member gets no lease, when the distance to the others is the cause.
@@ -88,13 +90,15 @@ impl Member {
         let distance = |id| self.apart_ns(now, self.config.id, id).map(|ns| (ns, id));
         let (ns, id) = voters.filter_map(distance).filter(|(ns, _)| *ns > limit_ns).min()?;
         let (far, limit) = (milliseconds(ns), milliseconds(limit_ns));
-        Some(format!("member {id} is {far} away and a lease allows {limit}: {NEARER}"))
+        Some(format!(
+            "the round-trip time to member {id} is {far}, and the ownership lease allows at most {limit}: {NEARER}"
+        ))
     }
 }
 
 /// What to do about members that are too far from each other.
 pub(crate) const NEARER: &str =
-    "set a slower `timing` in [cluster] of every member, or shorten the way between them";
+    "set a slower `timing` in [cluster] on every member, or reduce the latency between the members";
 
 fn milliseconds(ns: u64) -> String {
     let us = ns / 1_000;

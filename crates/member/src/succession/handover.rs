@@ -32,6 +32,7 @@ use crate::event::{HandoverCause, MemberEvent};
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
+use crate::plural::counted;
 use crate::succession::bulletin::MemberMessage;
 use holdfast_cluster::limits::SETTLE_ITEMS_MAX;
 use holdfast_cluster::{
@@ -222,9 +223,9 @@ impl Member {
     pub(crate) fn on_offer(&mut self, now: Nanos, from: MemberId, number: u64) {
         let fitness = self.own_fitness();
         let refusal = if self.replica.leader() != Some(from) {
-            Some(format!("member {from} does not lead here"))
+            Some(format!("it does not know member {from} as the leader"))
         } else if self.ownership.claim().is_some() {
-            Some("is about to own already".to_owned())
+            Some("it is already becoming the owner".to_owned())
         } else {
             (!fitness.is_able()).then(|| fitness.to_string())
         };
@@ -252,7 +253,7 @@ impl Member {
         match refusal {
             None => self.suspend(now),
             Some(reason) => {
-                self.resume(now, &format!("member {from} does not take over: {reason}"))
+                self.resume(now, &format!("member {from} declined the switchover: {reason}"))
             }
         }
     }
@@ -384,32 +385,33 @@ impl Member {
         match &handover.phase {
             Phase::Draining => {
                 let why = if self.sas.are_filling() {
-                    "the workers have not got all SAs yet"
+                    "the owner's workers have not loaded all SAs yet"
                 } else {
-                    "IKE exchanges under way did not come to their end"
+                    "the IKE exchanges in progress did not finish in time"
                 };
                 self.resume(now, why);
             }
             Phase::Offered => {
-                let text = format!("member {} does not answer", handover.to);
+                let text = format!("member {} did not answer the switchover request", handover.to);
                 self.resume(now, &text);
             }
             Phase::Suspending { missing, .. } => {
-                let text = format!("workers did not stop in time: {missing:?}");
+                let text = format!("these workers of the owner did not stop in time: {missing:?}");
                 self.resume(now, &text);
             }
-            Phase::Settling { .. } => {
-                self.take_back(now, "the log did not take the numbers in time")
-            }
+            Phase::Settling { .. } => self.take_back(
+                now,
+                "the final sequence numbers of the SAs were not replicated in time",
+            ),
             Phase::Transferring if self.replica.is_leader() => {
-                self.take_back(now, "the successor was not elected in time");
+                self.take_back(now, "the chosen standby was not elected leader in time");
             }
             Phase::Transferring => {
                 // Somebody else was elected and may be about to own.
                 let until = handover.began.plus_ms(limits::HANDOVER_PATIENCE_MS);
                 match &mut self.succession.handover {
                     Some(handover) if now < until => handover.until = until,
-                    _ => self.fail_handover(now, "no new owner in time"),
+                    _ => self.fail_handover(now, "no member became the new owner in time"),
                 }
             }
             Phase::Counting { .. } => self.finish_handover(),
@@ -429,7 +431,7 @@ impl Member {
         let Some(handover) = &mut self.succession.handover else { return };
         match handover.phase {
             Phase::Draining | Phase::Offered => {
-                self.fail_handover(now, "this member does not lead any more");
+                self.fail_handover(now, "this member is no longer the leader");
             }
             // Somebody takes over where the workers stopped, or behind it.
             Phase::Suspending { .. } | Phase::Settling { .. } => {
@@ -451,11 +453,11 @@ impl Member {
         let workers = 0..self.config.workers();
         let Some(handover) = &mut self.succession.handover else { return };
         if owner.member == self.config.id {
-            let text = "the successor did not take over; this member carries on";
+            let text = "the chosen standby did not become the owner; this member remains the owner";
             return self.fail_handover(now, text);
         }
         if owner.member != handover.to {
-            let text = format!("the common address is owned by {owner} now");
+            let text = format!("{owner} became the owner instead of the chosen standby");
             return self.fail_handover(now, &text);
         }
         handover.moved = Some(now);
@@ -514,9 +516,10 @@ impl Member {
             let done = crate::operator::DoneReply {
                 operation: owner.epoch.0,
                 text: format!(
-                    "the common address is owned by {owner}, {} ms after the request; {frames} frames \
-                     were passed on in {} ms",
+                    "the common address is owned by {owner}, {} ms after the request; the previous \
+                     owner relayed {} for {} ms",
                     took_us.div_ceil(1_000),
+                    counted(frames, "frame"),
                     passed_on_us.div_ceil(1_000),
                 ),
             };

@@ -34,10 +34,10 @@ impl Member {
                 format!("member {id} at {} is about to join", record.address)
             }
             (None, Some(gone)) => format!("member {gone} is about to leave"),
-            (None, None) => "nothing".to_owned(),
+            (None, None) => "no member is added or removed".to_owned(),
         };
         if let Err(message) = self.refusal_of(add.as_ref().map(|(id, _)| *id), remove) {
-            let next_action = "see `holdfast cluster status` for who is a member and what goes on";
+            let next_action = "run `holdfast cluster status` to see the members and any membership change in progress";
             return self.refuse(operator, RefusedKind::Usage, &message, next_action);
         }
         let command = Command::Members(MemberCommand::Begin { add, remove });
@@ -47,7 +47,7 @@ impl Member {
     /// Gives the change under way up.
     pub(crate) fn cancel_member_change(&mut self, now: Nanos, operator: u64) {
         let command = Command::Members(MemberCommand::Cancel);
-        self.propose_for(now, operator, &command, "the change of members is given up".to_owned());
+        self.propose_for(now, operator, &command, "the membership change is cancelled".to_owned());
     }
 
     /// Ends an upgrade that waits for it: from then on the release before cannot return.
@@ -58,7 +58,7 @@ impl Member {
                 now,
                 operator,
                 &command,
-                format!("the cluster has level {level}"),
+                format!("the cluster is now at feature level {level}"),
             );
         }
         let level = self.level();
@@ -66,14 +66,14 @@ impl Member {
             Some(_) => self.refuse(
                 operator,
                 RefusedKind::Usage,
-                &format!("nothing waits for it: the cluster has level {level}, as all members can"),
-                "see `holdfast cluster status` for the release of each",
+                &format!("there is no upgrade to finalize: the cluster is at feature level {level}, the highest that all members support"),
+                "run `holdfast cluster status` to see each member's release",
             ),
             None => self.refuse(
                 operator,
                 RefusedKind::Degraded,
-                "some members have not told what they can read",
-                "start them first, or remove them: see `holdfast cluster status`",
+                "some members have not reported their feature level",
+                "start or remove the missing members first; `holdfast cluster status` lists them",
             ),
         }
     }
@@ -82,13 +82,15 @@ impl Member {
     fn refusal_of(&self, add: Option<MemberId>, remove: Option<MemberId>) -> Result<(), String> {
         let membership = self.replica.state().membership();
         if membership.change().is_some() {
-            return Err("another change of the members is under way".to_owned());
+            return Err("another membership change is in progress".to_owned());
         }
         if let Some(id) = add.filter(|id| membership.is_retired(*id)) {
-            return Err(format!("id {id} was used before; give the member a new one"));
+            return Err(format!(
+                "member ID {id} was used before; give the new member an unused ID"
+            ));
         }
         if let Some(id) = add.filter(|id| self.replica.configuration().contains(*id)) {
-            return Err(format!("member {id} is there already"));
+            return Err(format!("member {id} is already in the cluster"));
         }
         if let Some(id) = remove.filter(|id| !self.replica.configuration().contains(*id)) {
             return Err(format!("there is no member {id}"));
@@ -106,10 +108,10 @@ impl Member {
                 operator,
                 RefusedKind::Degraded,
                 &error.to_string(),
-                "upgrade and start every member; then try again",
+                "upgrade and start every member, then try again",
             ),
             Err(error) => {
-                let message = format!("the log takes no change now: {error}");
+                let message = format!("the cluster cannot accept a change right now: {error}");
                 self.refuse(operator, RefusedKind::Degraded, &message, "try again in a moment");
             }
         }
@@ -131,18 +133,26 @@ impl Member {
             Some((progress.active, status.last.saturating_sub(progress.matched)))
         });
         let step = match change.add {
-            _ if configuration.is_joint() => "old and new majority agree".to_owned(),
-            Some(id) if configuration.voters.contains(&id) => "it votes".to_owned(),
-            Some(id) if configuration.learners.contains(&id) => match behind {
-                Some((true, entries)) => format!("it learns, {entries} entries behind"),
-                Some((false, _)) => "it is waited for: start it with `join = true`".to_owned(),
-                None => "it learns".to_owned(),
-            },
-            Some(_) => "about to be told to the others".to_owned(),
-            None if change.remove == Some(self.config.id) && self.replica.is_leader() => {
-                "the owner hands over first".to_owned()
+            _ if configuration.is_joint() => {
+                "waiting for a majority of both the previous and the new voters".to_owned()
             }
-            None => "about to be told to the others".to_owned(),
+            Some(id) if configuration.voters.contains(&id) => {
+                "the new member is a voter".to_owned()
+            }
+            Some(id) if configuration.learners.contains(&id) => match behind {
+                Some((true, entries)) => {
+                    format!("the new member is catching up (log entries behind: {entries})")
+                }
+                Some((false, _)) => {
+                    "waiting for the new member; start it with `join = true`".to_owned()
+                }
+                None => "the new member is catching up".to_owned(),
+            },
+            Some(_) => "the change is about to be replicated".to_owned(),
+            None if change.remove == Some(self.config.id) && self.replica.is_leader() => {
+                "waiting for a switchover to another member".to_owned()
+            }
+            None => "the change is about to be replicated".to_owned(),
         };
         Some(format!("{what}: {step}"))
     }
@@ -169,7 +179,7 @@ impl Member {
             return;
         };
         self.relinquish(now, crate::event::LossCause::Leadership);
-        let reason = format!("the log cannot be stored: {}", failure.reason);
+        let reason = format!("cannot write the replicated log to disk: {}", failure.reason);
         self.output(Output::Halt { reason });
     }
 }

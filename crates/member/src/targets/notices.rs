@@ -445,10 +445,12 @@ impl Member {
         }
         match event {
             TargetEvent::Acknowledged { epoch } => {
-                self.event(MemberEvent::TargetAcknowledged { target, epoch });
+                let name = self.config.target_name(target);
+                self.event(MemberEvent::TargetAcknowledged { target, name, epoch });
             }
             TargetEvent::Refused { epoch, known } => {
-                self.event(MemberEvent::TargetRefused { target, epoch, known });
+                let name = self.config.target_name(target);
+                self.event(MemberEvent::TargetRefused { target, name, epoch, known });
             }
             // All that is known of one behind a router.
             TargetEvent::Joined | TargetEvent::Left => self.tables.touch(),
@@ -497,7 +499,8 @@ impl Member {
         for Change { target, standing } in self.targets.notices.review(now) {
             let (open, quarters) = (standing.is_open(), standing.quarters);
             self.tables.touch();
-            self.event(MemberEvent::TargetStanding { target, open, quarters });
+            let name = self.config.target_name(target);
+            self.event(MemberEvent::TargetStanding { target, name, open, quarters });
         }
     }
 

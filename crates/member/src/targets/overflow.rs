@@ -27,11 +27,11 @@ impl Member {
         if let Some(ago_ms) = ago_ms.filter(|ago_ms| *ago_ms < limits::FLOW_TABLE_PROBLEM_MS) {
             add(
                 format!(
-                    "the flow table is full: it lost an established TCP connection {} s ago, which a drain or a change \
-                     of the targets may reset",
+                    "the flow table is full: it lost an established TCP flow {} s ago, and a drain or a change \
+                     of the targets may reset that flow",
                     ago_ms / 1_000
                 ),
-                "raise `flows` in [dpdk] and restart the members one by one; `holdfast flow list` shows whose flows fill it",
+                "raise `flows` in [dpdk] and restart the members one by one; `holdfast flow list` shows which flows fill the table",
             );
         }
     }

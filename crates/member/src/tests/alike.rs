@@ -31,7 +31,7 @@ fn edited(setup: Setup, edits: &[Edit]) -> World {
 /// What a member says of the others' files.
 fn differences(world: &mut World, member: MemberId) -> Vec<String> {
     let told = problems(world, member).into_iter();
-    told.filter(|(_, action)| action.contains("gives all members one"))
+    told.filter(|(_, action)| action.contains("to give all members the same configuration"))
         .map(|(what, _)| what)
         .collect()
 }
@@ -52,16 +52,16 @@ fn status_names_what_a_members_file_lacks_has_or_says_otherwise() {
         ],
     );
     let expected = [
-        "member 2 does not know connection peers",
-        "member 3 has connection office, unknown here",
-        "connection peers of member 3 is not as it is here",
-        "`timing` in [cluster] of member 3 is not as it is here",
-        "target t1 of member 3 is not as it is here",
+        "connection peers is missing from the configuration of member 2",
+        "connection office is configured on member 3 but not on this member",
+        "connection peers differs between member 3 and this member",
+        "`timing` in [cluster] differs between member 3 and this member",
+        "target t1 differs between member 3 and this member",
     ];
     assert_eq!(differences(&mut world, ONE), expected);
     assert!(
         differences(&mut world, TWO)
-            .contains(&"member 1 has connection peers, unknown here".into())
+            .contains(&"connection peers is configured on member 1 but not on this member".into())
     );
     // And no more of it once the files are equal.
     for id in [TWO, THREE] {
@@ -88,13 +88,16 @@ fn each_key_of_a_connection_is_compared() {
         &[(TWO, |config| with_second_key(config, 1)), (THREE, |config| with_second_key(config, 2))],
     );
     let told = differences(&mut world, TWO);
-    assert!(told.contains(&"connection peers of member 3 is not as it is here".into()), "{told:?}");
+    assert!(
+        told.contains(&"connection peers differs between member 3 and this member".into()),
+        "{told:?}"
+    );
     world.kill(THREE);
     world.edit(THREE, |config| with_second_key(config, 1));
     world.restart(THREE, false).unwrap();
     world.run_for_ms(2_000);
     let told = differences(&mut world, TWO);
-    assert_eq!(told, ["connection peers of member 1 is not as it is here"]);
+    assert_eq!(told, ["connection peers differs between member 1 and this member"]);
 }
 
 #[test]
@@ -120,7 +123,10 @@ fn other_address(config: &mut MemberConfig) {
 fn who_would_speak_for_another_address_takes_over_only_when_nobody_else_can() {
     for seed in seeds(5) {
         let mut world = edited(Setup { seed, ..Setup::default() }, &[(TWO, other_address)]);
-        assert_eq!(differences(&mut world, ONE), ["[addresses] of member 2 is not as it is here"]);
+        assert_eq!(
+            differences(&mut world, ONE),
+            ["[addresses] differs between member 2 and this member"]
+        );
         assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(1));
         // Or addresses could not be changed by restarting one member after the other.
         assert!(world.node(TWO).unwrap().member().has_taken_its_place());

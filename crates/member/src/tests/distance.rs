@@ -31,8 +31,9 @@ fn a_successor_that_could_not_keep_a_lease_is_not_called_ready_and_status_says_w
     assert_eq!(ready(&mut world), Some(0));
     let told = problems(&mut world, ONE);
     let (what, action) = told.first().expect("a problem");
-    assert!(what.starts_with("member 2 could not keep the address: 30."), "{told:?}");
-    assert!(what.ends_with("ms from member 3, a lease allows 19.7 ms"), "{told:?}");
+    let start = "member 2 could not keep the ownership lease after a failover: its round-trip time to member 3 is 30.";
+    assert!(what.starts_with(start), "{told:?}");
+    assert!(what.ends_with("ms, and the ownership lease allows at most 19.7 ms"), "{told:?}");
     assert!(action.contains("`timing`"), "{told:?}");
     let far = status(&mut world, TWO).cluster.members[2].round_trip_ns.expect("it answers");
     assert!((30_000_000..31_000_000).contains(&far), "{far}");
@@ -41,7 +42,10 @@ fn a_successor_that_could_not_keep_a_lease_is_not_called_ready_and_status_says_w
     world.kill(ONE);
     world.run_for_ms(3_000);
     let told = problems(&mut world, TWO);
-    assert!(told.iter().any(|(_, action)| action.contains("a lease allows 19.7 ms")), "{told:?}");
+    assert!(
+        told.iter().any(|(_, action)| action.contains("lease allows at most 19.7 ms")),
+        "{told:?}"
+    );
     world.mend(TWO, WITNESS);
     world.mend(WITNESS, TWO);
     world.run_until(PATIENCE_MS, |world| world.owner() == Some(TWO)).expect("an owner");
@@ -60,8 +64,11 @@ fn nothing_is_handed_over_to_who_is_too_far_from_everybody() {
     world.run_for_ms(4_000);
     let refused = ask(&mut world, first, OperatorRequest::Handover { to: Some(far) });
     let OperatorReply::Refused(refused) = refused else { panic!("{refused:?}") };
-    let reason = "member 3 could not keep the address: 30.";
-    assert!(refused.message.starts_with(reason), "{refused:?}");
+    let reason = "member 3 could not keep the ownership lease: its round-trip time to member ";
+    assert!(
+        refused.message.starts_with(reason) && refused.message.contains(" is 30."),
+        "{refused:?}"
+    );
     assert_eq!(owner(&world), first);
     let moved = ask(&mut world, first, OperatorRequest::Handover { to: None });
     assert!(matches!(moved, OperatorReply::Done(_)), "{moved:?}");

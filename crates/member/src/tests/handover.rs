@@ -212,7 +212,7 @@ fn ownership(world: &World) -> Owner {
 
 /// Whether a handover failed because the numbers were settled for a member that does not vote any more.
 fn found_no_successor(world: &World, to: MemberId) -> bool {
-    let wanted = format!("member {to} is not another member");
+    let wanted = format!("member {to} is not one of the other members");
     count(
         world,
         |event| matches!(event, MemberEvent::HandoverFailed { reason, .. } if reason.contains(&wanted)),

@@ -138,7 +138,10 @@ fn a_standby_with_a_dead_port_is_not_ready_and_does_not_take_over() {
     world.impair(TWO, Network::Outside, Some(Impairment::DEAD));
     assert_stays(&mut world, 1_000);
     assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(1));
-    assert_eq!(said(&mut world, THREE), ["member 2 is unhealthy: nobody answers outside"]);
+    assert_eq!(
+        said(&mut world, THREE),
+        ["member 2 is unhealthy: nothing answers its probes on the outside network"]
+    );
     succeed_in_time(&mut world);
     assert_eq!(owner(&world), THREE);
 }
@@ -188,7 +191,8 @@ fn with_two_members_and_a_witness_hosts_decide_whose_port_is_dead() {
         world.impair(sick, Network::Inside, Some(Impairment::DEAD));
         world.run_for_ms(1_000);
         assert_ne!(owner(&world), sick);
-        let expected = format!("member {sick} is unhealthy: nobody answers inside");
+        let expected =
+            format!("member {sick} is unhealthy: nothing answers its probes on the inside network");
         assert_eq!(said(&mut world, THREE), [expected]);
     }
 }
@@ -480,7 +484,8 @@ fn a_member_that_keeps_crashing_is_a_problem_and_planned_restarts_are_not() {
             world.restart(THREE, false).unwrap();
             world.run_for_ms(2_800);
         }
-        let expected = (!is_planned).then_some("member 3 was lost 3 times in the last 5 minutes");
+        let expected = (!is_planned)
+            .then_some("member 3 was lost from the cluster 3 times in the last 5 minutes");
         for member in ALL {
             assert_eq!(said(&mut world, member), Vec::from_iter(expected), "{member}");
         }
@@ -497,6 +502,9 @@ fn a_member_whose_replication_link_keeps_failing_does_not_blame_the_others() {
         world.run_for_ms(1_600);
     }
     for member in ALL {
-        assert_eq!(said(&mut world, member), ["member 2 was lost 3 times in the last 5 minutes"]);
+        assert_eq!(
+            said(&mut world, member),
+            ["member 2 was lost from the cluster 3 times in the last 5 minutes"]
+        );
     }
 }

@@ -116,7 +116,7 @@ fn an_upgrade_ends_by_the_operators_word_where_that_is_wanted() {
     let OperatorReply::Done(done) = ask(&mut world, after, finalize) else {
         panic!("it is the owner");
     };
-    assert!(done.text.contains("has level"), "{}", done.text);
+    assert!(done.text.contains("is now at feature level"), "{}", done.text);
     assert_eq!(level(&mut world), (level::LEVEL, None));
     assert_lawful(&mut world);
 }
@@ -137,7 +137,10 @@ fn a_member_that_is_waited_for_shows_in_the_status_and_can_be_given_up() {
         other => panic!("{other:?}"),
     };
     let change = status(&mut world).change.unwrap();
-    assert!(change.contains("member 4 replaces") && change.contains("waited for"), "{change}");
+    assert!(
+        change.contains("member 4 replaces") && change.contains("waiting for the new member"),
+        "{change}"
+    );
     ask(&mut world, before, OperatorRequest::CancelMemberChange);
     world.run_for_ms(200);
     let now = status(&mut world);

@@ -21,7 +21,7 @@ fn a_member_that_hears_nobody_where_its_link_is_up_is_not_ready_and_stands_last(
         let told = status(&mut world, ONE).cluster;
         assert_eq!(told.successors_ready, Some(1), "seed {seed}");
         let fitness = told.members[1].fitness.expect("it is heard").to_string();
-        assert_eq!(fitness, "nobody answers inside", "seed {seed}");
+        assert_eq!(fitness, "nothing answers its probes on the inside network", "seed {seed}");
         world.kill(ONE);
         takeover_ms(&mut world, ONE);
         assert_eq!(owner(&world), THREE, "seed {seed}");

@@ -106,7 +106,7 @@ fn a_target_keeps_its_traffic_beside_an_arp_proxy_and_the_conflict_is_reported()
     // While the target reboots, only the proxy answers.
     world.target_mut(0).unwrap().on = false;
     world.run_for_ms(3_000);
-    assert!(conflicts(&mut world)[0].contains(&format!("{own} fell silent")));
+    assert!(conflicts(&mut world)[0].contains(&format!("{own} stopped answering")));
     world.target_mut(0).unwrap().on = true;
     world.run_for_ms(1_100);
     assert_eq!(mac_in_use(&mut world), own);

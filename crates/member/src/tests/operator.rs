@@ -95,6 +95,18 @@ fn a_drained_target_gets_no_new_connections_on_any_owner() {
 }
 
 #[test]
+fn log_events_name_a_target_by_its_configured_name() {
+    let mut world = connected(Setup::default());
+    let first = owner(&world);
+    ask(&mut world, first, OperatorRequest::TargetSet { name: "t1".into(), draining: true });
+    world.target_mut(1).unwrap().on = false;
+    world.run_for_ms(3_000);
+    for start in ["target t1 is up at ", "target t1 is draining", "target t2 is down"] {
+        assert!(count(&world, |event| event.to_string().starts_with(start)) > 0, "{start}");
+    }
+}
+
+#[test]
 fn status_tells_who_owns_what_is_ready_and_what_to_do() {
     let mut world = connected(Setup::default());
     world.run_for_ms(500);

@@ -255,7 +255,7 @@ fn drain_deadlines_and_fail_open_are_refused_until_every_member_is_upgraded() {
     let mut world = connected(Setup { shared_settings: true, level_max, ..Setup::default() });
     for reply in [switch_fail_open_on(&mut world), drain_with_deadline(&mut world, 8)] {
         let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
-        assert!(refused.message.contains("needs cluster level 14"), "{refused:?}");
+        assert!(refused.message.contains("needs feature level 14"), "{refused:?}");
     }
 }
 

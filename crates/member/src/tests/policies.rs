@@ -174,7 +174,7 @@ fn strict_waits_and_says_who_is_in_the_ambiguous_zone() {
     let OperatorReply::Status(status) = ask(&mut world, new_owner, OperatorRequest::Status) else {
         panic!("another answer")
     };
-    let said = |problem: &crate::Problem| problem.what.contains("in the ambiguous zone");
+    let said = |problem: &crate::Problem| problem.what.contains("dropped as possible replays");
     assert!(status.problems.iter().any(said), "{:?}", status.problems);
     world.run_for_ms(3_000);
     let start = world.now();

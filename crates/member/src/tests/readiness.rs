@@ -112,8 +112,8 @@ fn a_missing_successor_is_a_number_a_problem_and_one_line_of_the_log() {
         panic!("no status")
     };
     let what = status.problems.iter().map(|problem| problem.what.as_str());
-    let what: Vec<_> = what.filter(|what| what.contains("could take")).collect();
-    let expected = "nobody could take 198.51.100.100 over at once \
+    let what: Vec<_> = what.filter(|what| what.contains("ready to take over")).collect();
+    let expected = "no standby is ready to take over 198.51.100.100 \
         (member 2: not connected; member 3: inside port down)";
     assert_eq!(what, [expected]);
 

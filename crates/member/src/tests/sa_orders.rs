@@ -107,9 +107,12 @@ fn another_member_says_whom_to_ask_and_the_owner_what_there_is() {
     assert_eq!(refused.kind, RefusedKind::NotOwner { owner: Some(first) });
 
     for (selection, hint) in [
-        (by_connection("paers"), "there are peers:"),
-        (by_peer("198.51.100.99"), "there are 198.51.100.10 (198.51.100.10, peers):"),
-        (SaSelection { ike_spi: Some(7), ..SaSelection::default() }, "see `holdfast sa list`"),
+        (by_connection("paers"), "SAs exist for peers;"),
+        (by_peer("198.51.100.99"), "SAs exist for 198.51.100.10 (198.51.100.10, peers);"),
+        (
+            SaSelection { ike_spi: Some(7), ..SaSelection::default() },
+            "run `holdfast sa list` to see the established SAs",
+        ),
     ] {
         let reply = order(&mut world, SaChange::Close, selection);
         let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };

@@ -77,7 +77,7 @@ fn every_target_is_told_of_a_takeover_at_once_and_until_it_acknowledges() {
         panic!("no status")
     };
     let named = |text: &str| status.problems.iter().any(|problem| problem.what.contains(text));
-    assert!(named("target t3 (0 connections) has not acknowledged"), "{:?}", status.problems);
+    assert!(named("target t3 (0 flows) has not acknowledged"), "{:?}", status.problems);
 }
 
 #[test]

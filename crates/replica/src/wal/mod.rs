@@ -86,7 +86,9 @@ pub enum WalError {
         what: &'static str,
     },
     /// It checks, but does not open: another key, or bytes forged with correct checksums.
-    #[error("{file} does not open at byte {offset}: the key is another one, or it was forged")]
+    #[error(
+        "{file} cannot be decrypted at byte {offset}: the file was written with a different key, or it was tampered with"
+    )]
     Sealed {
         /// The file.
         file: String,
@@ -97,7 +99,7 @@ pub enum WalError {
     #[error("{0} is missing")]
     Missing(String),
     /// A newer release wrote it.
-    #[error("{file} has format {found}, newer than this release")]
+    #[error("{file} has format {found}, which only a newer release can read: upgrade this member")]
     Newer {
         /// The file.
         file: String,

@@ -55,27 +55,28 @@ impl Header {
 
     pub(super) fn decode(file: &str, bytes: &[u8]) -> Result<Self, WalError> {
         let damaged = |what| WalError::Damaged { file: file.to_owned(), offset: 0, what };
-        let header = bytes.first_chunk::<HEADER_LEN>().ok_or(damaged("header cut off"))?;
+        let header = bytes.first_chunk::<HEADER_LEN>().ok_or(damaged("the header is truncated"))?;
         let mut rest = header.as_slice();
-        let magic: [u8; 7] = take(&mut rest).ok_or(damaged("header"))?;
-        let [version] = take::<1>(&mut rest).ok_or(damaged("header"))?;
+        let magic: [u8; 7] = take(&mut rest).ok_or(damaged("the header is invalid"))?;
+        let [version] = take::<1>(&mut rest).ok_or(damaged("the header is invalid"))?;
         if magic != MAGIC {
-            return Err(damaged("no log segment"));
+            return Err(damaged("the file is not a log segment"));
         }
         if !crc_holds(header, HEADER_CRC_AT, 0) {
-            return Err(damaged("header checksum"));
+            return Err(damaged("the header checksum is wrong"));
         }
         if version != VERSION {
             return Err(WalError::Newer { file: file.to_owned(), found: version });
         }
-        let number = u64::from_le_bytes(take(&mut rest).ok_or(damaged("header"))?);
-        let random = take(&mut rest).ok_or(damaged("header"))?;
-        let chain = u32::from_le_bytes(take(&mut rest).ok_or(damaged("header"))?);
-        let kind = match u32::from_le_bytes(take(&mut rest).ok_or(damaged("header"))?) {
-            0 => SegmentKind::Continuation,
-            1 => SegmentKind::Checkpoint,
-            _ => return Err(damaged("kind of segment")),
-        };
+        let number = u64::from_le_bytes(take(&mut rest).ok_or(damaged("the header is invalid"))?);
+        let random = take(&mut rest).ok_or(damaged("the header is invalid"))?;
+        let chain = u32::from_le_bytes(take(&mut rest).ok_or(damaged("the header is invalid"))?);
+        let kind =
+            match u32::from_le_bytes(take(&mut rest).ok_or(damaged("the header is invalid"))?) {
+                0 => SegmentKind::Continuation,
+                1 => SegmentKind::Checkpoint,
+                _ => return Err(damaged("the segment type is unknown")),
+            };
         Ok(Self { number, random, chain, kind })
     }
 

@@ -56,7 +56,9 @@ pub fn recover(key: &WalKey, files: &[NamedBytes<'_>]) -> Result<Recovery, WalEr
     };
     let Some(chosen) = choose_segments(key, &segments, &mut recovery.torn_tail)? else {
         return match snapshots.last_key_value() {
-            Some(_) => Err(WalError::Missing("the log of the snapshot".to_owned())),
+            Some(_) => {
+                Err(WalError::Missing("the replicated log that belongs to the snapshot".to_owned()))
+            }
             None => Ok(recovery),
         };
     };
@@ -97,7 +99,7 @@ fn choose_segments(
         check_neighbour(&name, *number, &scan, chosen.last())?;
         if let Some(offset) = scan.broken_at {
             if !last || scan.intact_behind {
-                let what = "a record does not check";
+                let what = "a record fails its integrity check";
                 return Err(WalError::Damaged { file: name, offset: offset as u64, what });
             }
             note_torn(torn, name, offset, bytes.len());
@@ -144,14 +146,14 @@ fn check_neighbour(
 ) -> Result<(), WalError> {
     let damaged = |what| Err(WalError::Damaged { file: name.to_owned(), offset: 0, what });
     if scan.header.number != number {
-        return damaged("it is another segment");
+        return damaged("the segment number does not match the file name");
     }
     let Some(next) = next else { return Ok(()) };
     if Some(next.header.number) != number.checked_add(1) {
         return Err(WalError::Missing(segment_name(number.saturating_add(1))));
     }
     if next.header.kind == SegmentKind::Continuation && next.header.chain != scan.chain {
-        return damaged("the next segment does not continue it");
+        return damaged("the next segment does not continue this segment");
     }
     Ok(())
 }
@@ -190,7 +192,8 @@ fn replay(segments: Vec<Scan>) -> Result<((u64, u64), Recovered), WalError> {
         hard_state = HardState { term: last_term, vote: 0, commit: hard_state.commit };
     }
     if hard_state.commit > last {
-        let what = format!("entry {} (the log ends at {last})", hard_state.commit);
+        let what =
+            format!("committed log entry {} (the log ends at entry {last})", hard_state.commit);
         return Err(WalError::Missing(what));
     }
     Ok((begin, Recovered { hard_state, snapshot: None, entries }))

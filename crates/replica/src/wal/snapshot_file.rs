@@ -50,7 +50,8 @@ pub(super) fn decode_any(
     bytes: &[u8],
 ) -> Result<SnapshotImage, WalError> {
     let number = |at: usize| bytes.get(at..at + 8).and_then(|mut slice| take(&mut slice));
-    let cut_off = || WalError::Damaged { file: name.to_owned(), offset: 0, what: "header cut off" };
+    let cut_off =
+        || WalError::Damaged { file: name.to_owned(), offset: 0, what: "the header is truncated" };
     let index = u64::from_le_bytes(number(MAGIC.len() + 1).ok_or_else(cut_off)?);
     let term = u64::from_le_bytes(number(MAGIC.len() + 9).ok_or_else(cut_off)?);
     decode(key, index, term, bytes)
@@ -65,33 +66,37 @@ pub(super) fn decode(
     let file = snapshot_name(index);
     let damaged =
         |offset, what| WalError::Damaged { file: file.clone(), offset: offset as u64, what };
-    let (header, body) =
-        bytes.split_first_chunk::<HEADER_LEN>().ok_or(damaged(bytes.len(), "header cut off"))?;
+    let (header, body) = bytes
+        .split_first_chunk::<HEADER_LEN>()
+        .ok_or(damaged(bytes.len(), "the header is truncated"))?;
     if !header.starts_with(&MAGIC) || !crc_holds(header, HEADER_CRC_AT, 0) {
-        return Err(damaged(0, "header"));
+        return Err(damaged(0, "the header is invalid"));
     }
     let mut rest = header.get(MAGIC.len()..).unwrap_or_default();
-    let [version] = take::<1>(&mut rest).ok_or(damaged(0, "header"))?;
+    let [version] = take::<1>(&mut rest).ok_or(damaged(0, "the header is invalid"))?;
     if version != VERSION {
         return Err(WalError::Newer { file: file.clone(), found: version });
     }
-    let number = |rest: &mut &[u8]| take(rest).map(u64::from_le_bytes).ok_or(damaged(0, "header"));
+    let number = |rest: &mut &[u8]| {
+        take(rest).map(u64::from_le_bytes).ok_or(damaged(0, "the header is invalid"))
+    };
     let found = (number(&mut rest)?, number(&mut rest)?);
     if found != (index, term) {
-        return Err(damaged(0, "it is the snapshot of another entry"));
+        return Err(damaged(0, "the snapshot belongs to a different log entry"));
     }
-    let nonce = take(&mut rest).ok_or(damaged(0, "header"))?;
+    let nonce = take(&mut rest).ok_or(damaged(0, "the header is invalid"))?;
     let length = number(&mut rest)?;
     let (sealed, crc) =
-        body.split_last_chunk::<CRC_LEN>().ok_or(damaged(bytes.len(), "cut off"))?;
+        body.split_last_chunk::<CRC_LEN>().ok_or(damaged(bytes.len(), "the file is truncated"))?;
     if sealed.len() as u64 != length {
-        return Err(damaged(bytes.len(), "length"));
+        return Err(damaged(bytes.len(), "the file length does not match the header"));
     }
     let covered = bytes.len().saturating_sub(CRC_LEN);
     if crc32c::crc32c(bytes.get(..covered).unwrap_or_default()) != u32::from_le_bytes(*crc) {
-        return Err(damaged(HEADER_LEN, "checksum"));
+        return Err(damaged(HEADER_LEN, "the checksum is wrong"));
     }
-    let (data, tag) = sealed.split_last_chunk::<TAG_LEN>().ok_or(damaged(HEADER_LEN, "cut off"))?;
+    let (data, tag) =
+        sealed.split_last_chunk::<TAG_LEN>().ok_or(damaged(HEADER_LEN, "the file is truncated"))?;
     let mut data = Zeroizing::new(data.to_vec());
     key.0
         .open_one(&nonce, header, &mut data, tag)

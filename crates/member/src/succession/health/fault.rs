@@ -86,17 +86,26 @@ impl Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Silent(side) => write!(f, "nobody answers {}", side.name()),
-            Self::HostsSilent(Side::Outside) => f.write_str("no gateway or peer answers outside"),
-            Self::HostsSilent(Side::Inside) => f.write_str("no target answers inside"),
-            Self::LargeFramesLost(side) => write!(f, "full-size frames are lost {}", side.name()),
-            Self::Lossy(side) => write!(f, "frames are lost {}", side.name()),
+            Self::Silent(side) => {
+                write!(f, "nothing answers its probes on the {} network", side.name())
+            }
+            Self::HostsSilent(Side::Outside) => {
+                f.write_str("no gateway or peer answers it on the outside network")
+            }
+            Self::HostsSilent(Side::Inside) => {
+                f.write_str("no target answers it on the inside network")
+            }
+            Self::LargeFramesLost(side) => {
+                write!(f, "full-size frames are lost on the {} network", side.name())
+            }
+            Self::Lossy(side) => write!(f, "frames are lost on the {} network", side.name()),
             Self::Queue(side) => write!(f, "a queue of the {} NIC is stuck", side.name()),
+            // Upgrades recognize the next three texts in the status of any release, so they must not change.
             Self::Disk => f.write_str("its disk is stalled or very slow"),
             Self::Commits => f.write_str("its log entries did not reach the other members"),
             Self::Lease => f.write_str("its replication link was too slow or lossy for a lease"),
             Self::Bgp => f.write_str("its BGP session is down"),
-            Self::Checks => f.write_str("health checks fail at this member only"),
+            Self::Checks => f.write_str("target health checks fail only on this member"),
             Self::Descriptors => f.write_str("it has run out of file descriptors"),
         }
     }

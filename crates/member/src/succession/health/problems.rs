@@ -35,7 +35,9 @@ impl Member {
         let minutes = limits::LOSSES_REMEMBERED_MS / 60_000;
         for (member, times) in lost {
             add(
-                format!("member {member} was lost {times} times in the last {minutes} minutes"),
+                format!(
+                    "member {member} was lost from the cluster {times} times in the last {minutes} minutes"
+                ),
                 "look for crashes in that member's log, and check its replication link",
             );
         }
@@ -53,7 +55,9 @@ impl Member {
             unhealthy(fault.to_string(), fault.next_action());
         }
         if fitness.faults.has_unknown() {
-            let cause = "its newer release reports a fault".to_owned();
+            let cause =
+                "it runs a newer release and reports a fault that this release does not know"
+                    .to_owned();
             unhealthy(cause, "run `holdfast status` on that member");
         }
         // A member reports its own links and workers in more detail.
@@ -62,10 +66,13 @@ impl Member {
         }
         for side in Side::ALL.into_iter().filter(|side| !fitness.is_up(*side)) {
             let cause = format!("its {} port has no link", side.name());
-            unhealthy(cause, "check its cable, switch port and driver");
+            unhealthy(cause, "check that member's cable, switch port and NIC driver");
         }
         if fitness.stalled_workers > 0 {
-            unhealthy("a worker has stopped polling".to_owned(), "check its CPU, then restart it");
+            unhealthy(
+                "a worker has stopped polling".to_owned(),
+                "check whether another process uses the worker's CPU, then restart that member",
+            );
         }
     }
 
@@ -83,7 +90,7 @@ impl Member {
         for member in absent.difference(explained) {
             add(
                 format!("member {member} is not connected"),
-                "start it, or check its management address",
+                "start that member, or check that its management address is reachable",
             );
         }
         let own_report = self.health_report(now);
@@ -93,7 +100,7 @@ impl Member {
         for member in lagging.iter().filter(|id| !explained.contains(id) && !absent.contains(id)) {
             add(
                 format!("member {member} is behind: it does not store the leader's log entries"),
-                "check its disk, and its replication link for loss and a wrong MTU",
+                "check that member's disk, and check its replication link for loss and a wrong MTU",
             );
         }
     }
@@ -120,7 +127,7 @@ impl Member {
             add(what, "check the switch and the VLAN of that network");
         } else if has_gateway && is_silent_for_all(Scope::Hosts) {
             add(
-                "the outside gateway answers no member".to_owned(),
+                "the outside gateway does not answer any member".to_owned(),
                 "check the gateway and its link",
             );
         } else if reach.members_answer() && is_silent_for_all(Scope::Large) {
