@@ -4,6 +4,7 @@ mod accounts;
 mod addresses;
 mod alike;
 mod commons;
+mod crls;
 mod dialling;
 mod distance;
 mod floods;
