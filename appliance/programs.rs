@@ -5,18 +5,48 @@ use crate::config::STATE_DEFAULT;
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
 
-/// One member of a Holdfast cluster.
+/// Builds the "Examples" section of a command's help from its lines. A test parses every example.
+macro_rules! examples {
+    ($($line:literal),+ $(,)?) => {
+        concat!("Examples:" $(, "\n  ", $line)+)
+    };
+}
+pub(crate) use examples;
+
+const DAEMON_HELP: &str = concat!(
+    examples!["holdfastd --config /etc/holdfast/holdfast.toml"],
+    "\n
+Exit codes:
+  0  The daemon was asked to stop, and stopped.
+  1  The daemon failed. The log has the reason. See also --final-code.
+  2  The command line or the configuration file is invalid."
+);
+
+const TARGET_HELP: &str = concat!(
+    examples!["holdfast-target --config /etc/holdfast-target/target.toml"],
+    "\n
+Exit codes:
+  0  The command succeeded.
+  1  The command failed.
+  2  The command line or the configuration file is invalid.
+  3  The status command found a problem."
+);
+
+/// Run one member (node) of a Holdfast cluster.
+///
+/// Holdfast is a high-availability IPsec/IKEv2 gateway and load balancer built on DPDK. The daemon runs in the
+/// foreground and is normally started by systemd. Use the `holdfast` command to monitor and configure the daemon.
 #[derive(Debug, Parser)]
-#[command(name = "holdfastd", version = env!("HOLDFAST_VERSION"))]
+#[command(name = "holdfastd", version = env!("HOLDFAST_VERSION"), after_help = DAEMON_HELP)]
 pub struct DaemonArguments {
-    /// The configuration of this member, TOML.
+    /// This member's configuration file (TOML).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Let the system keep the memory of a daemon that crashes. Every key is in it.
+    /// Allow a core dump if the daemon crashes. A core dump contains every key.
     #[arg(long)]
     pub core_dumps: bool,
-    /// How to exit when every further start would end alike until somebody has done what the log says. With a code
-    /// of its own the service manager can leave such a member alone.
+    /// Exit with this code after an error that a restart cannot fix, so that the service manager can stop restarting
+    /// the daemon. The packaged systemd unit uses 78.
     #[arg(long, value_name = "CODE", default_value_t = FAILURE)]
     pub final_code: u8,
 }
@@ -26,12 +56,16 @@ pub const FAILURE: u8 = 1;
 /// The exit code where the file, or the command line, is wrong.
 pub const USAGE: u8 = 2;
 
-/// Follows the owner of a Holdfast cluster from a target host.
+/// Run the Holdfast agent on a target (backend server).
+///
+/// The agent is optional. It learns from the cluster which member is the owner (the active node), sends the target's
+/// replies to that member, and reports the target's health and load. With `delivery = "gue"` it also accepts only
+/// GUE-encapsulated, authenticated packets.
 #[derive(Debug, Parser)]
-#[command(name = "holdfast-target", version = env!("HOLDFAST_VERSION"))]
+#[command(name = "holdfast-target", version = env!("HOLDFAST_VERSION"), after_help = TARGET_HELP)]
 #[command(args_conflicts_with_subcommands = true, arg_required_else_help = true)]
 pub struct TargetArguments {
-    /// Run with this configuration, TOML.
+    /// Run the agent in the foreground with this configuration file (TOML).
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// What to do instead.
@@ -42,18 +76,27 @@ pub struct TargetArguments {
 /// What `holdfast-target` does besides running.
 #[derive(Debug, Subcommand)]
 pub enum TargetCommand {
-    /// Tell every problem of a configuration file, with its place.
+    /// Check the agent's configuration file and report each problem with its line number.
+    #[command(after_help = examples!["holdfast-target check /etc/holdfast-target/target.toml"])]
     Check {
-        /// The file.
+        /// The configuration file to check.
         file: PathBuf,
     },
-    /// What a running program knows: the owner, its epoch, notices, marks.
+    /// Show the running agent's state: the current owner, its announcements, and GUE counters.
+    #[command(after_help = examples!["holdfast-target status", "holdfast-target status --json"])]
     Status(TargetStatusArguments),
-    /// Take another certificate over while the program runs: a new one, or one of a new authority.
+    /// Install a new certificate for this target, from the same CA or a new CA.
+    ///
+    /// The command changes the files that the configuration names. Send SIGHUP to the running agent to load them.
+    #[command(after_help = examples![
+        "holdfast-target renew new-certificates --config /etc/holdfast-target/target.toml",
+        "holdfast-target renew --conclude --config /etc/holdfast-target/target.toml",
+    ])]
     Renew(TargetRenewArguments),
-    /// Undo what a program that crashed left on the host, so that ARP is followed again.
+    /// Remove the network settings that a crashed agent left behind, so that the host uses ARP again.
+    #[command(after_help = examples!["holdfast-target restore --config /etc/holdfast-target/target.toml"])]
     Restore {
-        /// The configuration it ran with.
+        /// The configuration file that the agent was running with.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
@@ -62,13 +105,14 @@ pub enum TargetCommand {
 /// Which certificate is taken over.
 #[derive(Debug, Args)]
 pub struct TargetRenewArguments {
-    /// The folder with the new ca.pem, target-NAME.pem and target-NAME.key. Those of before stay valid beside them.
+    /// The directory with the new ca.pem, target-NAME.pem and target-NAME.key. The previous CA stays trusted until you
+    /// run the command with --conclude.
     #[arg(value_name = "DIR", required_unless_present = "conclude")]
     pub folder: Option<PathBuf>,
-    /// Leave out those of before, once every member has new ones.
+    /// Remove the previous CA and certificate. Do this once every member has a new certificate.
     #[arg(long, conflicts_with = "folder")]
     pub conclude: bool,
-    /// The program's configuration, which names the files in use.
+    /// The agent's configuration file, which names the certificate files to replace.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
 }
@@ -76,10 +120,10 @@ pub struct TargetRenewArguments {
 /// Whose status, and in which form.
 #[derive(Debug, Args)]
 pub struct TargetStatusArguments {
-    /// The program's state file (target.state in its configuration).
+    /// The agent's state file (`target.state` in its configuration).
     #[arg(long, value_name = "PATH", default_value = STATE_DEFAULT)]
     pub state: PathBuf,
-    /// Answer in JSON.
+    /// Print JSON instead of text.
     #[arg(long)]
     pub json: bool,
 }

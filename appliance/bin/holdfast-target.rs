@@ -19,7 +19,9 @@ const DEGRADED: u8 = 3;
 fn main() -> ExitCode {
     let arguments = TargetArguments::parse();
     if let Err(error) = forbid_core_dumps() {
-        eprintln!("holdfast-target: a crash may write keys to the disk: {error}");
+        eprintln!(
+            "holdfast-target: cannot disable core dumps, so a crash may write keys to disk: {error}"
+        );
     }
     match (arguments.command, arguments.config) {
         (Some(TargetCommand::Check { file }), _) => check(&file),
@@ -63,9 +65,11 @@ fn renew(arguments: &TargetRenewArguments, config: &TargetProgram) -> ExitCode {
     };
     match outcome {
         Ok(is_new) => {
-            let what = if is_new { "are changed" } else { "have them already" };
-            let _closed =
-                writeln!(io::stdout(), "The files {what}; SIGHUP has the program use them.");
+            let what = if is_new { "were updated" } else { "are already up to date" };
+            let _closed = writeln!(
+                io::stdout(),
+                "The certificate files {what}. Send SIGHUP to the agent to load them."
+            );
             ExitCode::SUCCESS
         }
         Err(error) => complain(&error, FAILURE),
@@ -89,7 +93,7 @@ fn check(file: &Path) -> ExitCode {
         let _closed = writeln!(io::stdout(), "{name}: not checked: {what}");
     }
     let limit = if unchecked.is_empty() { "" } else { " as far as this machine can check" };
-    let _closed = writeln!(io::stdout(), "{name}: sound{limit}.");
+    let _closed = writeln!(io::stdout(), "{name}: the configuration is sound{limit}.");
     ExitCode::SUCCESS
 }
 
@@ -98,7 +102,8 @@ fn status(arguments: &TargetStatusArguments) -> ExitCode {
         Ok(state) => state,
         Err(error) => {
             eprintln!(
-                "holdfast-target: {}: {error}; is it running? see target.state in its configuration",
+                "holdfast-target: cannot read the state file {}: {error}; check that the agent is running, and that \
+                 --state matches target.state in its configuration",
                 arguments.state.display()
             );
             return ExitCode::from(FAILURE);

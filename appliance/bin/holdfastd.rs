@@ -13,7 +13,9 @@ fn main() -> ExitCode {
     if !arguments.core_dumps
         && let Err(error) = forbid_core_dumps()
     {
-        eprintln!("holdfastd: a crash may write keys to the disk: {error}");
+        eprintln!(
+            "holdfastd: cannot disable core dumps, so a crash may write keys to disk: {error}"
+        );
     }
     let config = match settings::config_at_start(&arguments.config) {
         Ok(config) => config,

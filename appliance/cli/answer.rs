@@ -52,7 +52,7 @@ impl Answer {
     pub(super) fn new(text: String, value: &impl Serialize) -> Result<Self, Fault> {
         let json = serde_json::to_string_pretty(value).map_err(|error| Fault {
             exit: Exit::Failure,
-            message: format!("the answer cannot be written as JSON: {error}"),
+            message: format!("cannot format the result as JSON: {error}"),
             next_action: String::new(),
         })?;
         Ok(Self { text, json, notes: Vec::new(), exit: Exit::Ok })

@@ -46,7 +46,9 @@ fn shown(answer: ResponseKind, width: Width) -> Result<Answer, Fault> {
         ResponseKind::FlowList(list) => {
             let mut answer = Answer::new(render::flow_list(&list, width), &list)?;
             for worker in &list.silent_workers {
-                answer.notes.push(format!("worker {worker} did not answer: its flows are missing"));
+                answer.notes.push(format!(
+                    "worker {worker} did not respond, so its flows are missing from the list"
+                ));
             }
             Ok(answer)
         }
@@ -165,28 +167,31 @@ fn unreachable(error: ClientError, socket: &Path) -> Fault {
     match error {
         ClientError::Connect { source, .. } => match source.kind() {
             ErrorKind::NotFound => Fault::failure(
-                format_args!("there is no socket {path}; is holdfastd running?"),
-                "start holdfastd, or name its socket with --socket (member.socket in its \
+                format_args!("the control socket {path} does not exist; is holdfastd running?"),
+                "start holdfastd, or give the path of its socket with --socket (member.socket in its \
                  configuration)",
             ),
             ErrorKind::ConnectionRefused => Fault::failure(
-                format_args!("nobody listens on {path}; the daemon that made it has ended"),
-                "look at its log, then start holdfastd",
+                format_args!("connection refused on {path}: holdfastd has exited"),
+                "check `journalctl -u holdfastd`, then start holdfastd",
             ),
             ErrorKind::PermissionDenied => Fault::failure(
-                format_args!("this user may not open {path}"),
-                "run holdfast as root, or as a user of member.socket_group",
+                format_args!("permission denied for the control socket {path}"),
+                "run holdfast as root, or as a user in the group named by member.socket_group",
             ),
-            _ => Fault::failure(format_args!("cannot reach {path}: {source}"), "check --socket"),
+            _ => Fault::failure(
+                format_args!("cannot connect to {path}: {source}"),
+                "check the path given with --socket",
+            ),
         },
         ClientError::Io(source) => match source.kind() {
             ErrorKind::WouldBlock | ErrorKind::TimedOut => Fault::failure(
-                format_args!("the daemon behind {path} did not answer in time"),
-                "look at its log; `holdfast drop-reasons` shows its counters all the same",
+                format_args!("timed out waiting for a response from holdfastd on {path}"),
+                "check `journalctl -u holdfastd`; `holdfast counters` and `holdfast drop-reasons` work even if the daemon is stuck",
             ),
             _ => Fault::failure(
-                format_args!("the daemon behind {path} broke off: {source}"),
-                "look at its log",
+                format_args!("lost the connection to holdfastd on {path}: {source}"),
+                "check `journalctl -u holdfastd`",
             ),
         },
         ClientError::Frame(_) | ClientError::NotUnderstood => misunderstood(),
@@ -195,8 +200,8 @@ fn unreachable(error: ClientError, socket: &Path) -> Fault {
 
 pub(super) fn misunderstood() -> Fault {
     Fault::failure(
-        "the daemon's answer is not understood",
-        "use the holdfast that belongs to the daemon (holdfast --version)",
+        "holdfastd sent an unexpected response",
+        "use the same release of holdfast and holdfastd (see `holdfast --version`)",
     )
 }
 

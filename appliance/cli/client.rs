@@ -8,22 +8,22 @@ use crate::config::Config;
 use crate::config::shared::{Document, config_of};
 use crate::pki::{write_private, write_public};
 use crate::profiles::{Access, Client, Profile, Unusable, Wish, profile};
+use crate::programs::examples;
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_cluster::SettingMap;
 use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const HELP: &str = "\
-No password and no private key is in it. What each client does with it: docs/clients.md
-
-Example:
-  holdfast client profile people --for apple --output people.mobileconfig";
-
 #[derive(Debug, Subcommand)]
 pub(super) enum ClientCommand {
-    /// Write what a user needs to connect, for one kind of client.
-    #[command(after_help = HELP)]
+    /// Generate a VPN profile for one connection and one kind of client.
+    ///
+    /// The profile contains no password and no private key. See docs/clients.md for how to install it on each client.
+    #[command(after_help = examples![
+        "holdfast client profile people --for apple --output people.mobileconfig",
+        "holdfast client profile road --for strongswan --with-key --output road.conf",
+    ])]
     Profile(ProfileArguments),
 }
 
@@ -31,23 +31,24 @@ pub(super) enum ClientCommand {
 pub(super) struct ProfileArguments {
     /// The connection's name.
     name: String,
-    /// What the user connects with.
+    /// The kind of VPN client to generate the profile for.
     #[arg(long = "for", value_name = "CLIENT", value_enum)]
     client: Client,
-    /// Whose profile it is: a user's name, or a peer's identity; without it the client asks, or the user enters it.
+    /// The user name or peer identity to put in the profile. By default, the user enters it on the device.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// What the client dials, where it is not the name that the gateway's certificate bears, or the common address.
+    /// The host name or address that the client connects to. The default is the name in the gateway's certificate, or
+    /// the common address.
     #[arg(long, value_name = "NAME")]
     server: Option<String>,
-    /// Go by a member's file, not by what a running member says.
+    /// Read this configuration file instead of querying the running daemon.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Write to this new file, and the authority's certificate beside it if the client needs that apart; nothing is
-    /// overwritten.
+    /// Write the profile to this new file instead of standard output. If the client needs the CA certificate as a
+    /// separate file, that file is written next to the profile.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Put the pre-shared key into it. Only its owner may read the file then.
+    /// Include the pre-shared key in the profile. Only you can read the file.
     #[arg(long, requires = "output")]
     with_key: bool,
 }
@@ -79,7 +80,7 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault
         Some(output) => {
             let files = write(output, &written, with_key)?;
             put("files", json!(files));
-            let wrote = |file: &PathBuf| format!("wrote {}", clean(&file.display().to_string()));
+            let wrote = |file: &PathBuf| format!("Wrote {}", clean(&file.display().to_string()));
             files.iter().map(wrote).collect::<Vec<_>>().join("\n")
         }
         None => {
@@ -87,7 +88,7 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault
             put("authorities", json!(written.authorities));
             if !written.authorities.is_empty() {
                 remarks.push(
-                    "its user needs the authority's certificate too: --output writes it beside the profile"
+                    "the user also needs the CA certificate; use --output to write it next to the profile"
                         .to_owned(),
                 );
             }
@@ -123,7 +124,9 @@ fn refused(unusable: Unusable) -> Fault {
 
 /// Writes the profile, and the certificates of authorities beside it: both or none.
 fn write(output: &Path, profile: &Profile, is_secret: bool) -> Result<Vec<PathBuf>, Fault> {
-    let fault = |error| Fault::failure(error, "nothing is overwritten; choose another --output");
+    let fault = |error| {
+        Fault::failure(error, "choose another --output; existing files are never overwritten")
+    };
     let mut files = vec![output.to_owned()];
     if !profile.authorities.is_empty() {
         let mut name = output.file_stem().unwrap_or_default().to_owned();

@@ -25,8 +25,10 @@ const STATUS_LINES: usize = 5;
 /// Takes the cursor to the first line of a terminal and removes what is there.
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 const HELP: &str = "\
-Management address: type  set ADDRESS/LENGTH [GATEWAY] [INTERFACE]  such as  set 10.99.0.1/24 10.99.0.254
-                    or    set dhcp [INTERFACE]      or    undo      back to the files in /etc/holdfast
+To change the management address, type one of these commands:
+  set ADDRESS/LENGTH [GATEWAY] [INTERFACE]  e.g. set 10.99.0.1/24 10.99.0.254
+  set dhcp [INTERFACE]
+  undo                                      return to the files in /etc/holdfast
 ";
 
 /// What somebody wants of the management network.
@@ -45,24 +47,29 @@ impl Wish {
             ["undo"] => Ok(Self::Undo),
             ["set", "dhcp", rest @ ..] => Self::new("DHCP=yes\n".to_owned(), rest),
             ["set", address, rest @ ..] => {
-                let (ip, length) = address.split_once('/').ok_or("write ADDRESS/LENGTH")?;
-                let ip: IpAddr = ip.parse().map_err(|_| format!("{ip} is no address"))?;
+                let (ip, length) = address
+                    .split_once('/')
+                    .ok_or("Give the address with its prefix length, such as 10.99.0.1/24.")?;
+                let ip: IpAddr = ip.parse().map_err(|_| format!("{ip} is not an IP address."))?;
                 let longest = if ip.is_ipv4() { 32 } else { 128 };
-                let length: u8 = length.parse().map_err(|_| format!("{length} is no length"))?;
+                let length: u8 =
+                    length.parse().map_err(|_| format!("{length} is not a prefix length."))?;
                 if length == 0 || length > longest {
-                    return Err(format!("a length is from 1 to {longest}"));
+                    return Err(format!("The prefix length must be from 1 to {longest}."));
                 }
                 let mut network = format!("Address={ip}/{length}\n");
                 let gateway = rest.first().and_then(|word| word.parse::<IpAddr>().ok());
                 if let Some(gateway) = gateway {
                     if gateway.is_ipv4() != ip.is_ipv4() || gateway == ip {
-                        return Err(format!("{gateway} is no gateway for {ip}"));
+                        return Err(format!(
+                            "The gateway {gateway} must be another address of the same IP version as {ip}."
+                        ));
                     }
                     network += &format!("Gateway={gateway}\n");
                 }
                 Self::new(network, rest.get(usize::from(gateway.is_some())..).unwrap_or_default())
             }
-            _ => Err("that is not understood".to_owned()),
+            _ => Err("Unknown command. Type set or undo.".to_owned()),
         }
     }
 
@@ -75,7 +82,7 @@ impl Wish {
             [name] if is_name(name) => {
                 Ok(Self::Set { network, interface: Some((*name).to_owned()) })
             }
-            _ => Err("that is not understood".to_owned()),
+            _ => Err("Expected at most one valid interface name after the address.".to_owned()),
         }
     }
 }
@@ -90,7 +97,7 @@ pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Result<Answer, Faul
         if outline != shown {
             let text = format!("{CLEAR}{member}\n\n{addresses}\n\n{HELP}{note}> ");
             if write!(screen.out, "{text}").and_then(|()| screen.out.flush()).is_err() {
-                return Err(Fault::failure("the screen is gone", ""));
+                return Err(Fault::failure("cannot write to the console", ""));
             }
             shown = outline;
         }
@@ -131,7 +138,7 @@ fn addresses() -> String {
     let told = Command::new("ip").args(["-brief", "address", "show", "scope", "global"]).output();
     let told = told.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     let told = clean_lines(told.unwrap_or_default().trim_end());
-    if told.is_empty() { "This machine has no address.".to_owned() } else { told }
+    if told.is_empty() { "This machine has no IP address.".to_owned() } else { told }
 }
 
 fn carry_out(wish: &Wish) -> Result<String, String> {
@@ -139,7 +146,7 @@ fn carry_out(wish: &Wish) -> Result<String, String> {
         Wish::Look => return Ok(String::new()),
         Wish::Undo => match fs::remove_file(FILE) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            removed => removed.map_err(|error| format!("{FILE}: {error}"))?,
+            removed => removed.map_err(|error| format!("Cannot remove {FILE}: {error}"))?,
         },
         Wish::Set { network, interface } => {
             let interface = match interface {
@@ -147,7 +154,7 @@ fn carry_out(wish: &Wish) -> Result<String, String> {
                 None => only_card(Path::new("/sys/class/net"))?,
             };
             let text = format!("[Match]\nName={interface}\n\n[Network]\n{network}");
-            fs::write(FILE, text).map_err(|error| format!("{FILE}: {error}"))?;
+            fs::write(FILE, text).map_err(|error| format!("Cannot write {FILE}: {error}"))?;
         }
     }
     // The copy that networkd reads outlives the file.
@@ -155,21 +162,25 @@ fn carry_out(wish: &Wish) -> Result<String, String> {
     let restarted = Command::new("systemctl").args(["restart", "systemd-networkd"]).status();
     match restarted {
         Ok(status) if status.success() => Ok("Done.\n".to_owned()),
-        _ => Err("the network does not restart: see journalctl -u systemd-networkd".to_owned()),
+        _ => Err("Cannot restart the network. See journalctl -u systemd-networkd.".to_owned()),
     }
 }
 
 /// The card that is meant where there is one: those of DPDK are the kernel's no more.
 fn only_card(folder: &Path) -> Result<String, String> {
-    let cards = fs::read_dir(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let cards = fs::read_dir(folder)
+        .map_err(|error| format!("Cannot read {}: {error}", folder.display()))?;
     let cards = cards.flatten().filter(|card| card.path().join("device").exists());
     let mut names: Vec<_> =
         cards.map(|card| card.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
     match names.as_slice() {
         [one] => Ok(one.clone()),
-        [] => Err("the kernel has no network card".to_owned()),
-        _ => Err(format!("name the interface, too: {}", names.join(", "))),
+        [] => Err("The kernel has no NIC to use for management.".to_owned()),
+        _ => Err(format!(
+            "This machine has several NICs. Add one of these interface names: {}",
+            names.join(", ")
+        )),
     }
 }
 
@@ -210,7 +221,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let add = |name: &str| fs::create_dir_all(folder.path().join(name)).unwrap();
         add("lo");
-        assert!(only_card(folder.path()).unwrap_err().contains("no network card"));
+        assert!(only_card(folder.path()).unwrap_err().contains("no NIC"));
         add("eth0/device");
         assert_eq!(only_card(folder.path()), Ok("eth0".to_owned()));
         add("eth1/device");

@@ -5,6 +5,7 @@ use super::ask::{self, Member, misunderstood};
 use super::lists::Screen;
 use super::render::{Width, clean, rfc3339};
 use super::settings::seconds;
+use crate::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{Event, EventCursor, Events, RequestKind, ResponseKind, SetLogLevel};
 use serde_json::Value;
@@ -17,26 +18,27 @@ const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 pub(super) struct EventsArguments {
-    /// Only the last part, such as 10m or 1h.
+    /// Show only the events of this recent period, such as 10m or 1h.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     since: Option<u32>,
-    /// Go on with what happens from now on, until interrupted; with --json one object a line.
+    /// Keep printing new events until interrupted. With --json, print one object per line.
     #[arg(long, short)]
     follow: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LogCommand {
-    /// Tell more, or less, for a while: error, warn, info, debug, trace, or filters as in [log].
+    /// Set this member's log level for a limited time, without a restart.
+    #[command(after_help = examples!["holdfast log level debug --for 5m"])]
     Level(LevelArguments),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct LevelArguments {
-    /// What passes.
+    /// The log level (error, warn, info, debug or trace), or a filter in the syntax of `log.level`.
     #[arg(value_name = "LEVEL")]
     filter: String,
-    /// Then the log is as configured again.
+    /// Return to the configured log level after this time, such as 90s, 5m or 1h.
     #[arg(long = "for", value_name = "TIME", value_parser = seconds, default_value = "10m")]
     duration_s: u32,
 }

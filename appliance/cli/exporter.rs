@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub(super) struct ExporterArguments {
-    /// Where to listen. Beyond this machine with a certificate and a token alone.
+    /// The address to listen on. An address other than loopback requires --certificate and --token-file.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9179")]
     listen: SocketAddr,
-    /// The certificate for TLS, PEM, with those behind it.
+    /// Serve HTTPS with this certificate (PEM), followed by any intermediate certificates.
     #[arg(long, value_name = "FILE", requires = "key")]
     certificate: Option<PathBuf>,
-    /// Its private key, PEM.
+    /// The private key of the TLS certificate (PEM).
     #[arg(long, value_name = "FILE", requires = "certificate")]
     key: Option<PathBuf>,
     /// Require the token in this file (`Authorization: Bearer ...`), except for the status codes of /owner, /ready and /live.
@@ -36,17 +36,18 @@ pub(super) fn run(socket: &Path, wanted: &ExporterArguments) -> Result<Answer, F
     let door = door.map_err(|error| {
         let remedy = match &error {
             DoorError::Open(_) => {
-                "or listen on 127.0.0.1 and look through `ssh -L 9179:localhost:9179`"
+                "alternatively, listen on 127.0.0.1 and connect through `ssh -L 9179:localhost:9179`"
             }
-            DoorError::File { .. } => "correct the file",
-            DoorError::Listen { .. } => "name another one with --listen",
+            DoorError::File { .. } => "check the file's path, permissions and contents",
+            DoorError::Listen { .. } => "choose another address with --listen",
         };
         Fault::failure(&error, remedy)
     })?;
     let probes = wanted.probe_listen.map(Door::for_probes).transpose();
     let probes = probes
-        .map_err(|error| Fault::failure(&error, "name another address with --probe-listen"))?;
-    serve(socket, &door, probes)
-        .map_err(|error| Fault::failure(format_args!("cannot serve: {error}"), "start it again"))?;
+        .map_err(|error| Fault::failure(&error, "choose another address with --probe-listen"))?;
+    serve(socket, &door, probes).map_err(|error| {
+        Fault::failure(format_args!("the exporter failed: {error}"), "restart the exporter")
+    })?;
     Answer::new(String::new(), &serde_json::Value::Null)
 }

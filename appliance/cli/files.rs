@@ -6,6 +6,7 @@ use super::ask;
 use super::render::{self, Width};
 use crate::config::{Checked, Config, ConfigError, Problem, Warning};
 use crate::pki::{self, PkiError};
+use crate::plural::{counted, counted_irregular};
 use crate::stats::{self, Counter, Kind, Segment, StatsError};
 use crate::{clock, store};
 use holdfast_api::DropReasons;
@@ -67,7 +68,7 @@ pub(super) fn counters(
         })
         .collect();
     let text = if rows.is_empty() {
-        "Nothing was counted.".to_owned()
+        "All counters are zero.".to_owned()
     } else {
         render::counts(&rows, width)
     };
@@ -104,7 +105,7 @@ fn from_segment(path: &Path) -> Result<Counts, StatsError> {
 fn origin(path: &Path, segment: &Segment) -> String {
     let age_ms = clock::unix_ms().saturating_sub(segment.updated_unix_ms);
     format!(
-        "read from {}, written {} ago by process {}",
+        "read from {}, last updated {} ago by process {}",
         path.display(),
         render::duration(age_ms),
         segment.process
@@ -114,15 +115,15 @@ fn origin(path: &Path, segment: &Segment) -> String {
 fn unreadable(error: StatsError) -> Fault {
     let next_action = match &error {
         StatsError::Unreadable { source, .. } if source.kind() == ErrorKind::NotFound => {
-            "the daemon makes it when it starts; check --segment or member.socket in the \
-             configuration"
+            "start holdfastd, which creates the statistics file, or check the path (--segment, --socket or \
+             member.socket)"
         }
         StatsError::Unreadable { .. } => "check the file's permissions",
         StatsError::NotASegment(_) => {
-            "it is named like the member's socket, with .stats at the end"
+            "use the statistics file, whose path is that of the control socket plus .stats"
         }
-        StatsError::Version { .. } => "",
-        StatsError::Damaged { .. } => "restart the daemon; it makes a new one",
+        StatsError::Version { .. } => "use the same release of holdfast and holdfastd",
+        StatsError::Damaged { .. } => "restart holdfastd to create a new statistics file",
     };
     Fault::failure(error, next_action)
 }
@@ -149,7 +150,7 @@ pub(super) fn check_config(path: &Path) -> Result<Answer, Fault> {
     shown.sort();
     let mut text = lines(path, &shown);
     if let omitted @ 1.. = findings.len().saturating_sub(shown.len()) {
-        let _infallible = write!(text, "\n{omitted} more findings are listed with --json.");
+        let _infallible = write!(text, "\nUse --json to see {}.", counted(omitted, "more finding"));
     }
     if !faults.is_empty() {
         return Ok(Answer::new(text, &value)?.ending(Exit::Failure));
@@ -168,12 +169,12 @@ pub(super) fn check_config(path: &Path) -> Result<Answer, Fault> {
         .as_ref()
         .map_or((0, 0), |traffic| (traffic.connections.len(), traffic.targets.len()));
     let text = format!(
-        "{text}\n{}: {sound}. Member {} of {}, {}, {}.",
+        "{text}\n{}: the configuration is {sound}. Member {} of {}, {}, {}.",
         path.display(),
         config.member.id,
         config.cluster.members.len(),
-        render::counted(connections, "connection"),
-        render::counted(targets, "target")
+        counted(connections, "connection"),
+        counted(targets, "target")
     );
     Answer::new(text.trim_start().to_owned(), &value)
 }
@@ -205,7 +206,7 @@ pub(super) fn unsound(error: &ConfigError) -> Fault {
             "check that this is the configuration file"
         }
         ConfigError::Unreadable { .. } => "check the path and its permissions",
-        ConfigError::Invalid { .. } => "correct the file; `holdfast config check` looks again",
+        ConfigError::Invalid { .. } => "fix the file, then verify it with `holdfast config check`",
     };
     Fault::failure(error, next_action)
 }
@@ -213,26 +214,26 @@ pub(super) fn unsound(error: &ConfigError) -> Fault {
 /// Reads the log of a member that does not run.
 pub(super) fn check_store(folder: &Path) -> Result<Answer, Fault> {
     let checked = store::check(folder).map_err(|error| {
-        Fault::failure(error, "stop holdfastd first; a member with a damaged log is rebuilt empty")
+        Fault::failure(error, "check the path and make sure that holdfastd is stopped; if the log is damaged, replace the member with `holdfast cluster replace`")
     })?;
     let torn = checked.torn_tail.is_some();
     let mut text = if checked.files == 0 {
         format!(
-            "{}: no log. No member has run here yet, or the folder is not its own.",
+            "{}: no Raft log found. No member has run here yet, or this is not a member's data directory.",
             folder.display()
         )
     } else {
         format!(
-            "{}: sound. Incarnation {}, {} files, snapshot up to entry {}, {} entries behind it.",
+            "{}: the Raft log is intact. Incarnation {}, {}, snapshot up to entry {}, {} after the snapshot.",
             folder.display(),
             checked.incarnation,
-            checked.files,
+            counted(checked.files, "file"),
             checked.snapshot_index,
-            checked.entries
+            counted_irregular(checked.entries, "entry", "entries")
         )
     };
     if torn {
-        text.push_str("\nThe last write is torn; the next start drops it. Nothing was promised.");
+        text.push_str("\nThe last write is incomplete and will be discarded at the next start. It was never acknowledged, so no data is lost.");
     }
     let value = json!({
         "folder": folder,
@@ -256,7 +257,7 @@ pub(super) fn init_cluster(arguments: &InitArguments) -> Result<Answer, Fault> {
         let exists =
             matches!(&error, PkiError::File { source, .. } if source.kind() == ErrorKind::AlreadyExists);
         let next_action = if exists {
-            "nothing is overwritten; choose another --dir, or move the old files away"
+            "choose another --dir or move the old files away; existing files are never overwritten"
         } else {
             "check --dir and --name"
         };
@@ -264,14 +265,14 @@ pub(super) fn init_cluster(arguments: &InitArguments) -> Result<Answer, Fault> {
     })?;
     let mut text = String::new();
     for file in &files {
-        let _infallible = writeln!(text, "wrote {}", file.display());
+        let _infallible = writeln!(text, "Wrote {}", file.display());
     }
     text.push_str(
-        "\nCopy ca.pem, member-N.pem and member-N.key to member N, and nothing else.\n\
-         Keep ca.key off the members: whoever has it can add members.\n",
+        "\nCopy ca.pem, member-N.pem and member-N.key to member N. Copy no other file.\n\
+         Keep ca.key off the members, because anyone who has it can add members.\n",
     );
     if !arguments.named.is_empty() {
-        text.push_str("\nFor the configuration of every member:\n");
+        text.push_str("\nAdd these sections to the configuration file of every member:\n");
     }
     for member in &arguments.named {
         let (id, address) = (member.id, member.address);
@@ -290,19 +291,21 @@ pub(super) fn certify_target(arguments: &CertificateArguments) -> Result<Answer,
             _ => None,
         };
         let next_action = match kind {
-            Some(ErrorKind::AlreadyExists) => "nothing is overwritten; move the old files away",
-            Some(ErrorKind::NotFound) => {
-                "give the --dir that `holdfast cluster new` or `init` made, with its ca.key"
+            Some(ErrorKind::AlreadyExists) => {
+                "move the old files away; existing files are never overwritten"
             }
-            _ => "check --dir and the name",
+            Some(ErrorKind::NotFound) => {
+                "set --dir to the directory with the cluster's ca.pem and ca.key"
+            }
+            _ => "check --dir and the target's name",
         };
         Fault::failure(error, next_action)
     })?;
     let mut text = String::new();
     for file in &files {
-        let _infallible = writeln!(text, "wrote {}", file.display());
+        let _infallible = writeln!(text, "Wrote {}", file.display());
     }
-    text.push_str("\nCopy ca.pem and these two files to the target, and nothing else.\n");
+    text.push_str("\nCopy ca.pem and these two files to the target. Copy no other file.\n");
     Answer::new(text, &json!({ "target": name, "files": files }))
 }
 
@@ -313,7 +316,7 @@ fn members_of(arguments: &InitArguments) -> Result<Vec<u64>, Fault> {
     let usage = |message: String| Fault {
         exit: Exit::Usage,
         message,
-        next_action: "give every member once, each with its own id and address".to_owned(),
+        next_action: "give every member once, each with its own ID and address".to_owned(),
     };
     let most = crate::config::MEMBERS_MAX;
     if arguments.named.len() > most {
@@ -322,7 +325,10 @@ fn members_of(arguments: &InitArguments) -> Result<Vec<u64>, Fault> {
     let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
     for member in &arguments.named {
         if !ids.insert(member.id) || !addresses.insert(member.address) {
-            return Err(usage(format!("{}={} is given twice", member.id, member.address)));
+            return Err(usage(format!(
+                "--member {}={} repeats the ID or address of another member",
+                member.id, member.address
+            )));
         }
     }
     Ok(ids.into_iter().collect())

@@ -5,14 +5,8 @@ use clap::Args;
 use holdfast_api::{ExplainRequest, RequestKind};
 use std::net::{IpAddr, SocketAddr};
 
-const EXAMPLES: &str = "\
-Examples:
-  holdfast explain tcp 10.77.0.5:40000 198.51.100.100:443    either end first
-  holdfast explain udp 10.77.0.5:5000 198.51.100.100:53 --length 1480
-  holdfast explain icmp 10.77.0.5                            to the service address
-Exit codes: 0 packets arrive both ways, 3 they do not, 4 only the owner can answer this.";
-
-const FORM: &str = "write for example: holdfast explain tcp 10.77.0.5:40000 198.51.100.100:443";
+const FORM: &str =
+    "write the flow like this: holdfast explain tcp 10.77.0.5:40000 198.51.100.100:443";
 
 /// The names of protocols that are written rather than numbered.
 const PROTOCOLS: [(&str, u8); 7] =
@@ -23,14 +17,13 @@ const TCP: u8 = 6;
 const FILLERS: [&str; 7] = ["->", "<->", "<>", ">", "to", "from", "and"];
 
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub(super) struct ExplainArguments {
-    /// Protocol (without one: tcp), one end and the other, with ports if they are known. Without a
-    /// second end: the service address.
+    /// The protocol (default tcp) and the flow's two endpoints in either order, each as `ADDRESS[:PORT]`. The second
+    /// endpoint defaults to the service address.
     #[arg(value_name = "FLOW", required = true, num_args = 1..)]
     words: Vec<String>,
-    /// Tell it of a packet so long, in octets from the IP header on.
-    #[arg(long, value_name = "OCTETS", value_parser = clap::value_parser!(u16).range(28..))]
+    /// Check a packet of this size, including its IP header, for example to find MTU problems.
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u16).range(28..))]
     length: Option<u16>,
 }
 
@@ -80,15 +73,20 @@ impl Flow {
             {
                 ends.push(end(word)?);
             } else if protocol.replace(self::protocol(word)?).is_some() {
-                return Err(format!("{word} is a second protocol"));
+                return Err(format!(
+                    "a flow has only one protocol, but {word} is a second protocol"
+                ));
             }
         }
         let protocol = protocol.unwrap_or(TCP);
         match ends.as_slice() {
-            [] => Err("which flow? No address is named".to_owned()),
+            [] => Err("the flow needs at least one IP address".to_owned()),
             [one] => Ok(Self { protocol, one: *one, other: None }),
             [one, other] => Ok(Self { protocol, one: *one, other: Some(*other) }),
-            [_, _, third, ..] => Err(format!("a flow has two ends; {} is a third", third.address)),
+            [_, _, third, ..] => Err(format!(
+                "a flow has only two endpoints, but {} is a third address",
+                third.address
+            )),
         }
     }
 }
@@ -103,9 +101,9 @@ fn end(word: &str) -> Result<End, String> {
     }
     match word.rsplit_once(':') {
         Some((address, port)) if address.parse::<IpAddr>().is_ok() => {
-            Err(format!("{port:?} is no port from 0 to 65535"))
+            Err(format!("{port:?} is not a port number from 0 to 65535"))
         }
-        _ => Err(format!("{word:?} is no address, nor one with a port")),
+        _ => Err(format!("{word:?} is not an IP address or ADDRESS:PORT")),
     }
 }
 
@@ -117,7 +115,9 @@ pub(super) fn protocol(word: &str) -> Result<u8, String> {
     }
     name.parse().map_err(|_| {
         let names = PROTOCOLS.iter().map(|(known, _)| *known);
-        let hint = closest(&name, names).map(|known| format!("; {known}?")).unwrap_or_default();
+        let hint = closest(&name, names)
+            .map(|known| format!("; did you mean {known}?"))
+            .unwrap_or_default();
         format!("{word:?} is neither a protocol nor an address{hint}")
     })
 }
@@ -161,12 +161,15 @@ mod tests {
     #[test]
     fn a_mistake_is_named() {
         for (text, complaint) in [
-            ("tpc 10.77.0.5", "\"tpc\" is neither a protocol nor an address; tcp?"),
-            ("tcp", "which flow? No address is named"),
-            ("10.77.0.5:99999", "\"99999\" is no port from 0 to 65535"),
-            ("10.77.0.500", "\"10.77.0.500\" is no address, nor one with a port"),
-            ("tcp udp 10.77.0.5", "udp is a second protocol"),
-            ("10.0.0.1 10.0.0.2 10.0.0.3", "a flow has two ends; 10.0.0.3 is a third"),
+            ("tpc 10.77.0.5", "\"tpc\" is neither a protocol nor an address; did you mean tcp?"),
+            ("tcp", "the flow needs at least one IP address"),
+            ("10.77.0.5:99999", "\"99999\" is not a port number from 0 to 65535"),
+            ("10.77.0.500", "\"10.77.0.500\" is not an IP address or ADDRESS:PORT"),
+            ("tcp udp 10.77.0.5", "a flow has only one protocol, but udp is a second protocol"),
+            (
+                "10.0.0.1 10.0.0.2 10.0.0.3",
+                "a flow has only two endpoints, but 10.0.0.3 is a third address",
+            ),
         ] {
             assert_eq!(Flow::parse(text), Err(complaint.to_owned()));
         }

@@ -17,7 +17,8 @@ pub(super) struct GuardianArguments {
 /// Watches until the process is ended.
 pub(super) fn run(socket: &Path, wanted: &GuardianArguments) -> Result<Answer, Fault> {
     let _last_lines = Log::start(&LogConfig { level: "info".to_owned(), format: LogFormat::Text });
-    crate::guardian::run(socket, wanted.without_clone_detection)
-        .map_err(|error| Fault::failure(format_args!("cannot watch: {error}"), "start it again"))?;
+    crate::guardian::run(socket, wanted.without_clone_detection).map_err(|error| {
+        Fault::failure(format_args!("cannot monitor the daemon: {error}"), "restart the guardian")
+    })?;
     Answer::new(String::new(), &serde_json::Value::Null)
 }

@@ -23,7 +23,11 @@ pub(super) fn prepare(file: &Path, dry_run: bool) -> Result<Answer, Fault> {
         steps.iter().try_for_each(|step| step.take(root)).map_err(|error| refused(&error))?;
     }
     let lines: Vec<String> = steps.iter().map(Step::to_string).collect();
-    let text = if lines.is_empty() { "All is ready.".to_owned() } else { lines.join("\n") };
+    let text = if lines.is_empty() {
+        "This host is already prepared.".to_owned()
+    } else {
+        lines.join("\n")
+    };
     let value = json!({ "file": file, "done": !dry_run, "steps": lines });
     let mut answer = Answer::new(text, &value)?;
     answer.notes = host::shortcomings(&config, root);
@@ -42,8 +46,8 @@ fn with_shortage(mut answer: Answer, config: &Config, root: &Path) -> Answer {
         return answer;
     }
     answer.notes.push(format!(
-        "{free_mb} MiB of {wanted_mb} were to be had in hugepages: have them set aside at the start, with what \
-         `holdfast host kernel-arguments` says"
+        "only {free_mb} of {wanted_mb} MiB of hugepages could be reserved; reserve them at boot with the parameters \
+         that `holdfast host kernel-arguments` prints"
     ));
     answer.ending(Exit::Degraded)
 }
@@ -56,14 +60,17 @@ pub(super) fn doctor(socket: &Path, file: &Path) -> Result<Answer, Fault> {
         check: "configuration",
         verdict: Verdict::Fault,
         what: error.to_string(),
-        remedy: format!("correct the file, then run: holdfast config check {}", file.display()),
+        remedy: format!("fix the file, then run: holdfast config check {}", file.display()),
     }));
     findings.extend(host::examine(file, &config, Path::new("/"), clock::unix_ms()));
     findings.extend(of_member(socket));
     let line = |it: &Finding| {
-        let remedy =
-            if it.remedy.is_empty() { String::new() } else { format!("\n        {}", it.remedy) };
-        format!("{:6}  {}: {}{remedy}\n", it.verdict.name(), it.check, it.what)
+        let remedy = if it.remedy.is_empty() {
+            String::new()
+        } else {
+            format!("\n        Fix: {}", it.remedy)
+        };
+        format!("{:6}  {}: {}{remedy}\n", it.verdict.name(), check_label(it.check), it.what)
     };
     let text: String = findings.iter().map(line).collect();
     let object = |it: &Finding| json!({ "check": it.check, "verdict": it.verdict.name(), "what": it.what, "remedy": it.remedy });
@@ -71,6 +78,18 @@ pub(super) fn doctor(socket: &Path, file: &Path) -> Result<Answer, Fault> {
     let answer = Answer::new(clean_lines(&text), &value)?;
     let is_well = findings.iter().all(|it| it.verdict != Verdict::Fault);
     Ok(if is_well { answer } else { answer.ending(Exit::Degraded) })
+}
+
+/// Returns the label of a check in text output. The JSON keeps the released names.
+fn check_label(check: &str) -> &str {
+    match check {
+        "cards" => "NICs",
+        "processors" => "CPUs",
+        "memory nodes" => "NUMA",
+        "memory" => "hugepages",
+        "start" => "autostart",
+        other => other,
+    }
 }
 
 /// The problems that the member itself tells, such as a gateway that does not answer.
@@ -88,31 +107,34 @@ fn of_member(socket: &Path) -> Vec<Finding> {
         Ok(_) => vec![Finding {
             check: "member",
             verdict: Verdict::Well,
-            what: "it has no problems".to_owned(),
+            what: "holdfastd reports no problems".to_owned(),
             remedy: String::new(),
         }],
         Err(_) => vec![Finding {
             check: "member",
             verdict: Verdict::Advice,
-            what: "it does not run, or this user may not ask it".to_owned(),
-            remedy: "systemctl enable --now holdfastd".to_owned(),
+            what:
+                "holdfastd is not running, or you do not have permission to use its control socket"
+                    .to_owned(),
+            remedy: "run `systemctl enable --now holdfastd`, or run this command as root"
+                .to_owned(),
         }],
     }
 }
 
 fn refused(error: &HostError) -> Fault {
     let next_action = match error {
-        HostError::NoSuchCard { .. } => "correct `device` in [outside] or [inside]",
+        HostError::NoSuchCard { .. } => "fix `device` in [outside] or [inside]",
         HostError::InUse { .. } => {
-            "name another card there, or take the interface down first: whoever is connected through it is cut off"
+            "configure another NIC, or bring the interface down first, which disconnects anyone who is connected through it"
         }
         HostError::Shared { .. } => {
-            "name another card, or put this one into another slot: cards of one group change hands together"
+            "configure another NIC, or move this NIC to another slot; all devices in an IOMMU group must be bound to DPDK together"
         }
         HostError::Refused { source, .. } if source.kind() == ErrorKind::PermissionDenied => {
-            "only root may do this"
+            "run this command as root"
         }
-        HostError::Refused { .. } => "the kernel's log says more: dmesg",
+        HostError::Refused { .. } => "check the kernel log with `dmesg`",
     };
     Fault::failure(error, next_action)
 }
@@ -121,7 +143,7 @@ fn refused(error: &HostError) -> Fault {
 pub(super) fn sockets(file: &Path) -> Result<Answer, Fault> {
     let config = Config::load_own(file).map_err(|error| unsound(&error))?;
     groups::prepare(&config.member).map_err(|error| {
-        Fault::failure(error, "only root can ask the member until this is mended")
+        Fault::failure(error, "check member.socket_group and member.read_group; until this is fixed, only root can use the control socket")
     })?;
     Answer::new(String::new(), &json!({ "file": file }))
 }

@@ -1,37 +1,29 @@
 //! `holdfast config import`: connections of strongSwan and libreswan as sections of our configuration.
 
 use super::answer::{Answer, Exit, Fault};
-use super::render::{self, clean};
+use super::render::clean;
 use crate::import::{self, Choices, Dialect, Import, ImportError};
 use crate::pki::write_private;
+use crate::plural::counted;
 use clap::Args;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-const HELP: &str = "\
-Included files are read too, as are ipsec.secrets, strongswan.conf and the certificates beside the file. \
-Comments above each section say where it differs from the original. A connection that cannot work is \
-written as a comment, with the reason.
-
-Example:
-  holdfast config import /etc/swanctl/swanctl.conf --output connections.toml";
-
 #[derive(Debug, Args)]
-#[command(after_help = HELP)]
 pub(super) struct ImportArguments {
-    /// A swanctl.conf, or an ipsec.conf of strongSwan or libreswan.
+    /// The file to convert: a swanctl.conf, or an ipsec.conf of strongSwan or libreswan.
     file: PathBuf,
-    /// Write to this new file, which its owner alone may read; nothing is overwritten.
+    /// Write the result to this new file, which only you can read, instead of standard output.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// The file is of a peer, not of the gateway that Holdfast replaces: turn the sides round.
+    /// Swap the local and remote sides, because the file is from a peer and not from the gateway being replaced.
     #[arg(long)]
     from_peer: bool,
-    /// Say which end of an ipsec.conf is the gateway where the file leaves it open: left, right, or an
-    /// address or name of the gateway. May be repeated.
+    /// Choose which side of an ipsec.conf is the gateway, if the file is ambiguous: left, right, or an address or name
+    /// of the gateway. May be repeated.
     #[arg(long, value_name = "SIDE|HOST")]
     local: Vec<String>,
-    /// Read an ipsec.conf as this program does, instead of concluding the program from the options.
+    /// Interpret an ipsec.conf as this program does. By default, the program is detected from the file's options.
     #[arg(long, value_name = "PROGRAM")]
     dialect: Option<Dialect>,
 }
@@ -59,7 +51,7 @@ pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
         object.insert(name.to_owned(), result);
     }
     let text = match output {
-        Some(output) => format!("wrote {}", clean(&output.display().to_string())),
+        Some(output) => format!("Wrote {}", clean(&output.display().to_string())),
         None => import.text.to_string(),
     };
     let mut answer = Answer::new(text, &value)?;
@@ -70,23 +62,26 @@ pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
 
 fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
     let mut notes: Vec<String> =
-        import.left_out.iter().map(|what| format!("left out: {}", clean(what))).collect();
+        import.left_out.iter().map(|what| format!("not imported: {}", clean(what))).collect();
     let has_key = |line: &str| {
         let line = line.trim_start_matches("# ");
         ["psk = ", "password = ", "secret = "].iter().any(|key| line.starts_with(key))
     };
     if shows_keys && import.text.lines().any(has_key) {
         notes.push(
-            "the output has keys in clear; with --output they go to a file of your own".to_owned(),
+            "the output contains keys in cleartext; use --output to write them to a private file"
+                .to_owned(),
         );
     }
     if import.wider > 0 {
-        let sections = render::counted(import.wider, "section");
-        notes.push(format!("{sections} would allow more than before: see the comments"));
+        let sections = counted(import.wider, "section");
+        notes.push(format!(
+            "{sections} would allow more than before the import; see the comments in the output"
+        ));
     }
     if import.guessed > 0 {
-        let connections = render::counted(import.guessed, "connection");
-        notes.push(format!("for {connections} the file leaves open which end is this gateway: see the comments, and --local"));
+        let connections = counted(import.guessed, "connection");
+        notes.push(format!("for {connections} the file does not say which side is this gateway; see the comments in the output, and use --local"));
     }
     notes.push(import.summary());
     notes
@@ -94,18 +89,19 @@ fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
 
 /// Writes a new file for its owner's eyes, whole or not at all.
 fn write(path: &Path, text: &str) -> Result<(), Fault> {
-    write_private(path, text.as_bytes())
-        .map_err(|error| Fault::failure(error, "nothing is overwritten; choose another --output"))
+    write_private(path, text.as_bytes()).map_err(|error| {
+        Fault::failure(error, "choose another --output; existing files are never overwritten")
+    })
 }
 
 fn unread(error: &ImportError) -> Fault {
     let next_action = match error {
         ImportError::Unreadable { .. } => "check the path and its permissions",
         ImportError::Syntax { .. } => {
-            "name a swanctl.conf or an ipsec.conf that its own program reads"
+            "give a swanctl.conf or ipsec.conf that strongSwan or libreswan accepts"
         }
         ImportError::TooLarge { .. } => "check that this is the right file, or import it in parts",
-        ImportError::Empty(_) => "name the file with the connections",
+        ImportError::Empty(_) => "give the file that defines the connections",
     };
     Fault::failure(error, next_action)
 }
@@ -137,9 +133,9 @@ mod tests {
         let (exit, text, said) = holdfast(&[&file]);
         assert_eq!(exit, Exit::Ok);
         assert!(text.contains("psk = \"correct-horse\"\n"), "{text}");
-        assert!(said.contains("has keys in clear"), "{said}");
+        assert!(said.contains("contains keys in cleartext"), "{said}");
         assert!(said.ends_with(
-            "1 of 2 connections came through; not: 1 without a certificate that can be used\n"
+            "1 of 2 connections imported; not imported: 1 without a usable certificate\n"
         ));
 
         let (exit, _, said) = holdfast(&[&file, "--output", &output]);
@@ -147,7 +143,7 @@ mod tests {
         assert_eq!(fs::read_to_string(&output).unwrap().trim_end(), text.trim_end());
         assert_eq!(fs::metadata(&output).unwrap().permissions().mode() & 0o777, 0o600);
         let (exit, _, said) = holdfast(&[&file, "--output", &output]);
-        assert_eq!((exit, said.contains("nothing is overwritten")), (Exit::Failure, true));
+        assert_eq!((exit, said.contains("never overwritten")), (Exit::Failure, true));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `holdfast connection key`: a new pre-shared key, while peers still have the one before.
 //!
 //! ```text
-//!   key A  --psk-file B-->  key B, former key A  --forget-former-->  key B
+//!   key A  --psk-file B-->  key B, former key A  --forget-previous-->  key B
 //! ```
 //!
 //! Contract: of all keys only the new one is known here; digests stand for those that the connection has.
@@ -23,11 +23,11 @@ const FORMER: &str = "former_psk_digest";
 pub(super) struct KeyArguments {
     /// The connection's name.
     name: String,
-    /// The file with the new key; `-` reads standard input.
+    /// The file that contains the new pre-shared key. Use `-` for standard input.
     #[arg(long, value_name = "FILE", required_unless_present = "forget_former")]
     psk_file: Option<PathBuf>,
-    /// Let nobody in any more who has the key before the present one, or before the new one.
-    #[arg(long)]
+    /// Stop accepting the previous key. With --psk-file, accept only the new key from now on.
+    #[arg(long = "forget-previous", alias = "forget-former")]
     forget_former: bool,
     #[command(flatten)]
     trial: Trial,
@@ -41,8 +41,8 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fau
     if settings.revision == 0 {
         return Err(Fault {
             exit: Exit::Degraded,
-            message: "the members go by their own files, which have not been found to agree".into(),
-            next_action: "see `holdfast status` for what differs".to_owned(),
+            message: "there is no cluster-wide configuration yet, because the members' files are not known to agree".into(),
+            next_action: "run `holdfast status` to see what differs".to_owned(),
         });
     }
     let present = entry_of(&settings, "connection", name)?;
@@ -59,10 +59,10 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fau
         return put(socket, ("connection", name), replaced, trial);
     }
     let mut answer = put(socket, ("connection", name), beside(present, name, &key)?, trial)?;
-    let note = "the key before stays valid; once all peers have the new one:";
+    let note = "the previous key stays valid; once all peers use the new key, run:";
     answer
         .notes
-        .push(format!("{note} holdfast connection key {} --forget-former", shell_word(name)));
+        .push(format!("{note} holdfast connection key {} --forget-previous", shell_word(name)));
     Ok(answer)
 }
 
@@ -81,11 +81,13 @@ fn without_former(mut entry: Table) -> Table {
 /// The entry with a new key beside the one it has.
 fn beside(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
     if entry.contains_key(FORMER) {
-        let command = format!("holdfast connection key {} --forget-former", shell_word(name));
+        let command = format!("holdfast connection key {} --forget-previous", shell_word(name));
         return Err(Fault {
             exit: Exit::Usage,
-            message: "a former key is still valid, and peers that have it would be refused".into(),
-            next_action: format!("once all of them have the present one: {command}"),
+            message: format!(
+                "connection {name:?} still has a previous key, and another rotation would lock out peers that use it"
+            ),
+            next_action: format!("once all peers use the current key, run: {command}"),
         });
     }
     let present = entry.get(PRESENT).cloned().ok_or_else(misunderstood)?;

@@ -23,7 +23,7 @@ pub(super) fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, F
     let sas = call(socket, RequestKind::SaList(SaListRequest::default()))?;
     let ResponseKind::SaList(sas) = sas else { return Err(misunderstood()) };
     let mut rows = rows(&sas);
-    let picked = view.pick_rows(&mut rows, "lease");
+    let picked = view.pick_rows(&mut rows, "address lease");
     let answer = Answer::new(render::leases(&rows, width), &json!({ "leases": rows }))?;
     Ok(picked.complete(answer))
 }

@@ -5,7 +5,8 @@
 
 use super::answer::{Answer, Fault};
 use super::ask;
-use super::render::Width;
+use super::render::{Width, shown_value};
+use crate::plural::counted;
 use clap::Args;
 use holdfast_api::{RequestKind, ResponseKind, SaList, StoreList};
 use serde::Serialize;
@@ -21,20 +22,28 @@ use std::time::Duration;
 /// Takes the cursor to the first line of a terminal and removes what is there.
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 
+/// Column names as the tables print them, each with its field name in JSON.
+const COLUMN_ALIASES: [(&str, &str); 4] = [
+    ("bytes_in", "octets_in"),
+    ("bytes_out", "octets_out"),
+    ("flows", "connections"),
+    ("path", "way"),
+];
+
 /// How a list is shown.
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct View {
-    /// Only rows with this value in a column, named as in --json, such as connection=road; `*` stands for anything.
-    /// May be given again.
+    /// Show only rows with this value in a column. Columns have the field names of --json, and `*` is a wildcard. May
+    /// be repeated.
     #[arg(long = "where", value_name = "COLUMN=VALUE")]
     conditions: Vec<Condition>,
-    /// In the order of a column; with a minus in front, such as -octets_in, the highest first.
+    /// Sort by this column. Put `-` before the name for descending order.
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     sort: Option<String>,
-    /// At most so many of each kind; without it, all.
+    /// Show at most this many rows of each kind. By default, all rows are shown.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Show it anew every two seconds, or as many as are given, until interrupted.
+    /// Refresh the output until interrupted, at this interval (2 seconds if no value is given).
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600))]
     watch: Option<u64>,
@@ -59,8 +68,9 @@ impl FromStr for Condition {
 
 impl Condition {
     fn holds(&self, row: &Value) -> bool {
-        value_of(row, &self.column)
-            .map_or_else(|| self.value.is_empty(), |value| fits(value, &self.value))
+        let Some(value) = value_of(row, &self.column) else { return self.value.is_empty() };
+        let shown = value.as_str().map(|text| shown_value(&self.column, text));
+        fits(value, &self.value) || shown.is_some_and(|shown| is_like(shown, &self.value))
     }
 }
 
@@ -110,7 +120,9 @@ impl View {
                 if known.is_some() || !self.is_plain() {
                     list.flows_total = Some(total);
                 } else if list.truncated && list.silent_workers.is_empty() {
-                    picked.notes.push("there are more flows; see --limit".to_owned());
+                    picked
+                        .notes
+                        .push("more flows exist than are shown; raise or omit --limit".to_owned());
                 }
                 list.truncated |= total > list.flows.len() as u64;
                 picked.notes.extend(cut(list.flows.len(), total, "flow"));
@@ -217,7 +229,7 @@ impl View {
         let unknown = named.filter(|name| !known.is_empty() && !has(name));
         let known = known.iter().collect::<BTreeSet<_>>().into_iter();
         let known = known.map(String::as_str).collect::<Vec<_>>().join(", ");
-        unknown.map(|name| format!("no row has a column {name:?}; there are {known}")).collect()
+        unknown.map(|name| format!("unknown column {name:?}; the columns are {known}")).collect()
     }
 
     /// Shows an answer once, or anew again and again.
@@ -306,13 +318,15 @@ pub(super) fn add_peers(list: &mut SaList) {
 
 /// What is said when rows there are, and none is wanted.
 pub(super) fn nothing(all: usize, fitting: usize, noun: &str) -> Option<String> {
-    (all > 0 && fitting == 0).then(|| format!("No {noun} fits; there are {all}."))
+    (all > 0 && fitting == 0).then(|| format!("No {noun} matches the filter ({all} in total)."))
 }
 
 /// What is said of a list that is cut at its limit.
 fn cut(shown: usize, total: u64, noun: &str) -> Option<String> {
     let is_cut = total > shown as u64;
-    is_cut.then(|| format!("{shown} of {total} {noun}s are shown; see --limit"))
+    is_cut.then(|| {
+        format!("showing {shown} of {}; raise or omit --limit to see more", counted(total, noun))
+    })
 }
 
 fn keep<T: Serialize>(rows: &mut Vec<T>, conditions: &[&Condition]) {
@@ -344,7 +358,9 @@ fn columns<T: Serialize>(rows: &[T]) -> Vec<String> {
 
 /// As people write it: in capitals, or with a minus in place of the underscore.
 fn column_name(text: &str) -> String {
-    text.trim().to_lowercase().replace('-', "_")
+    let name = text.trim().to_lowercase().replace('-', "_");
+    let alias = COLUMN_ALIASES.iter().find(|(alias, _)| *alias == name);
+    alias.map_or(name, |(_, field)| (*field).to_owned())
 }
 
 /// What a row has in a column, which may be one of a group.
@@ -452,6 +468,7 @@ mod tests {
         };
         assert_eq!(sorted("octets-in", rows([json!(100), json!(9), json!(null)])), [3, 2, 1]);
         assert_eq!(sorted("-octets_in", rows([json!(9), json!(9), json!(100)])), [3, 1, 2]);
+        assert_eq!(sorted("-bytes_in", rows([json!(9), json!(9), json!(100)])), [3, 1, 2]);
         let addresses = rows([json!("10.0.0.10:1"), json!("10.0.0.9:2"), json!("10.0.0.9:1")]);
         assert_eq!(sorted("octets_in", addresses), [3, 2, 1]);
     }

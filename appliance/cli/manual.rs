@@ -2,10 +2,12 @@
 
 use super::Arguments;
 use super::answer::{Answer, Fault};
+use super::help::sections;
 use crate::programs::{DaemonArguments, TargetArguments};
 use clap::{Command, CommandFactory};
 use clap_mangen::Man;
 use serde_json::json;
+use std::io::Write;
 use std::path::Path;
 use std::{fs, io};
 
@@ -18,9 +20,12 @@ const DAEMONS: &str = "8";
 pub(super) fn write(folder: &Path) -> Result<Answer, Fault> {
     pages(folder).map_err(|error| {
         let what = format_args!("cannot write to {}: {error}", folder.display());
-        Fault::failure(what, "name a folder that can be written")
+        Fault::failure(what, "choose a writable directory")
     })?;
-    Answer::new(format!("The manual is in {}.", folder.display()), &json!({ "folder": folder }))
+    Answer::new(
+        format!("Wrote the man pages to {}.", folder.display()),
+        &json!({ "folder": folder }),
+    )
 }
 
 fn pages(folder: &Path) -> io::Result<()> {
@@ -40,7 +45,20 @@ fn pages_of(command: &Command, section: &str, folder: &Path) -> io::Result<()> {
     for part in command.get_subcommands().filter(|part| !part.is_hide_set()) {
         pages_of(part, section, folder)?;
     }
-    Man::new(command.clone()).section(section).manual("Holdfast").generate_to(folder).map(drop)
+    // clap_mangen would put all the text that follows the options under the heading EXTRA.
+    let man =
+        Man::new(command.clone().after_help(None::<&str>)).section(section).manual("Holdfast");
+    let mut page = Vec::new();
+    man.render(&mut page)?;
+    for (title, lines) in sections(command) {
+        writeln!(page, ".SH \"{}\"\n.nf", title.to_uppercase())?;
+        for line in lines {
+            let escaped = line.replace('\\', r"\e").replace('-', r"\-").replace('\'', r"\(aq");
+            writeln!(page, r"\&{escaped}")?;
+        }
+        writeln!(page, ".fi")?;
+    }
+    fs::write(folder.join(man.get_filename()), page)
 }
 
 #[cfg(test)]
@@ -54,6 +72,8 @@ mod tests {
         for (page, word) in [
             ("holdfast.1", "holdfast\\-status(1)"),
             ("holdfast-sa-list.1", "\\-\\-watch"),
+            ("holdfast.1", ".SH \"EXIT CODES\""),
+            ("holdfast-switchover.1", ".SH \"EXAMPLES\"\n.nf\n\\&holdfast switchover\n"),
             ("holdfastd.8", "\\-\\-config"),
             ("holdfast-target-restore.8", "crashed"),
         ] {

@@ -18,33 +18,39 @@ pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Result<Answ
     let files = pki::issue(&arguments.dir, id).map_err(|error| {
         let next_action = match &error {
             PkiError::File { source, .. } if source.kind() == ErrorKind::AlreadyExists => {
-                "there is one already; an id is used once in the life of a cluster"
+                "choose a new member ID; this ID already has a certificate, and IDs cannot be reused"
             }
             _ => {
-                "name the folder with ca.pem and ca.key that `holdfast cluster new` or `init` made"
+                "set --dir to the directory with the cluster's ca.pem and ca.key"
             }
         };
         Fault::failure(error, next_action)
     })?;
     let mut text = String::new();
     for file in &files {
-        let _infallible = writeln!(text, "wrote {}", file.display());
+        let _infallible = writeln!(text, "Wrote {}", file.display());
     }
     let _infallible = write!(
         text,
-        "\nGive the new member a copy of another full member's holdfast.toml and *.psk, with ca.pem, \
-         member-{id}.pem and member-{id}.key. In its holdfast.toml set id = {id} in [member]; in [cluster] \
-         join = true and these two file names; and add to the list of members:\n\n  \
-         {{ id = {id}, address = \"{address}\" }},\n\n(or a section [[cluster.member]], if the file has \
-         those). Start holdfastd there. Then, at the owner:\n\nholdfast cluster add {id}={address}\n"
+        "\nNext steps:\n\n\
+         1. Copy these files to the new member: ca.pem, member-{id}.pem, member-{id}.key, and\n   \
+         the holdfast.toml and *.psk files of a member that is not a witness.\n\
+         2. Edit the new member's holdfast.toml. In [member], set id = {id}. In [cluster], set\n   \
+         join = true, point certificate and key to the two new files, and add this entry\n   \
+         to the list of members (or a [[cluster.member]] section, if the file uses those):\n     \
+         {{ id = {id}, address = \"{address}\" }},\n\
+         3. Start holdfastd on the new member.\n\
+         4. Run this command on the owner:\n     \
+         holdfast cluster add {id}={address}\n"
     );
     Answer::new(text, &json!({ "member": id, "files": files }))
 }
 
 /// Has a member prove itself with another certificate, while it runs.
 pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer, Fault> {
-    let config = Config::load_own(&arguments.config)
-        .map_err(|error| Fault::failure(error, "name the member's configuration with --config"))?;
+    let config = Config::load_own(&arguments.config).map_err(|error| {
+        Fault::failure(error, "give this member's configuration file with --config")
+    })?;
     let cluster = &config.cluster;
     let files = ProofFiles {
         ca: cluster.ca.clone(),
@@ -54,11 +60,11 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
     let (outcome, next_action) = match &arguments.folder {
         Some(folder) => (
             files.take(folder, &format!("member-{}", config.member.id)),
-            "name the folder with ca.pem and this member's two files",
+            "give the directory that contains ca.pem and this member's new certificate and key",
         ),
         None => {
             everybody_has_new_ones(socket)?;
-            (files.conclude(), "check the files that [cluster] names")
+            (files.conclude(), "check the files named by ca, certificate and key in [cluster]")
         }
     };
     let is_new = outcome.map_err(|error| Fault::failure(error, next_action))?;
@@ -84,11 +90,11 @@ fn everybody_has_new_ones(socket: &Path) -> Result<(), Fault> {
     Err(Fault {
         exit: Exit::Degraded,
         message: format!(
-            "not every one has a certificate of the new authority: {}",
+            "these members or targets are not known to have a certificate from the new CA: {}",
             left.join(", ")
         ),
-        next_action: "give each its new certificate first: `holdfast cluster renew DIR` there, \
-                      or `holdfast-target renew DIR`"
+        next_action: "first run `holdfast cluster renew DIR` on each listed member, \
+                      and `holdfast-target renew DIR` on each listed target"
             .to_owned(),
     })
 }
@@ -96,30 +102,33 @@ fn everybody_has_new_ones(socket: &Path) -> Result<(), Fault> {
 /// Makes a stopped survivor the whole cluster.
 pub(super) fn force_quorum(arguments: &ForceArguments) -> Result<Answer, Fault> {
     let config = Config::load_own(&arguments.config).map_err(|error| {
-        Fault::failure(error, "correct the file; `holdfast config check` looks again")
+        Fault::failure(error, "fix the file, then verify it with `holdfast config check`")
     })?;
     if config.member.id != arguments.survivor {
         let message = format!(
-            "{} is of member {}, not of member {}",
+            "{} is the configuration of member {}, not of member {}",
             arguments.config.display(),
             config.member.id,
             arguments.survivor
         );
-        return Err(Fault::failure(message, "name the configuration of the survivor"));
+        return Err(Fault::failure(
+            message,
+            "give the surviving member's configuration file with --config",
+        ));
     }
     if config.is_witness() {
         return Err(Fault::failure(
-            "a witness cannot be the whole cluster: it owns nothing",
-            "force a full member; if only the witness is left, begin a new cluster",
+            "a witness cannot form a cluster alone, because it cannot carry traffic",
+            "run this command on a member that is not a witness; if only the witness is left, create a new cluster with `holdfast cluster new`",
         ));
     }
     let forced = store::force_quorum(&config.member.data_dir, &daemon::replica_config(&config, 0))
         .map_err(|error| {
-            Fault::failure(error, "stop holdfastd first; `holdfast store check` looks at the log")
+            Fault::failure(error, "make sure that holdfastd is stopped, and check the Raft log with `holdfast store check`")
         })?;
     let text = format!(
-        "Member {} is the whole cluster from entry {} on (generation {}). Members {:?} are \
-         retired. Every SA was dropped.\nStart holdfastd here, then add members under new ids.",
+        "Member {} is now the only member of the cluster (log entry {}, generation {}). Retired member IDs: {:?}. \
+         All SAs were deleted.\nStart holdfastd on this member, then add members under new IDs.",
         arguments.survivor, forced.index, forced.generation, forced.retired
     );
     let value = json!({

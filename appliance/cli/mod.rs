@@ -33,6 +33,7 @@ mod exporter;
 mod files;
 mod flow;
 mod guardian;
+mod help;
 mod hooks;
 mod host;
 mod import;

@@ -15,6 +15,7 @@ use crate::founding::{
     draw_key,
 };
 use crate::pki::PkiError;
+use crate::programs::examples;
 use clap::Args;
 use holdfast_cluster::SettingMap;
 use holdfast_dpdk_wrap::Device;
@@ -34,60 +35,54 @@ const NAME_BYTES_MAX: usize = 63;
 /// Longest pre-shared key of `--psk-file`: beyond what any peer takes, and short of a device that never ends.
 const KEY_BYTES_MAX: u64 = 1_024;
 
-const HELP: &str = "\
-Example:
-  holdfast cluster new lab \\
-    --member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.99.0.3 \\
-    --common 198.51.100.100/24 --gateway 198.51.100.1 --inside 192.0.2.100/24 \\
-    --ports 0000:41:00.0,0000:41:00.1 --target web1=192.0.2.11 --connection road=10.77.0.0/16
-
-It writes lab/m1, m2 and m3 (what goes to /etc/holdfast there), lab/peers/road (for who runs that peer), \
-lab/targets.sh and lab/authority (to lock away). Nothing is overwritten. The files may be edited before they are \
-copied; whatever has no option here is a key there.
-
-When every member of a cluster is lost, --from takes what `holdfast config export` wrote of it:
-  holdfast cluster new lab2 --from export.toml --ports 0000:41:00.0,0000:41:00.1 \\
-    --member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.99.0.3
-Members and authority are new; connections, keys, targets and rules are those of before, and peers and targets \
-need no change. If a member of before still runs, two owners will answer for the common address.";
+const HELP: &str = examples![
+    "holdfast cluster new lab \\",
+    "  --member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.99.0.3 \\",
+    "  --common 198.51.100.100/24 --gateway 198.51.100.1 --inside 192.0.2.100/24 \\",
+    "  --ports 0000:41:00.0,0000:41:00.1 --target web1=192.0.2.11 --connection road=10.77.0.0/16",
+    "# Rebuild a lost cluster from a backup",
+    "holdfast cluster new lab2 --from export.toml --ports 0000:41:00.0,0000:41:00.1 \\",
+    "  --member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.99.0.3",
+];
 
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct NewArguments {
-    /// The folder to make.
+    /// The directory to create.
+    #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// What a lost cluster had, as `holdfast config export` wrote it, in place of addresses, targets and connections.
+    /// Restore the addresses, targets and connections from a file written by `holdfast config export`.
     #[arg(long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["common", "gateway", "inside", "targets", "connections", "psk_files"])]
     from: Option<PathBuf>,
-    /// A member, and where it listens for the others (port 7000 unless told); once for each.
+    /// A member's name and its address for cluster traffic (default port 7000). Repeat for each member.
     #[arg(long = "member", value_name = "NAME=ADDRESS[:PORT]")]
     members: Vec<String>,
-    /// Which member votes and never owns: it needs no ports.
+    /// Make this member a witness, which votes but never carries traffic and needs no --ports. May be repeated.
     #[arg(long = "witness", value_name = "MEMBER")]
     witnesses: Vec<String>,
-    /// What peers connect to, with the length of its network.
-    #[arg(long, value_name = "ADDRESS/LENGTH")]
+    /// The common address (cluster VIP) that peers connect to, with its prefix length.
+    #[arg(long, visible_alias = "vip", value_name = "ADDRESS/LENGTH")]
     common: Option<String>,
-    /// The next hop to peers beyond that network.
+    /// The default gateway on the outside network. Without it, only peers on that network can connect.
     #[arg(long, value_name = "ADDRESS")]
     gateway: Option<String>,
-    /// Through which targets answer, with the length of their network.
+    /// The cluster's address on the inside network, with its prefix length. Targets route their replies through it.
     #[arg(long, value_name = "ADDRESS/LENGTH")]
     inside: Option<String>,
-    /// The ports outside and inside, PCI addresses or virtual devices: of all members, or of one.
+    /// The outside and inside NICs, as PCI addresses or DPDK virtual devices, for all members or for one member.
     #[arg(long, value_name = "[MEMBER=]OUTSIDE,INSIDE")]
     ports: Vec<String>,
-    /// A host that serves; once for each.
+    /// A target (backend server) and its address on the inside network. Repeat for each target.
     #[arg(long = "target", value_name = "NAME=ADDRESS")]
     targets: Vec<String>,
-    /// A peer and its inner addresses; once for each.
+    /// A connection and the peer's networks inside the tunnel. Repeat for each connection.
     #[arg(long = "connection", value_name = "NAME=PREFIX[,PREFIX]")]
     connections: Vec<String>,
-    /// The key of a connection, in a file, instead of a new one.
+    /// Read a connection's pre-shared key from a file instead of generating a key. May be repeated.
     #[arg(long = "psk-file", value_name = "CONNECTION=FILE")]
     psk_files: Vec<String>,
-    /// The cluster's name; that of the folder unless told.
+    /// The cluster's name. The default is the name of the directory.
     #[arg(long)]
     name: Option<String>,
 }
@@ -97,8 +92,10 @@ pub(super) fn run(arguments: &NewArguments) -> Result<Answer, Fault> {
     let mut reading = Reading { words: arguments, problems: Vec::new() };
     let plan = reading.plan();
     let Some(plan) = plan.filter(|_| reading.problems.is_empty()) else {
-        let message = format!("nothing was written\n{}", reading.problems.join("\n"));
-        let next_action = "correct these; `holdfast cluster new --help` has an example".to_owned();
+        let message =
+            format!("invalid arguments; nothing was written\n{}", reading.problems.join("\n"));
+        let next_action =
+            "fix the arguments; see `holdfast cluster new --help` for an example".to_owned();
         return Err(Fault { exit: Exit::Usage, message, next_action });
     };
     let doubts = founding::write(&plan, &arguments.folder).map_err(explain)?;
@@ -120,10 +117,12 @@ fn explain(error: FoundingError) -> Fault {
     let next_action = match kind {
         Some(
             ErrorKind::AlreadyExists | ErrorKind::DirectoryNotEmpty | ErrorKind::NotADirectory,
-        ) => "nothing is overwritten; choose another folder, or move what is there away",
-        Some(ErrorKind::NotFound) => "make the folder in which it shall be",
-        Some(_) => "nothing was written; choose another folder",
-        None => "nothing was written; correct this",
+        ) => {
+            "choose another directory or move the existing one away; existing files are never overwritten"
+        }
+        Some(ErrorKind::NotFound) => "create the parent directory first",
+        Some(_) => "choose another directory; nothing was written",
+        None => "fix this error and try again; nothing was written",
     };
     Fault::failure(error, next_action)
 }
@@ -131,7 +130,9 @@ fn explain(error: FoundingError) -> Fault {
 /// What to do next, as lines to copy.
 fn next_steps(plan: &Plan, folder: &Path) -> String {
     let lab = render::shell_word(&folder.display().to_string());
-    let mut text = format!("Wrote {lab}. Next:\n\n1. Copy each member's folder, and start it:\n");
+    let mut text = format!(
+        "Wrote {lab}. Next steps:\n\n1. Copy each member's directory to its host, then start the daemon on each host:\n"
+    );
     for Member { name, address, .. } in &plan.members {
         let host = match address.ip() {
             IpAddr::V4(host) => host.to_string(),
@@ -144,24 +145,24 @@ fn next_steps(plan: &Plan, folder: &Path) -> String {
         Shared::First(service) => {
             let peers = match &service.connections[..] {
                 [one] => format!("{lab}/peers/{}", one.name),
-                _ => format!("each folder of {lab}/peers"),
+                _ => format!("each directory in {lab}/peers"),
             };
             format!(
-                "2. Copy {lab}/targets.sh to each target, and run it.\n\
-                 3. Give {peers} to whoever runs that peer. Its key is in there.\n"
+                "2. Copy {lab}/targets.sh to each target and run it there.\n\
+                 3. Give {peers} to the peer's administrator. It contains the pre-shared key.\n"
             )
         }
         Shared::Former(_) => format!(
-            "2. Peers connect again once they notice that their tunnels ended.\n\
-             3. Targets go on; one with holdfast-target needs a certificate of the new authority:\n     \
+            "2. Peers reconnect when they detect that their tunnels are down.\n\
+             3. Targets need no change, but each holdfast-target agent needs a certificate from the new CA:\n     \
              holdfast target certificate NAME --dir {lab}/authority --cluster {}\n",
             plan.name
         ),
     };
     let _ = write!(
         text,
-        "4. Lock {lab}/authority away: whoever has it can add members.\n\
-         5. On any member: holdfast status\n"
+        "4. Store {lab}/authority safely. Anyone who has this CA can add members.\n\
+         5. Check the cluster on any member: holdfast status\n"
     );
     text
 }
@@ -216,20 +217,25 @@ impl<'a> Reading<'a> {
         let settings = match Document::load_wish(file) {
             Ok(settings) => settings,
             Err(error) => {
-                self.problem(error, "name what `holdfast config export` wrote");
+                self.problem(error, "use a file written by `holdfast config export`");
                 return None;
             }
         };
         for (name, setting) in &settings {
             let has = |key: &str| text_of(setting).lines().any(|line| line.starts_with(key));
             if has("psk_digest") || has("former_psk_digest") {
-                let what = format!("--from {}: {name} has a digest, not its key", file.display());
-                self.problem(what, "name what `holdfast config export` wrote");
+                let what = format!(
+                    "--from {}: {name} contains a digest instead of its key",
+                    file.display()
+                );
+                self.problem(what, "use a file written by `holdfast config export`");
             }
             if name.starts_with("target.") && has("member = ") {
-                let what = format!("--from {}: {name} was on a member's host", file.display());
-                let remedy =
-                    "take it out there; docs/targets.md tells how to add it to the new member";
+                let what = format!(
+                    "--from {}: {name} ran on the host of a previous member",
+                    file.display()
+                );
+                let remedy = "remove this target from the file; docs/targets.md explains how to add it to a new member";
                 self.problem(what, remedy);
             }
         }
@@ -251,8 +257,8 @@ impl<'a> Reading<'a> {
         let folder = self.words.folder.file_name().and_then(|name| name.to_str());
         let name = self.words.name.as_deref().or(folder).unwrap_or_default();
         if !is_name(name) {
-            let what = format!("{name:?} cannot be the cluster's name");
-            self.problem(what, format_args!("give --name, of {NAME_FORM}"));
+            let what = format!("{name:?} is not a valid cluster name");
+            self.problem(what, format_args!("set --name to a name of {NAME_FORM}"));
             return None;
         }
         Some(name.to_owned())
@@ -270,24 +276,27 @@ impl<'a> Reading<'a> {
         for word in words {
             let Some((name, value)) = word.split_once('=') else {
                 self.problem(
-                    format_args!("{option} {word}: no name"),
+                    format_args!("{option} {word}: the name is missing"),
                     format_args!("write {example}"),
                 );
                 continue;
             };
             if !is_name(name) {
-                let what = format!("{option} {word}: {name:?} cannot be a name");
+                let what = format!("{option} {word}: {name:?} is not a valid name");
                 self.problem(what, format_args!("use {NAME_FORM}"));
             } else if !seen.insert(name) {
                 self.problem(
                     format_args!("{option} {name} is given twice"),
-                    "give each its own name",
+                    "use each name only once",
                 );
             }
             pairs.push((name, value));
         }
         if words.is_empty() {
-            self.problem(format_args!("no {option}"), format_args!("write {option} {example}"));
+            self.problem(
+                format_args!("{option} is required"),
+                format_args!("write {option} {example}"),
+            );
         }
         pairs
     }
@@ -302,22 +311,22 @@ impl<'a> Reading<'a> {
         for (id, (name, value)) in (1..).zip(named) {
             if RESERVED.contains(&name) {
                 self.problem(
-                    format_args!("--member {name}: something else has this name"),
-                    "choose another",
+                    format_args!("--member {name}: this name is reserved"),
+                    "choose another name",
                 );
             }
             let with_port = value.parse::<SocketAddr>();
             let alone =
                 || value.parse().map(|address: IpAddr| SocketAddr::new(address, PORT_DEFAULT));
             let Ok(address) = with_port.or_else(|_| alone()) else {
-                let what = format!("--member {name}: {value:?} is no address");
+                let what = format!("--member {name}: {value:?} is not an IP address");
                 self.problem(what, format_args!("write {name}=10.99.0.1 or {name}=10.99.0.1:7000"));
                 continue;
             };
             if !addresses.insert(address) {
                 self.problem(
-                    format_args!("--member {name}: another has {address}"),
-                    "give each its own",
+                    format_args!("--member {name}: another member already uses {address}"),
+                    "give each member its own address",
                 );
             }
             let ports = self.ports_of(name, &ports);
@@ -328,15 +337,22 @@ impl<'a> Reading<'a> {
 
     fn count(&mut self, members: usize) {
         if members == 2 {
-            let remedy = "add a third; with --witness NAME it may be a small machine";
-            self.problem("of two members neither can go on alone", remedy);
+            let remedy =
+                "add a third member, which can be a small machine if you name it with --witness";
+            self.problem(
+                "a cluster of two members loses its quorum when either member fails",
+                remedy,
+            );
         } else if members > MEMBERS_MAX {
-            let what = format!("{members} members");
+            let what = format!("{members} members are too many");
             self.problem(what, format_args!("a cluster has at most {MEMBERS_MAX}"));
         }
         let witnesses: BTreeSet<_> = self.words.witnesses.iter().collect();
         if members > 0 && witnesses.len() >= members {
-            self.problem("every member is a witness: nobody could own", "leave one --witness out");
+            self.problem(
+                "every member is a witness, so no member could carry traffic",
+                "remove at least one --witness",
+            );
         }
     }
 
@@ -346,7 +362,7 @@ impl<'a> Reading<'a> {
             if !members.contains(&witness.as_str()) {
                 self.problem(
                     format_args!("--witness {witness}: no such member"),
-                    "name one of --member",
+                    "use a name given with --member",
                 );
             }
         }
@@ -360,19 +376,20 @@ impl<'a> Reading<'a> {
             if member.is_some_and(|member| !members.contains(&member)) {
                 self.problem(
                     format_args!("--ports {word}: no such member"),
-                    "name one of --member",
+                    "use a name given with --member",
                 );
             }
             if all.iter().any(|(other, _)| *other == member) {
                 self.problem(
-                    format_args!("--ports {word}: these are given already"),
-                    "leave one out",
+                    format_args!("--ports {word}: the ports are given twice"),
+                    "remove the duplicate --ports",
                 );
             }
             match two_devices(devices) {
                 Ok(devices) => all.push((member, devices)),
                 Err(what) => {
-                    let remedy = "write --ports 0000:41:00.0,0000:41:00.1, the outside first";
+                    let remedy =
+                        "write --ports 0000:41:00.0,0000:41:00.1, with the outside NIC first";
                     self.problem(format_args!("--ports {word}: {what}"), remedy);
                     all.push((member, Default::default()));
                 }
@@ -392,29 +409,33 @@ impl<'a> Reading<'a> {
             if own.is_some() {
                 self.problem(
                     format_args!("--ports {member}=...: a witness has no ports"),
-                    "leave it out",
+                    "remove this --ports argument",
                 );
             }
             return None;
         }
         let found = own.or_else(|| ports.iter().find(|(owner, _)| owner.is_none()));
         if found.is_none() {
-            let remedy =
-                format!("write --ports OUTSIDE,INSIDE for all, or --ports {member}=OUTSIDE,INSIDE");
-            self.problem(format_args!("{member} has no ports"), remedy);
+            let remedy = format!(
+                "write --ports OUTSIDE,INSIDE for all members, or --ports {member}=OUTSIDE,INSIDE"
+            );
+            self.problem(format_args!("member {member} has no ports"), remedy);
         }
         found.map(|(_, devices)| devices.clone())
     }
 
     fn located(&mut self, option: &str, word: &Option<String>, example: &str) -> Option<Located> {
         let Some(word) = word else {
-            self.problem(format_args!("no {option}"), format_args!("write {option} {example}"));
+            self.problem(
+                format_args!("{option} is required"),
+                format_args!("write {option} {example}"),
+            );
             return None;
         };
         let found = located(word);
         if found.is_none() {
             let what =
-                format!("{option} {word}: no address of a host with the length of its network");
+                format!("{option} {word}: expected an IPv4 host address with a prefix length");
             self.problem(what, format_args!("write {option} {example}"));
         }
         found
@@ -424,7 +445,7 @@ impl<'a> Reading<'a> {
         let word = self.words.gateway.as_ref()?;
         let Ok(gateway) = word.parse() else {
             self.problem(
-                format_args!("--gateway {word}: no IPv4 address"),
+                format_args!("--gateway {word}: not an IPv4 address"),
                 "write --gateway 198.51.100.1",
             );
             return None;
@@ -432,8 +453,11 @@ impl<'a> Reading<'a> {
         if let Some(Located { address, network }) = common
             && (gateway == address || !network.contains(gateway))
         {
-            let remedy = format!("it is another address within {network}");
-            self.problem(format_args!("--gateway {gateway}: not reachable"), remedy);
+            let remedy = format!("use an address in {network} other than the common address");
+            self.problem(
+                format_args!("--gateway {gateway}: not reachable from the common address"),
+                remedy,
+            );
         }
         Some(gateway)
     }
@@ -443,19 +467,19 @@ impl<'a> Reading<'a> {
         let mut targets = Vec::new();
         for (name, value) in self.named("--target", &self.words.targets, "web1=192.0.2.11") {
             let Ok(address) = value.parse() else {
-                let what = format!("--target {name}: {value:?} is no IPv4 address");
+                let what = format!("--target {name}: {value:?} is not an IPv4 address");
                 self.problem(what, format_args!("write {name}=192.0.2.11"));
                 continue;
             };
             if !addresses.insert(address) {
-                let what = format!("--target {name}: {address} is another's");
-                self.problem(what, "give each its own, beside that of --inside");
+                let what = format!("--target {name}: {address} is already in use");
+                self.problem(what, "give each target its own address, different from --inside");
             }
             if let Some(Located { network, .. }) = inside
                 && !network.contains(address)
             {
                 let what = format!("--target {name}: {address} is not within {network}");
-                self.problem(what, "name its address on the network of --inside");
+                self.problem(what, "use the target's address on the --inside network");
             }
             targets.push(Target { name: name.to_owned(), address });
         }
@@ -477,16 +501,16 @@ impl<'a> Reading<'a> {
                         format_args!(
                             "--connection {name}: {prefix} would become every target's default route"
                         ),
-                        "give the peer's inner addresses",
+                        "give the peer's networks inside the tunnel",
                     ),
                     Ok(prefix) => inner.push(prefix),
                     Err(_) if prefix.contains(':') => self.problem(
-                        format_args!("--connection {name}: {prefix} is of IPv6"),
-                        "leave it out here; docs/targets.md has the keys for it",
+                        format_args!("--connection {name}: {prefix} is an IPv6 prefix, which this command does not support"),
+                        "add it to the generated files instead, as described in docs/targets.md",
                     ),
                     Err(what) => self.problem(
                         format_args!("--connection {name}: {what}"),
-                        "give the peer's inner addresses",
+                        "give the peer's networks inside the tunnel",
                     ),
                 }
             }
@@ -498,7 +522,7 @@ impl<'a> Reading<'a> {
         for (name, _) in keys {
             self.problem(
                 format_args!("--psk-file {name}: no such connection"),
-                "name one of --connection",
+                "use a name given with --connection",
             );
         }
         connections
@@ -512,11 +536,12 @@ impl<'a> Reading<'a> {
                 read_key(file).map_err(|what| format!("--psk-file {name}={file}: {what}"))
             }
         };
-        key.map_err(|what| self.problem(what, "without --psk-file a new key is drawn")).ok()
+        key.map_err(|what| self.problem(what, "omit --psk-file to generate a new key")).ok()
     }
 }
 
-const NAME_FORM: &str = "letters, digits, '.', '_' and '-', a letter or digit first";
+const NAME_FORM: &str =
+    "up to 63 letters, digits, '.', '_' and '-', starting with a letter or digit";
 
 /// Whether it can name a file, a section and a peer.
 fn is_name(text: &str) -> bool {
@@ -549,9 +574,11 @@ fn two_devices(word: &str) -> Result<[String; 2], String> {
         device.parse::<Device>().map_err(|error| error.to_string())?;
     }
     match <[String; 2]>::try_from(devices) {
-        Ok([outside, inside]) if outside == inside => Err("both are the same".to_owned()),
+        Ok([outside, inside]) if outside == inside => {
+            Err("the outside and inside devices are the same".to_owned())
+        }
         Ok(devices) => Ok(devices),
-        Err(devices) => Err(format!("{} given, two are needed", devices.len())),
+        Err(devices) => Err(format!("expected 2 devices, found {}", devices.len())),
     }
 }
 
@@ -563,7 +590,9 @@ fn read_key(path: &str) -> Result<Zeroizing<String>, String> {
     let text = std::str::from_utf8(&octets).unwrap_or_default().trim_end();
     let is_plain = |c: char| c.is_ascii_graphic() || c == ' ';
     if text.is_empty() || octets.len() as u64 == KEY_BYTES_MAX || !text.chars().all(is_plain) {
-        return Err("no key of one line in plain letters, digits and signs".to_owned());
+        return Err(
+            "the key must be one line of printable ASCII, shorter than 1024 bytes".to_owned()
+        );
     }
     Ok(Zeroizing::new(text.to_owned()))
 }

@@ -4,8 +4,8 @@
 
 use super::answer::{Answer, Fault};
 use super::ask::{self, Member, STATUS};
-use super::render::counted;
 use crate::pki::write_private;
+use crate::plural::counted;
 use clap::Args;
 use holdfast_api::{
     ClusterStatus, ClusterStatusRequest, DialsRequest, DropReasonsRequest, EventsRequest,
@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub(super) struct ReportArguments {
-    /// The new file, JSON, readable by its owner alone; "-" for standard output.
+    /// The JSON file to create, which only you can read. Use `-` for standard output.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Another member's socket that can be reached from here, as one that `ssh -L` brings; any number of times.
+    /// Also query another member through this socket, for example a socket forwarded with `ssh -L`. May be repeated.
     #[arg(long, value_name = "SOCKET")]
     also: Vec<PathBuf>,
 }
@@ -52,11 +52,10 @@ pub(super) fn write(socket: &Path, wanted: &ReportArguments) -> Result<Answer, F
     let mut answer = if wanted.file.as_os_str() == "-" {
         Answer { json: text.clone(), ..Answer::new(text, &report)? }
     } else {
-        write_private(&wanted.file, text.as_bytes()).map_err(|error| {
-            Fault::failure(&error, "name a new file in a folder that can be written")
-        })?;
+        write_private(&wanted.file, text.as_bytes())
+            .map_err(|error| Fault::failure(&error, "choose a new file in a writable directory"))?;
         let text = format!(
-            "{} in {}. No key is in it; peers' addresses and names are.",
+            "Wrote a report on {} to {}. It contains no keys, but it does contain the addresses and identities of peers.",
             counted(count, "member"),
             wanted.file.display()
         );
@@ -65,9 +64,9 @@ pub(super) fn write(socket: &Path, wanted: &ReportArguments) -> Result<Answer, F
             &json!({ "file": wanted.file, "members": count, "not_asked": not_asked }),
         )?
     };
-    answer.notes.extend(
-        missing.iter().map(|(member, run)| format!("member {member} was not asked: {run}")),
-    );
+    answer.notes.extend(missing.iter().map(|(member, run)| {
+        format!("member {member} is not included; to get its report, run: {run}")
+    }));
     Ok(answer)
 }
 

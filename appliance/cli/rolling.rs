@@ -42,12 +42,12 @@ const RESTART: &str = "systemctl restart holdfastd && \
 
 #[derive(Debug, Args)]
 pub(super) struct UpgradeArguments {
-    /// A Debian package, or for appliances holdfast.system; every member takes the same.
+    /// The release to install on every member: a Debian package, or a holdfast.system image for appliances.
     file: PathBuf,
-    /// How to reach one member by SSH; the others are reached alike, at their addresses for the cluster.
+    /// The SSH login of any member. The other members are reached as the same user at their cluster addresses.
     #[arg(long, value_name = "USER@HOST")]
     at: String,
-    /// The SSH client, with options if it needs some.
+    /// The SSH command to run, with any options.
     #[arg(long, value_name = "COMMAND", default_value = "ssh")]
     ssh: String,
 }
@@ -118,31 +118,36 @@ fn upgrade_all(
     let name = wanted.file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+~-".contains(c);
     if !wanted.file.is_file() || !name.chars().all(is_plain) {
-        let what =
-            format!("{} is no file, or has a name that a shell would read", wanted.file.display());
-        return Err(Fault::failure(what, "name a Debian package or holdfast.system"));
+        let what = format!(
+            "{} is not a file, or its name contains characters other than letters, digits and ._+~-",
+            wanted.file.display()
+        );
+        return Err(Fault::failure(what, "give a Debian package or a holdfast.system image"));
     }
     let (user, _) = wanted.at.rsplit_once('@').unwrap_or(("root", ""));
     let first = Remote { ssh: &wanted.ssh, login: wanted.at.clone() };
     let members = order(&first.ask("holdfast cluster status --json", QUICK)?);
     let members = members.filter(|members| !members.is_empty()).ok_or_else(|| {
         Fault::failure(
-            "nobody owns the common address",
-            "see `holdfast status` there, and upgrade when all is well",
+            "the cluster has no owner",
+            "run `holdfast status` on a member, and upgrade once the cluster is healthy",
         )
     })?;
     let upgrade = Upgrade { wanted, name, user, members: &members, settle };
     let (mut done, mut unchanged) = (Vec::new(), Vec::new());
     for member in &members {
-        let _closed =
-            writeln!(screen.complaints, "holdfast: member {} at {}", member.id, member.host);
+        let _closed = writeln!(
+            screen.complaints,
+            "holdfast: upgrading member {} at {}",
+            member.id, member.host
+        );
         let has_changed = upgrade.member(member, done.is_empty());
         if !has_changed.map_err(|fault| stopped(&fault, member, &done))? {
             unchanged.push(member.id);
         }
         done.push(member.id);
     }
-    let mut text = format!("Members {} run {name}.", listed(&done));
+    let mut text = format!("These members now run {name}: {}.", listed(&done));
     if !unchanged.is_empty() {
         text += &format!(" These members already ran that release: {}.", listed(&unchanged));
     }
@@ -155,7 +160,8 @@ fn listed(members: &[u64]) -> String {
 
 fn stopped(fault: &Fault, member: &Member, done: &[u64]) -> Fault {
     let before = if done.is_empty() { "none".to_owned() } else { listed(done) };
-    let what = format!("member {}: {}; upgraded before it: {before}", member.id, fault.message);
+    let what =
+        format!("member {}: {}; members upgraded so far: {before}", member.id, fault.message);
     Fault::failure(
         what,
         "fix the cause (see `holdfast status`), then run the command again: the remaining members were not touched",
@@ -183,7 +189,7 @@ impl Upgrade<'_> {
         let status = self.reach(member).ask(STATUS, QUICK)?;
         may_stop(&status, member.id)?;
         let owner = self.members.iter().find(|it| status["cluster"]["owner"]["member"] == it.id);
-        let owner = owner.ok_or_else(|| Fault::failure("nobody owns the common address", ""))?;
+        let owner = owner.ok_or_else(|| Fault::failure("the cluster has no owner", ""))?;
         if owner != member {
             may_stop(&self.reach(owner).ask(STATUS, QUICK)?, member.id)?;
         }
@@ -214,13 +220,17 @@ impl Upgrade<'_> {
             refuse_trial(&remote.ask(SYSTEM_STATUS, QUICK)?)?;
         }
         let content = File::open(file).map_err(|error| {
-            Fault::failure(format!("{}: {error}", file.display()), "may you read it?")
+            Fault::failure(
+                format!("cannot read {}: {error}", file.display()),
+                "check the file's permissions",
+            )
         })?;
         let there = format!("/var/tmp/{}", self.name);
         remote.output(&format!("cat >{there}"), content.into(), &[Exit::Ok], SLOW)?;
         let mut before = self.wait_until_it_may_stop(member)?;
         // The owner may change at any moment, also between the status and the command.
         if before["role"] == "owner" {
+            // Earlier releases know the command only by this name.
             remote.output(
                 "holdfast handover",
                 Stdio::null(),
@@ -242,15 +252,17 @@ impl Upgrade<'_> {
         };
         let started = before["started_unix_ms"].as_u64().unwrap_or(0);
         let back = || remote.ask(STATUS, QUICK).ok().filter(|it| is_back(it, started));
-        let after =
-            wait_for(back).ok_or_else(|| Fault::failure("it did not come back in time", ""))?;
+        let after = wait_for(back).ok_or_else(|| {
+            Fault::failure("the member did not become ready in time after its restart", "")
+        })?;
         let running = after["version"].as_str().unwrap_or_default();
         let has_changed = before["version"] != running;
         // An appliance has already shown that it runs the new system.
         match package.filter(|package| !has_changed && !is_release_of(package, running)) {
             Some(package) => {
                 let package = package.trim().replace('\t', " ");
-                let what = format!("it still runs release {running} after installing {package}");
+                let what =
+                    format!("the daemon still runs release {running} after installing {package}");
                 Err(Fault::failure(what, ""))
             }
             None => Ok(has_changed),
@@ -263,7 +275,10 @@ impl Upgrade<'_> {
 fn refuse_trial(status: &Value) -> Result<(), Fault> {
     let mut systems = status["systems"].as_array().into_iter().flatten();
     if systems.any(|system| system["state"] == "trial") {
-        return Err(Fault::failure("its running system is still on trial", ""));
+        return Err(Fault::failure(
+            "the running system image is still on trial after an earlier upgrade",
+            "",
+        ));
     }
     Ok(())
 }
@@ -277,7 +292,7 @@ fn install_system(remote: &Remote<'_>, file: &str) -> Result<(), Fault> {
     })?;
     let decided = || outcome(&remote.ask(SYSTEM_STATUS, QUICK).ok()?, version);
     if !wait_for(decided).unwrap_or(false) {
-        let what = "it is not ready with the new release, or went back to the one before";
+        let what = "the member did not become ready with the new release, or rolled back to the previous release";
         return Err(Fault::failure(what, ""));
     }
     remote.run(&format!("rm -f {file}"), QUICK).map(drop)

@@ -4,43 +4,58 @@ use super::answer::{Answer, Exit, Fault};
 use super::ask;
 use super::lists::{Screen, View, add_peers, nothing, relate};
 use super::render::Width;
+use crate::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{ChangeSas, IkeSa, RequestKind, ResponseKind, SaChange, SaList, SaListRequest};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::str::FromStr;
 
-const WHICH: &str = "\
-Name them by an SPI, by --peer or by --connection; `holdfast sa list` with the same words shows which they are. \
-Ask the owner.";
-
 #[derive(Debug, Subcommand)]
 pub(super) enum SaCommand {
-    /// Every IKE SA and every pair of Child SAs.
+    /// List the IKE SAs and Child SAs.
+    ///
+    /// Each Child SA row stands for an inbound and outbound pair. READY shows whether a standby could continue the SA
+    /// after a failover. SEQUENCE shows the state of its sequence numbers since the last failover. Only the owner knows
+    /// identities and traffic counters.
+    ///
+    /// With --wide, MISSING counts packets from the peer that were lost or late, REPLAYED counts anti-replay drops, and
+    /// BAD ICV counts failed integrity checks. OUT SEQ LIMIT is the end of the reserved outbound sequence numbers.
+    /// Inbound sequence numbers must be above IN SEQ FLOOR and at most IN SEQ LIMIT.
+    #[command(after_help = examples![
+        "holdfast sa list --connection road",
+        "holdfast sa list --sort -bytes_in --limit 10",
+    ])]
     List {
         #[command(flatten)]
         selection: Selection,
         #[command(flatten)]
         view: View,
     },
-    /// Close SAs: the peer is told, and may connect anew.
-    #[command(after_help = WHICH)]
+    /// Close SAs and notify the peer, which may reconnect.
+    ///
+    /// Select the SAs by SPI, --peer or --connection, and run this command on the owner. To preview the selection, run
+    /// `holdfast sa list` with the same arguments.
+    #[command(after_help = examples!["holdfast sa close --peer client@example.org", "holdfast sa close c0de0001"])]
     Close(Selection),
-    /// Give SAs new keys while their traffic goes on.
-    #[command(after_help = WHICH)]
+    /// Rekey SAs now, without interrupting their traffic.
+    ///
+    /// Select the SAs by SPI, --peer or --connection, and run this command on the owner. To preview the selection, run
+    /// `holdfast sa list` with the same arguments.
+    #[command(after_help = examples!["holdfast sa rekey --connection road"])]
     Rekey(Selection),
 }
 
 /// Which SAs are meant: those of which all that is said is true.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Selection {
-    /// The SPI of an IKE SA, with 16 digits, or the one for what comes in of a pair of Child SAs, with 8.
+    /// The SPI of an IKE SA (16 hex digits), or the inbound SPI of a Child SA (8 hex digits).
     #[arg(value_name = "SPI")]
     spi: Option<SaSpi>,
-    /// Those of this peer.
+    /// Select the SAs of the peer with this address or IKE identity.
     #[arg(long, value_name = "ADDRESS|IDENTITY")]
     peer: Option<String>,
-    /// Those of this connection.
+    /// Select the SAs of this connection.
     #[arg(long, value_name = "NAME")]
     connection: Option<String>,
 }
@@ -63,7 +78,7 @@ impl FromStr for SaSpi {
             16 => u64::from_str_radix(digits, 16).ok().map(Self::Ike),
             _ => None,
         };
-        spi.ok_or("write an SPI with 8 or 16 digits, as `holdfast sa list` shows it")
+        spi.ok_or("expected an SPI of 8 or 16 hex digits, as shown by `holdfast sa list`")
     }
 }
 
@@ -77,8 +92,8 @@ impl Selection {
         if self.is_empty() {
             return Err(Fault {
                 exit: Exit::Usage,
-                message: "it is not said which SAs are meant".to_owned(),
-                next_action: "name an SPI, --peer or --connection".to_owned(),
+                message: "no SAs were selected".to_owned(),
+                next_action: "give an SPI, --peer or --connection".to_owned(),
             });
         }
         let (ike_spi, child_spi) = match self.spi {

@@ -5,10 +5,12 @@ use super::ask::{Member, misunderstood};
 use super::files::unsound;
 use super::key::{self, KeyArguments};
 use super::lists::{Screen, View};
-use super::render::{self, Width, clean, counted};
+use super::render::{self, Width, clean};
 use crate::config::files::{self, CONFIG_BYTES_MAX, SECRET_BYTES_MAX};
 use crate::config::shared::{self, Document};
 use crate::pki::write_private;
+use crate::plural::counted;
+use crate::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{
     ChangeSettings, ConfirmSettings, DialsRequest, Done, RefusalsRequest, RequestKind,
@@ -29,39 +31,63 @@ const TRIAL_S_MAX: u64 = 24 * 3_600;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SharedCommand {
-    /// The configuration that all members share, as a file; digests stand for keys.
+    /// Print the cluster-wide configuration as TOML.
+    ///
+    /// Keys and passwords are replaced by digests. You can edit the output and pass it to `holdfast config apply`.
+    #[command(after_help = examples!["holdfast config show > new.toml"])]
     Show,
-    /// What `apply` would do, and which security associations it would end. Exit code 5: something would change.
+    /// Show what applying a file would change, and which SAs it would close.
+    ///
+    /// The exit code is 5 if the file differs from the running configuration.
+    #[command(after_help = examples!["holdfast config diff new.toml"])]
     Diff {
-        /// A member's file, or the sections of `config show` alone; `-` reads standard input.
+        /// A member's configuration file, or edited output of `holdfast config show`. Use `-` for standard input.
         file: PathBuf,
     },
-    /// Give all members this configuration, at once or not at all; any member can be asked.
+    /// Replace the cluster-wide configuration with the contents of a file.
+    ///
+    /// Run this command on any member. The change is atomic: if a running member cannot use the new configuration,
+    /// nothing changes. Entries that are missing from the file are removed.
+    #[command(after_help = examples![
+        "holdfast config apply new.toml",
+        "# Roll back automatically unless the change is confirmed within five minutes",
+        "holdfast config apply new.toml --confirm-within 5m",
+    ])]
     Apply(ApplyArguments),
-    /// Apply the edits in this member's file and read its certificates again, as SIGHUP does, and wait for the result.
+    /// Apply the edits in this member's configuration file, and reload its certificates.
+    ///
+    /// The effect is the same as that of SIGHUP, but the command waits for the result. Edits to cluster-wide sections
+    /// apply to all members.
+    #[command(after_help = examples!["holdfast config reload"])]
     Reload,
-    /// The last change stays: see `apply --confirm-within`.
+    /// Confirm a change that was made with --confirm-within, so that it is not rolled back.
+    #[command(after_help = examples!["holdfast config confirm"])]
     Confirm,
-    /// Go back to an earlier revision.
+    /// Restore an earlier revision of the cluster-wide configuration.
+    #[command(after_help = examples!["holdfast config rollback", "holdfast config rollback 12"])]
     Rollback {
-        /// Its number in `config log`; without it, the one before the present.
+        /// The revision number, as shown by `holdfast config log`. The default is the previous revision.
         #[arg(value_name = "REVISION")]
         revision: Option<u64>,
         #[command(flatten)]
         trial: Trial,
     },
-    /// The last changes, the latest first.
+    /// List the recent configuration revisions, newest first.
+    #[command(after_help = examples!["holdfast config log"])]
     Log,
-    /// Write all of it to a new file, keys too: what a lost cluster starts from again.
+    /// Back up the cluster-wide configuration to a file, including all keys and passwords.
+    ///
+    /// Restore the backup with `holdfast config apply`, or with the --from option of `holdfast cluster new`.
+    #[command(after_help = examples!["holdfast config export backup.toml"])]
     Export {
-        /// The file to make; nobody else can read it.
+        /// The file to create. Only you can read it, and an existing file is not overwritten.
         file: PathBuf,
     },
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ApplyArguments {
-    /// A member's file, or the sections of `config show` alone; `-` reads standard input.
+    /// A member's configuration file, or edited output of `holdfast config show`. Use `-` for standard input.
     file: PathBuf,
     #[command(flatten)]
     trial: Trial,
@@ -70,31 +96,46 @@ pub(super) struct ApplyArguments {
 /// How a change is made.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Trial {
-    /// Take it back unless `config confirm` comes within this time, such as 5m.
+    /// Roll the change back unless `holdfast config confirm` is run within this time, such as 90s, 5m or 1h.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     confirm_within: Option<u32>,
-    /// A word for `config log`.
+    /// A comment to show with this change in `holdfast config log`.
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ConnectionCommand {
-    /// Who may connect, who is connected, and why the others could not get in of late.
+    /// List the connections with their state, connected peers and last failure.
+    ///
+    /// Only the owner knows the failures and the time of the next attempt to initiate a tunnel.
+    #[command(after_help = examples!["holdfast connection list", "holdfast connection list --where up=no"])]
     List(View),
-    /// Let a peer connect, or change what it may: what is not given stays.
+    /// Add or update a connection that uses a pre-shared key. Omitted options keep their values.
+    #[command(after_help = examples![
+        "holdfast connection add branch --remote-ts 10.78.0.0/16 --psk-file branch.psk \\",
+        "  --remote-id branch.example.org --set dpd_interval_s=10",
+    ])]
     Add(ConnectionArguments),
-    /// Replace its key without an outage: the one before stays valid until `--forget-former`.
+    /// Rotate a connection's pre-shared key without an outage.
+    ///
+    /// The previous key stays valid until you run the command with --forget-previous. Established tunnels stay up.
+    #[command(after_help = examples![
+        "holdfast connection key road --psk-file new.psk",
+        "# Once all peers use the new key",
+        "holdfast connection key road --forget-previous",
+    ])]
     Key(KeyArguments),
-    /// Begin it now, at the addresses of its peer; at the owner.
-    #[command(
-        after_help = "It ends when the connection is up, or the peer refuses, or after 20 seconds."
-    )]
+    /// Initiate a connection's tunnel now.
+    ///
+    /// Run this command on the owner. It waits up to 20 seconds for the tunnel to come up or for the peer to refuse.
+    #[command(after_help = examples!["holdfast connection start branch"])]
     Start {
         /// The connection's name.
         name: String,
     },
-    /// Let it connect no more; its security associations end.
+    /// Remove a connection and close its SAs.
+    #[command(after_help = examples!["holdfast connection remove branch"])]
     Remove {
         /// The connection's name.
         name: String,
@@ -105,19 +146,19 @@ pub(super) enum ConnectionCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct ConnectionArguments {
-    /// Its name.
+    /// The connection's name.
     name: String,
-    /// The peers' inner addresses, such as 10.78.0.0/16.
+    /// The remote traffic selector: the peer's network inside the tunnel, such as 10.78.0.0/16. May be repeated.
     #[arg(long, value_name = "NETWORK", required = true)]
     remote_ts: Vec<String>,
-    /// The only identity that may use it.
+    /// Accept only peers with this IKE identity.
     #[arg(long, value_name = "ID")]
     remote_id: Option<String>,
-    /// The file with the pre-shared key; `-` reads standard input.
+    /// The file that contains the pre-shared key. Use `-` for standard input.
     #[arg(long, value_name = "FILE")]
     psk_file: PathBuf,
-    /// Any other key of [[connection]], such as esn=never or liveness_s=0.
-    #[arg(long = "set", value_name = "KEY=VALUE")]
+    /// Set any other `[[connection]]` option, such as `esn=never` or `dpd_interval_s=0`. May be repeated.
+    #[arg(long = "set", value_name = "OPTION=VALUE")]
     others: Vec<String>,
     #[command(flatten)]
     trial: Trial,
@@ -125,15 +166,15 @@ pub(super) struct ConnectionArguments {
 
 #[derive(Debug, Args)]
 pub(super) struct NewTarget {
-    /// Its name.
+    /// The target's name.
     name: String,
-    /// Its address on the inside network.
+    /// The target's IP address on the inside network.
     address: std::net::IpAddr,
-    /// Its share of new connections; 1 unless told.
+    /// The target's share of new flows, from 1 to 100. A new target has weight 1 by default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
     weight: Option<u32>,
-    /// Any other key of [[target]], such as delivery=marked.
-    #[arg(long = "set", value_name = "KEY=VALUE")]
+    /// Set any other `[[target]]` option, such as `delivery=gue`. May be repeated.
+    #[arg(long = "set", value_name = "OPTION=VALUE")]
     others: Vec<String>,
 }
 
@@ -148,7 +189,7 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
     let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
     let seconds = seconds.filter(|seconds| (1..=TRIAL_S_MAX).contains(seconds));
     let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok());
-    seconds.ok_or_else(|| "write a time from 1s to 24h, such as 90s, 5m or 1h".to_owned())
+    seconds.ok_or_else(|| "expected a duration from 1s to 24h, such as 90s, 5m or 1h".to_owned())
 }
 
 /// Carries a command about the whole configuration out.
@@ -175,10 +216,11 @@ pub(super) fn run(socket: &Path, command: SharedCommand, width: Width) -> Result
             Answer::new(clean(&done.text), &done)
         }
         SharedCommand::Rollback { revision, trial } => {
-            let present = fetch(socket, false)?.revision;
-            let revision = revision.unwrap_or(present.saturating_sub(1));
+            let before = fetch(socket, false)?;
+            let revision = revision.unwrap_or(before.revision.saturating_sub(1));
             let wish = ChangeSettings { back_to: Some(revision), ..ChangeSettings::default() };
-            change(socket, wish, &trial, &format!("back to revision {revision}"))
+            let answer = change(socket, wish, &trial, &format!("rollback to revision {revision}"))?;
+            Ok(answer)
         }
     }
 }
@@ -214,7 +256,7 @@ pub(super) fn connection(
             if let Some(id) = &arguments.remote_id {
                 entry.insert("remote_id".to_owned(), id.clone().into());
             }
-            set_others(&mut entry, &arguments.others)?;
+            set_others("connection", &mut entry, &arguments.others)?;
             put(socket, ("connection", &arguments.name), entry, &arguments.trial)
         }
     }
@@ -227,7 +269,7 @@ pub(super) fn add_target(socket: &Path, target: &NewTarget) -> Result<Answer, Fa
     if let Some(weight) = target.weight {
         entry.insert("weight".to_owned(), i64::from(weight).into());
     }
-    set_others(&mut entry, &target.others)?;
+    set_others("target", &mut entry, &target.others)?;
     put(socket, ("target", &target.name), entry, &Trial::none())
 }
 
@@ -255,35 +297,40 @@ impl Trial {
     }
 }
 
-fn set_others(entry: &mut Table, others: &[String]) -> Result<(), Fault> {
+fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Result<(), Fault> {
+    let mut options = Vec::new();
     for other in others {
         let usage = || Fault {
             exit: Exit::Usage,
-            message: format!("--set {other}: write KEY=VALUE"),
-            next_action: "see docs/configure.md for the keys".to_owned(),
+            message: format!("--set {other}: expected OPTION=VALUE"),
+            next_action: "see docs/options.md for the list of options".to_owned(),
         };
         let (key, value) = other.split_once('=').ok_or_else(usage)?;
         if key.contains("psk") || key.contains("password") {
             return Err(Fault {
                 exit: Exit::Usage,
-                message: "--set takes no key: others of this machine could read it".to_owned(),
-                next_action: "put it into a file, and give --psk-file".to_owned(),
+                message: "--set does not accept keys or passwords, because other users of this machine can see the command line".to_owned(),
+                next_action: "put the key in a file and use --psk-file".to_owned(),
             });
         }
         if key.trim() == "name" {
             return Err(Fault {
                 exit: Exit::Usage,
-                message: "--set takes no name".to_owned(),
-                next_action: "the name is the first word behind `add`".to_owned(),
+                message: "--set cannot change the name".to_owned(),
+                next_action: "give the name as the first argument after `add`".to_owned(),
             });
         }
         // Numbers, lists and the like as a file has them; whatever else is a text.
         let parsed: Result<Table, _> = toml::from_str(&format!("value = {value}"));
         let value = parsed.ok().and_then(|mut table| table.remove("value"));
         let value = value.unwrap_or_else(|| Value::from(other[key.len() + 1..].to_owned()));
-        entry.insert(key.trim().to_owned(), value);
+        options.push((key.trim().to_owned(), value));
     }
-    Ok(())
+    shared::set_options(list, entry, options).map_err(|message| Fault {
+        exit: Exit::Usage,
+        message,
+        next_action: "give each option only once with --set".to_owned(),
+    })
 }
 
 /// Puts one entry of a list.
@@ -309,7 +356,9 @@ pub(super) fn is_in_force(
 }
 
 pub(super) fn written(entry: &Table) -> Result<String, Fault> {
-    toml::to_string(entry).map_err(|error| Fault::failure(error, ""))
+    toml::to_string(entry).map_err(|error| {
+        Fault::failure(format_args!("cannot format the entry as TOML: {error}"), "")
+    })
 }
 
 pub(super) fn remove(
@@ -319,7 +368,7 @@ pub(super) fn remove(
 ) -> Result<Answer, Fault> {
     text_of(&fetch(socket, false)?, list, name)?;
     let name = format!("{list}.{name}");
-    change(socket, one(name.clone(), None), trial, &format!("without {name}"))
+    change(socket, one(name.clone(), None), trial, &format!("remove {name}"))
 }
 
 pub(super) fn one(name: String, text: Option<String>) -> ChangeSettings {
@@ -344,11 +393,12 @@ pub(super) fn text_of<'s>(
     let found = entries().find(|(found, _)| *found == name);
     found.and_then(|(_, setting)| setting.text.as_deref()).ok_or_else(|| {
         let names: Vec<&str> = entries().map(|(name, _)| name).collect();
-        Fault {
-            exit: Exit::Usage,
-            message: format!("there is no {list} {name:?}"),
-            next_action: format!("there are: {}", clean(&names.join(", "))),
-        }
+        let next_action = if names.is_empty() {
+            format!("no {list} is configured; add one with `holdfast {list} add`")
+        } else {
+            format!("use one of the configured names: {}", clean(&names.join(", ")))
+        };
+        Fault { exit: Exit::Usage, message: format!("there is no {list} {name:?}"), next_action }
     })
 }
 
@@ -364,7 +414,10 @@ fn read_input(file: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, Fault> 
         files::read(file, max_bytes)
     };
     read.map_err(|error| {
-        Fault::failure(format_args!("{}: {error}", file.display()), "check the path")
+        Fault::failure(
+            format_args!("cannot read {}: {error}", file.display()),
+            "check the path and its permissions",
+        )
     })
 }
 
@@ -372,8 +425,11 @@ fn read_input(file: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, Fault> 
 pub(super) fn read_key(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
     let octets = read_octets(file)?;
     if octets.trim_ascii().is_empty() {
-        let what = format_args!("{}: there is no key in it", file.display());
-        return Err(Fault::failure(what, "nothing was changed"));
+        let what = format_args!("the key file {} is empty", file.display());
+        return Err(Fault::failure(
+            what,
+            "put the pre-shared key in the file; nothing was changed",
+        ));
     }
     Ok(octets)
 }
@@ -388,7 +444,7 @@ fn read_wish(file: &Path) -> Result<SettingMap, Fault> {
         .map_err(|_| Fault::failure("standard input is not UTF-8", "save the text as UTF-8"))?;
     Document::parse_wish(text, Path::new(".")).map_err(|problems| {
         let lines: Vec<_> = problems.iter().map(|problem| format!("-:{problem}")).collect();
-        Fault::failure(lines.join("\n"), "correct it; nothing was changed")
+        Fault::failure(lines.join("\n"), "fix these errors and try again; nothing was changed")
     })
 }
 
@@ -448,7 +504,7 @@ pub(super) fn change(
             let within = render::duration(u64::from(within_s) * 1_000);
             let _infallible = write!(
                 text,
-                "\nIt goes back in {within}, unless `holdfast config confirm` or a change without --confirm-within comes before."
+                "\nThe change will be rolled back in {within} unless you run `holdfast config confirm` or make a change without --confirm-within."
             );
         }
     } else if fetch(socket, false)?.revisions.iter().any(|it| it.confirm_within_s > 0) {
@@ -466,7 +522,7 @@ pub(super) fn change(
 /// A plan for people: one line for each thing that changes.
 fn told(plan: &SettingsPlan) -> String {
     if plan.changes.is_empty() {
-        return format!("Nothing would change: revision {} says the same.", plan.revision);
+        return format!("No changes: the configuration is the same as revision {}.", plan.revision);
     }
     let mut text = String::new();
     for change in &plan.changes {
@@ -478,22 +534,25 @@ fn told(plan: &SettingsPlan) -> String {
         let section = change.name.split('.').next().unwrap_or_default();
         let later = plan.at_next_start.iter().any(|name| *name == format!("[{section}]"));
         let when = match (later, section) {
-            (true, _) => "at each member's next start",
-            (_, "connection") if sign == '~' => "now, and with its peers at their next negotiation",
-            _ => "now",
+            (true, _) => "takes effect when each member restarts",
+            (_, "connection") if sign == '~' => {
+                "takes effect now, and for connected peers at their next negotiation"
+            }
+            _ => "takes effect now",
         };
-        let _infallible = writeln!(text, "{sign} {}: {when}", clean(&change.name));
+        let _infallible =
+            writeln!(text, "{sign} {}: {when}", clean(&shared::shown_name(&change.name)));
     }
     for end in &plan.ends {
         let name = clean(&end.connection);
         let what = match (end.ike_sas, end.child_sas) {
-            (0, children) => counted(usize::try_from(children).unwrap_or(usize::MAX), "Child SA"),
-            (peers, _) => counted(usize::try_from(peers).unwrap_or(usize::MAX), "peer"),
+            (0, children) => counted(children, "Child SA"),
+            (peers, _) => counted(peers, "peer"),
         };
-        let _infallible = writeln!(text, "! {what} of connection {name} will be cut off");
+        let _infallible = writeln!(text, "! {what} of connection {name} will be disconnected");
     }
     if plan.ends.is_empty() {
-        text.push_str("No security association ends.\n");
+        text.push_str("No SAs will be closed.\n");
     }
     text.trim_end().to_owned()
 }
@@ -502,12 +561,17 @@ fn show(socket: &Path) -> Result<Answer, Fault> {
     let settings = fetch(socket, false)?;
     let mut answer = Answer::new(as_file(&settings).to_string(), &settings)?;
     answer.notes.push(if settings.revision == 0 {
-        "the members go by their own files; this is what the one asked has".to_owned()
+        "there is no cluster-wide configuration yet; showing this member's local file".to_owned()
     } else {
-        format!("revision {}; this member uses {}", settings.revision, settings.used_revision)
+        format!(
+            "showing revision {}; this member is using revision {}",
+            settings.revision, settings.used_revision
+        )
     });
     if !settings.problem.is_empty() {
-        answer.notes.push(format!("this member cannot use it: {}", clean(&settings.problem)));
+        answer
+            .notes
+            .push(format!("this member cannot use this revision: {}", clean(&settings.problem)));
         answer = answer.ending(Exit::Degraded);
     }
     Ok(answer)
@@ -534,10 +598,14 @@ fn log(socket: &Path, width: Width) -> Result<Answer, Fault> {
 fn export(socket: &Path, file: &Path) -> Result<Answer, Fault> {
     let settings = fetch(socket, true)?;
     let text = as_file(&settings);
-    write_private(file, text.as_bytes())
-        .map_err(|error| Fault::failure(error, "nothing is overwritten; name a new file"))?;
+    write_private(file, text.as_bytes()).map_err(|error| {
+        Fault::failure(
+            error,
+            "choose a new file in a writable directory; existing files are never overwritten",
+        )
+    })?;
     let text = format!(
-        "wrote {} with every key: lock it away\n`holdfast config apply` takes it, also in a new cluster.",
+        "Wrote {}. The file contains all keys and passwords, so store it safely.\nRestore it with `holdfast config apply`, in this cluster or a new cluster.",
         file.display()
     );
     Answer::new(text, &json!({ "file": file, "revision": settings.revision }))
@@ -654,10 +722,10 @@ mod tests {
         };
         assert_eq!(
             told(&plan),
-            "+ connection.acme: now\n\
-             - connection.old: now\n\
-             ~ addresses.common: at each member's next start\n\
-             ! 1 peer of connection old will be cut off"
+            "+ connection.acme: takes effect now\n\
+             - connection.old: takes effect now\n\
+             ~ addresses.common: takes effect when each member restarts\n\
+             ! 1 peer of connection old will be disconnected"
         );
     }
 
@@ -665,13 +733,18 @@ mod tests {
     fn other_keys_are_taken_as_a_file_has_them() {
         let mut entry = Table::new();
         let others = ["esn=never", "liveness_s=0", "per_worker=true", "local_ts=[\"10.0.0.1\"]"];
-        set_others(&mut entry, &others.map(str::to_owned)).unwrap();
+        set_others("connection", &mut entry, &others.map(str::to_owned)).unwrap();
         assert_eq!(entry["esn"].as_str(), Some("never"));
         assert_eq!(entry["liveness_s"].as_integer(), Some(0));
         assert_eq!(entry["per_worker"].as_bool(), Some(true));
         assert_eq!(entry["local_ts"].as_array().map(Vec::len), Some(1));
-        for refused in ["esn", "former_psk=hush"] {
-            let fault = set_others(&mut entry, &[refused.to_owned()]).unwrap_err();
+        set_others("connection", &mut entry, &["dpd_interval_s=7".to_owned()]).unwrap();
+        assert_eq!(
+            (entry["liveness_s"].as_integer(), entry.get("dpd_interval_s")),
+            (Some(7), None)
+        );
+        for refused in ["esn", "former_psk=hush", "previous_psk=hush"] {
+            let fault = set_others("connection", &mut entry, &[refused.to_owned()]).unwrap_err();
             assert_eq!((fault.exit, fault.message.contains("hush")), (Exit::Usage, false));
         }
     }

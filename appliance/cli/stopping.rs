@@ -4,9 +4,12 @@
 //! daemon that is about to be upgraded runs an older release. For the same reason, faults are recognized by their text.
 
 use super::answer::{Exit, Fault};
+use crate::plural::counted;
 use serde_json::Value;
 
 /// The faults in a member's `fitness` that keep it from storing or replicating log entries in time.
+///
+/// Members of every release use these exact texts.
 const REPLICATION_FAULTS: [&str; 3] = [
     "its disk is stalled or very slow",
     "its log entries did not reach the other members",
@@ -31,7 +34,7 @@ fn obstacle(status: &Value, id: u64) -> Option<String> {
     let cluster = &status["cluster"];
     let members = cluster["members"].as_array().map_or(&[][..], Vec::as_slice);
     let Some(stopping) = members.iter().find(|member| member["member"] == id) else {
-        return Some("the status does not list it as a member".to_owned());
+        return Some("the cluster status does not list this member".to_owned());
     };
     // A joint configuration needs a majority of the old and of the new voters, and the status names neither set. Even
     // a learner may get its vote at any moment.
@@ -53,8 +56,8 @@ fn obstacle(status: &Value, id: u64) -> Option<String> {
     let majority = voters.len() / 2 + 1;
     if remaining.len() < majority {
         return Some(format!(
-            "the majority needs {majority} of {} voters, and {} would remain{}",
-            voters.len(),
+            "the majority needs {majority} of {}, and only {} would remain{}",
+            counted(voters.len(), "voter"),
             remaining.len(),
             excluded.concat()
         ));
@@ -62,7 +65,7 @@ fn obstacle(status: &Value, id: u64) -> Option<String> {
     let can_serve = |member: &&Value| member["role"] == "owner" || member["fitness"] == "fit";
     let has_no_successor = stopping["role"] == "owner" && cluster["successors_ready"] == 0;
     (has_no_successor || !remaining.iter().any(can_serve))
-        .then(|| "no other member could serve while it is stopped".to_owned())
+        .then(|| "no other member could serve traffic while this member is stopped".to_owned())
 }
 
 /// Returns the reason why the majority cannot rely on a voter to store new log entries, if there is one.
@@ -133,7 +136,7 @@ mod tests {
         let down = |cluster: &mut ClusterStatus| cluster.members[2].connected = false;
         assert_eq!(
             obstacle_after(2, down).unwrap(),
-            "the majority needs 2 of 3 voters, and 1 would remain; member 3 does not answer"
+            "the majority needs 2 of 3 voters, and only 1 would remain; member 3 does not answer"
         );
         assert_eq!(obstacle_after(3, down), None, "the majority does not need member 3");
         let frozen = |cluster: &mut ClusterStatus| cluster.members[2].fitness.clear();

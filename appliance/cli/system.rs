@@ -5,6 +5,7 @@ use super::ask;
 use super::lists::Screen;
 use super::stopping::may_stop;
 use crate::config::Config;
+use crate::programs::examples;
 use crate::system::{self, Boot, Entry, SystemError, Trial, Verdict, next};
 use clap::Subcommand;
 use holdfast_api::{Handover, RequestKind, ResponseKind, Role, Status};
@@ -26,27 +27,33 @@ const CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SystemCommand {
-    /// Which releases this appliance has on its disk, and which one it starts next.
+    /// Show the releases on this appliance's disk, and which release boots next.
+    #[command(after_help = examples!["holdfast system status"])]
     Status,
-    /// Install a release beside the one that runs, and restart with it. It stays if the member could take over then;
-    /// else the machine returns to this one by itself.
+    /// Install a new system image next to the running image, and reboot into it.
+    ///
+    /// An owner performs a switchover first. The new release is kept if the member becomes ready to take over.
+    /// Otherwise the appliance returns to the current release automatically.
+    #[command(after_help = examples!["holdfast system upgrade /var/tmp/holdfast.system"])]
     Upgrade {
-        /// What scripts/image wrote: holdfast.system.
+        /// The system image to install (holdfast.system, built by scripts/image).
         file: PathBuf,
         /// Upgrade even if the member is not ready, or if the cluster cannot serve without it.
         #[arg(long)]
         force: bool,
     },
-    /// Restart with the release before.
+    /// Reboot this appliance into the previous release.
+    #[command(after_help = examples!["holdfast system rollback"])]
     Rollback {
-        /// Roll back even if the cluster cannot serve without this member, or if its level is too high for that release.
+        /// Roll back even if the cluster cannot serve without this member, or if the cluster's feature level is too
+        /// high for the previous release.
         #[arg(long)]
         force: bool,
     },
-    /// Decide about a release that was started for the first time; the appliance does that at each start.
+    /// Keep or roll back a release after its first boot. The appliance runs this command at every boot.
     #[command(hide = true)]
     Trial {
-        /// Seconds in which its member has to become ready.
+        /// The time in which the member must become ready.
         #[arg(long, value_name = "SECONDS", default_value_t = 900)]
         within: u64,
     },
@@ -72,7 +79,7 @@ pub(super) fn run(
             // This program may be newer than the running system, so the daemon's own level is preferred.
             let running_level = status.as_ref().ok().and_then(own_level).unwrap_or(level::LEVEL);
             if !force && may_restart(&status?)? {
-                tell("handing the common address over");
+                tell("switching over to another member");
                 ask::call(socket, RequestKind::Handover(Handover::default()))?;
             }
             let entry = system::install(&boot, file, running_level, &mut tell).map_err(refused)?;
@@ -80,7 +87,8 @@ pub(super) fn run(
                 may_still_stop(socket)?;
             }
             restart()?;
-            let text = format!("{} is installed; the machine restarts with it.", release(&entry));
+            let text =
+                format!("{} is installed. The machine is rebooting into it.", release(&entry));
             Answer::new(text, &json!({ "version": entry.version, "release": entry.release }))
         }
         SystemCommand::Rollback { force } => {
@@ -94,7 +102,7 @@ pub(super) fn run(
             let cluster_level = status.and_then(|status| Some(status.cluster?.level));
             let other = system::go_back(&boot, cluster_level).map_err(refused)?;
             restart()?;
-            let text = format!("The machine restarts with {}.", release(&other));
+            let text = format!("The machine is rebooting into {}.", release(&other));
             Answer::new(text, &json!({ "version": other.version, "release": other.release }))
         }
         SystemCommand::Trial { within } => trial(socket, Duration::from_secs(*within)),
@@ -113,7 +121,7 @@ fn restart() -> Result<(), Fault> {
     if ordered.is_ok_and(|status| status.success()) {
         return Ok(());
     }
-    Err(Fault::failure("the machine does not restart", "restart it: systemctl reboot"))
+    Err(Fault::failure("cannot schedule the reboot", "run `systemctl reboot`"))
 }
 
 fn member_status(socket: &Path) -> Result<Status, Fault> {
@@ -152,7 +160,7 @@ fn this_member_may_stop(status: &Status) -> Result<(), Fault> {
 /// owner less time for packets.
 fn may_restart(status: &Status) -> Result<bool, Fault> {
     if !serves(status) {
-        let what = "this member could not take over now, so a new release could not prove itself";
+        let what = "this member is not ready to take over, so a new release could not pass its health check";
         return Err(unless_forced(Fault::failure(what, "see `holdfast status` for the reason")));
     }
     this_member_may_stop(status).map_err(unless_forced)?;
@@ -192,7 +200,7 @@ fn trial(socket: &Path, within: Duration) -> Result<Answer, Fault> {
     let entry = boot.current().map_err(refused)?;
     let value = json!({ "version": entry.version, "release": entry.release });
     if entry.tries.is_none() {
-        return Answer::new(format!("{} was kept before.", release(&entry)), &value);
+        return Answer::new(format!("{} has already passed its trial.", release(&entry)), &value);
     }
     // Nobody is there to name another socket.
     let config = Config::load_own(Path::new(CONFIGURATION));
@@ -205,15 +213,19 @@ fn trial(socket: &Path, within: Duration) -> Result<Answer, Fault> {
             Verdict::Wait => thread::sleep(PAUSE),
             Verdict::Keep => {
                 boot.set_tries(None).map_err(refused)?;
-                return Answer::new(format!("{} is kept.", release(&entry)), &value);
+                return Answer::new(
+                    format!("{} passed its trial and is kept.", release(&entry)),
+                    &value,
+                );
             }
             Verdict::GoBack => {
                 // A loader that could not count would start it for ever.
                 boot.set_tries(Some((0, 1))).map_err(refused)?;
-                let what = format!("the member of {} could not take over in time", release(&entry));
+                let what =
+                    format!("the member did not become ready in time with {}", release(&entry));
                 return Err(Fault::failure(
                     what,
-                    "nothing: the machine returns to the release before",
+                    "none; the machine returns to the previous release automatically",
                 ));
             }
         }
@@ -222,7 +234,7 @@ fn trial(socket: &Path, within: Duration) -> Result<Answer, Fault> {
 
 fn release(entry: &Entry) -> String {
     match entry.release.as_str() {
-        "" => "Holdfast of an earlier release".to_owned(),
+        "" => "Holdfast (earlier release)".to_owned(),
         release => format!("Holdfast {release}"),
     }
 }
@@ -246,12 +258,12 @@ fn status(current: &Entry, entries: &[Entry]) -> Result<Answer, Fault> {
         let standing = standing(entry, runs);
         let meaning = match standing {
             "kept" => "",
-            "trial" => ", on trial: it is kept once the member could take over",
-            "given_up" => ", given up: it was rolled back, or its member could not take over",
-            _ => ", not started yet",
+            "trial" => ", on trial (kept once the member is ready to take over)",
+            "given_up" => ", rolled back (manually, or because the member did not become ready)",
+            _ => ", not booted yet",
         };
-        let role = if runs { "Runs " } else { "Other" };
-        let starts_next = if starts { ", starts next" } else { "" };
+        let role = if runs { "Running " } else { "Inactive" };
+        let starts_next = if starts { ", boots next" } else { "" };
         text += &format!("{role}  {}{meaning}{starts_next}\n", release(entry));
         systems.push(json!({
             "release": entry.release, "version": entry.version, "state": standing, "runs": runs,
@@ -312,7 +324,7 @@ mod tests {
         alone.cluster.as_mut().unwrap().successors_ready = Some(0);
         assert!(asked(alone).unwrap_err().message.contains("no other member could serve"));
         let candidate = Status { role: Role::Candidate.into(), ..sample() };
-        assert!(asked(candidate).unwrap_err().message.contains("could not take over now"));
+        assert!(asked(candidate).unwrap_err().message.contains("is not ready to take over"));
     }
 
     #[test]

@@ -2,8 +2,9 @@
 
 use super::answer::{Answer, Fault};
 use super::lists::{Screen, repeat};
-use super::render::{Column, Table, Width, clean, duration};
+use super::render::{Column, Table, Width, clean, duration, shown_value};
 use crate::exporter::{Connection, Sample, Source};
+use crate::plural::counted;
 use clap::Args;
 use holdfast_api::{DropReason, Health, Named, Role};
 use serde::Serialize;
@@ -18,11 +19,11 @@ const PROBLEMS_MAX: usize = 3;
 
 #[derive(Debug, Args)]
 pub(super) struct TopArguments {
-    /// Seconds between two looks.
+    /// The refresh interval.
     #[arg(long, value_name = "SECONDS", default_value_t = 2)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600))]
     every: u64,
-    /// Show it once, with the rates of the first interval.
+    /// Measure the rates for one interval, print the view once, and exit.
     #[arg(long)]
     once: bool,
 }
@@ -38,7 +39,10 @@ pub(super) fn run(
     let mut source = Source::new(socket);
     let mut look = || {
         source.sample().map_err(|error| {
-            Fault::failure(&error, "look whether holdfastd runs: `systemctl status holdfastd`")
+            Fault::failure(
+                &error,
+                "check that holdfastd is running with `systemctl status holdfastd`",
+            )
         })
     };
     let mut before = look()?;
@@ -125,19 +129,19 @@ fn head(sample: &Sample) -> String {
     let status = &sample.status;
     let owner = sample.cluster().and_then(|cluster| cluster.owner.as_ref());
     let owned = owner.map_or_else(
-        || "owned by nobody".to_owned(),
+        || "has no owner".to_owned(),
         |it| {
             let time = duration(status.now_unix_ms.saturating_sub(it.since_unix_ms));
-            format!("owned by member {} for {time}", it.member)
+            format!("is owned by member {} for {time}", it.member)
         },
     );
     let mut text = format!(
-        "{}  {} {owned}; this member is {}\n{} IKE SAs, {} pairs of Child SAs, {} ready for a takeover\n",
+        "{}  {} {owned}; this member: {}\n{}, {}, {} ready for failover\n",
         health(sample).to_uppercase(),
         status.common_address,
         role(status.role),
-        status.ike_sas,
-        status.child_sas_total,
+        counted(status.ike_sas, "IKE SA"),
+        counted(status.child_sas_total, "Child SA"),
         status.child_sas_ready
     );
     for problem in status.problems.iter().take(PROBLEMS_MAX) {
@@ -147,17 +151,14 @@ fn head(sample: &Sample) -> String {
 }
 
 fn members(sample: &Sample, width: Width) -> Table {
-    let columns = [
-        Column::Key("member"),
-        Column::Key("role"),
-        Column::Text("how it is"),
-        Column::Number("round trip"),
-    ];
+    let columns =
+        [Column::Key("MEMBER"), Column::Key("ROLE"), Column::Text("HEALTH"), Column::Number("RTT")];
     let mut table = Table::new(width, &columns);
     for it in sample.cluster().map(|it| it.members.as_slice()).unwrap_or_default() {
         let ms = it.round_trip_us.map(|us| format!("{:.1} ms", us as f64 / 1e3));
         let trip = ms.unwrap_or_else(|| "-".to_owned());
-        table.push([it.member.to_string(), role(it.role).to_owned(), it.fitness.clone(), trip]);
+        let health = shown_value("fitness", &it.fitness).to_owned();
+        table.push([it.member.to_string(), role(it.role).to_owned(), health, trip]);
     }
     table
 }
@@ -183,10 +184,10 @@ fn flowing<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<Flowing<'a
 
 fn busiest(connections: &[Flowing<'_>], width: Width) -> Table {
     let columns = [
-        Column::Text("connection"),
-        Column::Number("peers"),
-        Column::Number("bit/s in"),
-        Column::Number("bit/s out"),
+        Column::Text("CONNECTION"),
+        Column::Number("PEERS"),
+        Column::Number("IN (bit/s)"),
+        Column::Number("OUT (bit/s)"),
     ];
     let mut table = Table::new(width, &columns);
     for it in connections.iter().take(ROWS_MAX) {
@@ -212,7 +213,8 @@ fn dropping<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<Dropping<
 }
 
 fn most_dropped(drops: &[Dropping<'_>], width: Width) -> Table {
-    let columns = [Column::Text("dropped"), Column::Number("packets/s"), Column::Number("in all")];
+    let columns =
+        [Column::Text("DROP REASON"), Column::Number("PACKETS/S"), Column::Number("TOTAL")];
     let mut table = Table::new(width, &columns);
     for it in drops.iter().take(ROWS_MAX) {
         table.push([it.name.to_owned(), short(it.packets_per_s), it.packets.to_string()]);

@@ -6,6 +6,7 @@ use super::lists::{Screen, View};
 use super::render::{self, Width};
 use super::settings::{Trial, change, entry_of, fetch, one, put, read_octets, text_of, written};
 use crate::config::line_of;
+use crate::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{ChangeSettings, Settings};
 use holdfast_eap::normal_name;
@@ -18,18 +19,22 @@ const LIST: &str = "user";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {
-    /// Who may log in.
+    /// List the configured users.
+    #[command(after_help = examples!["holdfast user list"])]
     List(View),
-    /// Let somebody log in, at connections with auth = "eap".
+    /// Add a user who can log in to connections with `auth = "eap"`.
+    #[command(after_help = examples!["holdfast user add alice --password-file alice.txt"])]
     Add(UserArguments),
-    /// Give somebody another password; devices with the one before are cut off.
+    /// Change a user's password and disconnect the user's devices.
+    #[command(after_help = examples!["holdfast user passwd alice --password-file alice.txt --keep-connected"])]
     Passwd {
         #[command(flatten)]
         user: UserArguments,
         #[command(flatten)]
         devices: Devices,
     },
-    /// Let somebody log in no more; their devices are cut off.
+    /// Remove a user and disconnect the user's devices.
+    #[command(after_help = examples!["holdfast user remove alice"])]
     Remove {
         /// The user's name.
         name: String,
@@ -43,7 +48,7 @@ pub(super) enum UserCommand {
 /// What becomes of a user's devices.
 #[derive(Debug, Args)]
 pub(super) struct Devices {
-    /// Devices that are connected stay so, until `holdfast sa close` or they log in anew.
+    /// Keep the user's devices connected until they next log in, or until you run `holdfast sa close`.
     #[arg(long)]
     keep_connected: bool,
 }
@@ -58,7 +63,7 @@ impl Devices {
         trial: &Trial,
     ) -> Result<Answer, Fault> {
         let setting = format!("{LIST}.{name}");
-        let note = if entry.is_some() { setting.clone() } else { format!("without {setting}") };
+        let note = if entry.is_some() { setting.clone() } else { format!("remove {setting}") };
         let wish = one(setting, entry.map(written).transpose()?);
         change(socket, ChangeSettings { spares_users: self.keep_connected, ..wish }, trial, &note)
     }
@@ -68,7 +73,7 @@ impl Devices {
 pub(super) struct UserArguments {
     /// The user's name, without a domain.
     name: String,
-    /// The file with the password, one line; without it, or as `-`, the standard input.
+    /// The file that contains the password on one line. Use `-` for standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
     password_file: PathBuf,
     #[command(flatten)]
@@ -100,8 +105,8 @@ pub(super) fn run(
             if let Some(name) = spelling(names(&fetch(socket, false)?), &name) {
                 return Err(Fault {
                     exit: Exit::Usage,
-                    message: format!("there is a user {name:?} already"),
-                    next_action: "`holdfast user passwd` gives it another password".to_owned(),
+                    message: format!("user {name:?} already exists"),
+                    next_action: "use `holdfast user passwd` to change the password".to_owned(),
                 });
             }
             let entry = Table::from_iter([("name".to_owned(), Value::from(name.as_str()))]);
@@ -131,7 +136,10 @@ fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<Stri
 fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
     let octets: Zeroizing<Vec<u8>> = read_octets(file)?;
     let password = line_of(&octets).map_err(|what| {
-        Fault::failure(format_args!("{}: {what}", file.display()), "nothing was changed")
+        Fault::failure(
+            format_args!("{}: {what}", file.display()),
+            "give the password as one line of text; nothing was changed",
+        )
     })?;
     entry.remove("password_digest");
     entry.insert("password".to_owned(), Value::from(password.as_str()));

@@ -51,8 +51,8 @@ fn step(cluster: &ClusterStatus, new: Option<u64>) -> Option<String> {
         return Some(cluster.change.clone());
     }
     let new = cluster.members.iter().find(|it| Some(it.member) == new && !it.witness)?;
-    let how = if new.fitness.is_empty() { "not heard yet" } else { &fitness(new) };
-    (new.fitness != "fit").then(|| format!("member {} could not serve yet: {how}", new.member))
+    let how = if new.fitness.is_empty() { "no status received" } else { &fitness(new) };
+    (new.fitness != "fit").then(|| format!("member {} is not ready yet: {how}", new.member))
 }
 
 #[cfg(test)]
@@ -72,7 +72,9 @@ mod tests {
             unready_sas: Some(4_200),
             ..Default::default()
         });
-        assert!(step(&cluster, Some(4)).unwrap().ends_with("warming up, 4200 Child SAs to go"));
+        assert!(
+            step(&cluster, Some(4)).unwrap().ends_with("warming up, 4200 Child SAs left to load")
+        );
         assert_eq!(step(&cluster, None), None, "who only leaves is waited for no longer");
         cluster.members[0].fitness = "fit".into();
         cluster.members[0].unverified = vec!["outside".into()];

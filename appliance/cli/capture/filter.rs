@@ -10,12 +10,14 @@ pub(super) fn parse(text: &str) -> Result<CaptureRequest, String> {
     let mut request = CaptureRequest::default();
     let mut words = text.split([' ', ',']).filter(|word| !word.is_empty() && *word != "and");
     while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or_else(|| format!("{word:?} lacks its value"));
+        let mut value =
+            || words.next().ok_or_else(|| format!("the filter keyword {word:?} needs a value"));
         match word {
             "host" | "net" => request.host = network(value()?)?,
             "port" => {
                 let port = value()?;
-                let number = port.parse::<u16>().map_err(|_| format!("{port:?} is no port"))?;
+                let number =
+                    port.parse::<u16>().map_err(|_| format!("{port:?} is not a port number"))?;
                 request.port = Some(number.into());
             }
             "spi" => request.spi = Some(spi(value()?)?),
@@ -39,8 +41,9 @@ fn network(text: &str) -> Result<String, String> {
         Some((address, length)) => (address, Some(length)),
         None => (text, None),
     };
-    let problem =
-        || format!("{text:?} is no address, nor a network such as 10.77.0.0/16 or 2001:db8::/64");
+    let problem = || {
+        format!("{text:?} is not an IP address or a network such as 10.77.0.0/16 or 2001:db8::/64")
+    };
     let address: IpAddr = address.parse().map_err(|_| problem())?;
     let bits = if address.is_ipv4() { 32 } else { 128 };
     let length = length.map_or(Ok(bits), str::parse::<u8>).map_err(|_| problem())?;
@@ -49,8 +52,9 @@ fn network(text: &str) -> Result<String, String> {
 
 fn spi(text: &str) -> Result<u32, String> {
     let digits = text.trim_start_matches("0x");
-    u32::from_str_radix(digits, 16)
-        .map_err(|_| format!("{text:?} is no SPI; write it as `holdfast sa list` shows it"))
+    u32::from_str_radix(digits, 16).map_err(|_| {
+        format!("{text:?} is not an SPI; use hex digits, as shown by `holdfast sa list`")
+    })
 }
 
 fn reason(text: &str) -> Result<String, String> {
@@ -58,8 +62,9 @@ fn reason(text: &str) -> Result<String, String> {
     if names.clone().any(|name| name == text) {
         return Ok(text.to_owned());
     }
-    let hint = closest(text, names).map(|name| format!("; {name}?")).unwrap_or_default();
-    Err(format!("there is no drop reason {text:?}{hint}"))
+    let hint =
+        closest(text, names).map(|name| format!("; did you mean {name}?")).unwrap_or_default();
+    Err(format!("unknown drop reason {text:?}{hint}"))
 }
 
 #[cfg(test)]
@@ -90,15 +95,15 @@ mod tests {
     #[test]
     fn a_mistake_in_a_filter_is_named() {
         for (text, complaint) in [
-            ("reason replaid", "there is no drop reason \"replaid\"; replayed?"),
-            ("port https", "\"https\" is no port"),
-            ("host", "\"host\" lacks its value"),
+            ("reason replaid", "unknown drop reason \"replaid\"; did you mean replayed?"),
+            ("port https", "\"https\" is not a port number"),
+            ("host", "the filter keyword \"host\" needs a value"),
             (
                 "host 10.0.0.0/33",
-                "\"10.0.0.0/33\" is no address, nor a network such as 10.77.0.0/16 or 2001:db8::/64",
+                "\"10.0.0.0/33\" is not an IP address or a network such as 10.77.0.0/16 or 2001:db8::/64",
             ),
-            ("spi xyz", "\"xyz\" is no SPI; write it as `holdfast sa list` shows it"),
-            ("upd", "\"upd\" is neither a protocol nor an address; udp?"),
+            ("spi xyz", "\"xyz\" is not an SPI; use hex digits, as shown by `holdfast sa list`"),
+            ("upd", "\"upd\" is neither a protocol nor an address; did you mean udp?"),
         ] {
             assert_eq!(parse(text), Err(complaint.to_owned()));
         }

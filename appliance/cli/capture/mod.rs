@@ -13,7 +13,8 @@ mod sink;
 
 use super::answer::{Answer, Exit, Fault};
 use super::ask::Member;
-use super::render;
+use crate::plural::counted;
+use crate::programs::examples;
 use clap::{ArgAction, Args, ValueEnum};
 use holdfast_api::{
     CaptureInterface, CaptureNextRequest, CapturePage, CaptureRequest, RequestKind, ResponseKind,
@@ -33,41 +34,46 @@ use std::time::{Duration, Instant};
 /// asked on at once.
 const PAUSE: Duration = Duration::from_millis(20);
 
-const HELP: &str = "\
-Filters: all of these words must be true of a packet.
-  host ADDRESS[/LENGTH]  port NUMBER  tcp udp icmp esp arp  proto NUMBER
-  spi SPI  reason DROP_REASON (see `holdfast drop-reasons --all`)
+const HELP: &str = concat!(
+    "\
+Filters:
+  host ADDRESS[/LENGTH]   an IP address or network
+  port NUMBER             a TCP or UDP port
+  tcp udp icmp esp arp    a protocol by name
+  proto NUMBER            an IP protocol by number
+  spi SPI                 an SPI in hex
+  reason DROP_REASON      a name from: holdfast drop-reasons --all
 
-Packets are as they are on the wire: outside in ESP, INSIDE IN CLEAR. A file is made readable for its \
-owner only. No key is in any packet. The reason a packet was dropped for is its comment.
-
-Examples:
-  holdfast capture --drops --write drops.pcapng
-  holdfast capture --side inside --filter host 10.77.0.5 port 443 --write - | tshark -r -
-  holdfast capture --filter reason replayed --count 10 --write replayed.pcapng";
+",
+    examples![
+        "holdfast capture --drops --write drops.pcapng",
+        "holdfast capture --side inside --filter host 10.77.0.5 port 443 --write - | tshark -r -",
+        "holdfast capture --filter reason replayed --count 10 --write replayed.pcapng",
+    ]
+);
 
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct CaptureArguments {
-    /// Only this side.
+    /// Capture on this port only. By default, both ports are captured.
     #[arg(long, value_enum)]
     side: Option<SideName>,
-    /// Only packets that pass; see below.
+    /// Capture only packets that match all of these filter terms, such as `host 10.77.0.5 port 443`.
     #[arg(long, value_name = "WORDS", num_args = 1.., action = ArgAction::Append)]
     filter: Vec<String>,
-    /// Only packets that are dropped.
+    /// Capture only dropped packets.
     #[arg(long)]
     drops: bool,
-    /// End after so many packets.
+    /// Stop after this many packets.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// End after so many seconds.
+    /// Stop after this many seconds.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
-    /// Keep at most so many octets of each packet; without it, whole Ethernet frames.
-    #[arg(long, value_name = "OCTETS", value_parser = clap::value_parser!(u32).range(14..))]
+    /// Keep at most this many bytes of each packet. By default, whole Ethernet frames are kept.
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(14..))]
     snap_len: Option<u32>,
-    /// The file to write, or - for the standard output.
+    /// The pcapng file to write. Use `-` for standard output.
     #[arg(long, value_name = "FILE")]
     write: String,
 }
@@ -83,7 +89,7 @@ impl CaptureArguments {
         let filtered = filter::parse(&self.filter.join(" ")).map_err(|message| Fault {
             exit: Exit::Usage,
             message,
-            next_action: "see `holdfast capture --help` for the words there are".to_owned(),
+            next_action: "see `holdfast capture --help` for the filter syntax".to_owned(),
         })?;
         let side = self.side.map_or("", |side| match side {
             SideName::Outside => "outside",
@@ -122,15 +128,17 @@ pub(super) fn run(
     if takes_output && json {
         return Err(Fault {
             exit: Exit::Usage,
-            message: "the standard output cannot have both packets and JSON".to_owned(),
-            next_action: "name a file with --write, or leave --json out".to_owned(),
+            message: "--write - and --json cannot be combined, because both use standard output"
+                .to_owned(),
+            next_action: "give a file with --write, or omit --json".to_owned(),
         });
     }
     let request = arguments.request()?;
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register(signal, Arc::clone(&stop))
-            .map_err(|error| Fault::failure(error, "try again"))?;
+        signal_hook::flag::register(signal, Arc::clone(&stop)).map_err(|error| {
+            Fault::failure(format_args!("cannot install a signal handler: {error}"), "try again")
+        })?;
     }
     let mut member = Member::connect(socket)?;
     let page = expect_page(member.ask(RequestKind::Capture(request))?)?;
@@ -245,12 +253,12 @@ impl<'a> Recording<'a> {
             return;
         }
         let remark = if owner {
-            "this member is the owner from here on"
+            "this member became the owner"
         } else {
-            "this member is not the owner any more from here on"
+            "this member is no longer the owner"
         };
         self.remark = Some(remark);
-        let _closed = writeln!(complaints, "holdfast: {remark}; the capture goes on");
+        let _closed = writeln!(complaints, "holdfast: {remark}; the capture continues");
     }
 
     /// The last blocks, and the account.
@@ -271,13 +279,18 @@ impl<'a> Recording<'a> {
         match end {
             End::Wanted | End::Closed => self.account(packets, place),
             End::Unwritable(error) => Err(Fault::failure(
-                format_args!("{place} takes nothing more: {error}"),
+                format_args!("cannot write to {place}: {error}"),
                 format!(
-                    "make room; {packets} packets are in it or almost as many, and it can be read"
+                    "free some disk space; the file is readable and contains up to {}",
+                    counted(packets, "packet")
                 ),
             )),
             End::Broken(fault) => Err(Fault {
-                message: format!("{}; {packets} packets are in {place}", fault.message),
+                message: format!(
+                    "{}; wrote {} to {place}",
+                    fault.message,
+                    counted(packets, "packet")
+                ),
                 ..fault
             }),
         }
@@ -291,12 +304,13 @@ impl<'a> Recording<'a> {
             "missed": missed,
             "interfaces": self.interfaces,
         });
-        let text = format!("{} in {place}", render::counted_large(packets, "packet"));
+        let place = if place == "-" { "standard output" } else { place };
+        let text = format!("Wrote {} to {place}", counted(packets, "packet"));
         let mut answer = Answer::new(text, &value)?;
         if missed > 0 {
             answer.notes.push(format!(
-                "{} came too fast and are missing; narrow the --filter",
-                render::counted_large(missed, "packet")
+                "the capture missed {} because the packet rate was too high; use a narrower --filter",
+                counted(missed, "packet")
             ));
         }
         Ok(answer)

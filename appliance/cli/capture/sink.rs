@@ -21,7 +21,7 @@ impl Sink<'_> {
         let file = options.open(path).map_err(|error| {
             Fault::failure(
                 format_args!("cannot write {}: {error}", path.display()),
-                "name another file with --write",
+                "choose another file with --write",
             )
         })?;
         Ok(Self::File(file, 0))

@@ -47,7 +47,7 @@ pub(super) struct HooksArguments {
     /// Run every executable file in this directory, except hidden files and backup copies.
     #[arg(long, value_name = "DIR", default_value = "/etc/holdfast/hooks.d")]
     dir: PathBuf,
-    /// Kill a program, with its process group, if it takes longer than this for one event.
+    /// Kill a hook, with its process group, if it takes longer than this for one event.
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600))]
     limit_s: u64,
@@ -58,10 +58,14 @@ pub(super) fn run(socket: &Path, wanted: &HooksArguments) -> Result<Answer, Faul
     // A mistake on the command line shows at once.
     programs(&wanted.dir).map_err(|error| {
         let what = format_args!("cannot read {}: {error}", wanted.dir.display());
-        Fault::failure(what, "create the directory, or name it with --dir")
+        Fault::failure(what, "create the directory, or choose another with --dir")
     })?;
-    let failed =
-        |error| Fault::failure(format_args!("cannot run hooks: {error}"), "start it again");
+    let failed = |error| {
+        Fault::failure(
+            format_args!("cannot run hooks: {error}"),
+            "restart the holdfast-hooks service",
+        )
+    };
     let runner = Runner::new(socket, &wanted.dir, Duration::from_secs(wanted.limit_s));
     // Hooks have their own process groups, so a signal from the terminal does not reach them.
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP]).map_err(failed)?;

@@ -4,6 +4,7 @@ use super::queue::{Lane, Queue, ownership};
 use super::{log, programs, start, watch};
 use crate::cli::events::object;
 use crate::clock;
+use crate::plural::counted;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use holdfast_api::{Event, Problem};
 use holdfast_packet::Nanos;
@@ -89,10 +90,10 @@ impl Running {
         let how = match (status, self.killed) {
             (_, Some(reason)) => reason,
             (Ok(status), None) if status.success() => return None,
-            (Ok(status), None) => format!("ended with {status}"),
+            (Ok(status), None) => format!("terminated with {status}"),
             (Err(error), None) => error.to_string(),
         };
-        Some((format!("{how} at {}", self.event.event), is_tolerated))
+        Some((format!("{how} while handling event {}", self.event.event), is_tolerated))
     }
 }
 
@@ -215,9 +216,12 @@ impl Runner {
             }
             for (lane, running) in &mut hook.running {
                 if *lane == Lane::Ownership && hook.queue.is_call_outdated() {
-                    running.end(now, || "killed because it is out of date".to_owned());
+                    running.end(now, || {
+                        "killed because the member's role changed or could not be confirmed"
+                            .to_owned()
+                    });
                 } else if running.deadline <= now {
-                    running.end(now, || format!("ended after {limit_s} s"));
+                    running.end(now, || format!("timed out after {limit_s} s"));
                 }
             }
             while let Some((lane, event)) = hook.queue.next(now, is_confirmed) {
@@ -227,7 +231,7 @@ impl Runner {
                         hook.running.insert(lane, Running { child, event, deadline, killed: None });
                     }
                     Err(error) => {
-                        let how = format!("cannot be started for {}: {error}", event.event);
+                        let how = format!("cannot be started for event {}: {error}", event.event);
                         log(&format!("{}: {how}", program.display()));
                         hook.queue.finish(now, lane, Some(how));
                     }
@@ -242,8 +246,9 @@ impl Runner {
             let skipped = hook.queue.take_skipped();
             if skipped > 0 {
                 log(&format!(
-                    "{}: skipped {skipped} events, because the role changed again or the queue was full",
-                    program.display()
+                    "{}: skipped {}, because the member's role changed again or the hook's queue was full",
+                    program.display(),
+                    counted(skipped, "event")
                 ));
             }
         }
@@ -255,7 +260,7 @@ impl Runner {
             Some(Problem {
                 what: format!("hook {name} fails: {}", hook.queue.failure()?),
                 next_action:
-                    "see `journalctl -u holdfast-hooks`; the hook is repeated until it exits with 0"
+                    "see `journalctl -u holdfast-hooks`; the hook is retried until it exits with 0"
                         .to_owned(),
             })
         };

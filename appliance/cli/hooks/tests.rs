@@ -262,7 +262,10 @@ fn a_hanging_hook_delays_no_other_and_an_outdated_hook_dies_with_its_children() 
 fn an_ownership_hook_that_times_out_is_reported_until_it_succeeds() {
     let rig = Rig::start(&[("move", "[ -e works ] || sleep 100")], 1);
     let report = rig.reports.recv_timeout(PATIENCE).unwrap();
-    assert_eq!(report.problems[0].what, "hook move fails: ended after 1 s at state");
+    assert_eq!(
+        report.problems[0].what,
+        "hook move fails: timed out after 1 s while handling event state"
+    );
     fs::write(rig.folder.path().join("works"), "").unwrap();
     while !rig.reports.recv_timeout(PATIENCE).unwrap().problems.is_empty() {}
 }
@@ -275,8 +278,11 @@ fn a_hook_that_fails_on_a_standby_is_reported_and_repeated_unless_it_exits_with_
     rig.emit(&["ownership_lost"]);
     let problems = || rig.reports.recv_timeout(PATIENCE).unwrap().problems;
     let failed = std::iter::repeat_with(problems).find(|problems| problems.len() >= 2).unwrap();
-    assert!(failed[0].what.starts_with("hook dies fails: ended with signal"), "{failed:?}");
-    assert_eq!(failed[1].what, "hook exits fails: ended with exit status: 2 at ownership_lost");
+    assert!(failed[0].what.starts_with("hook dies fails: terminated with signal"), "{failed:?}");
+    assert_eq!(
+        failed[1].what,
+        "hook exits fails: terminated with exit status: 2 while handling event ownership_lost"
+    );
     assert_eq!(failed.len(), 2);
     fs::write(rig.folder.path().join("works"), "").unwrap();
     while !problems().is_empty() {}
@@ -291,7 +297,10 @@ fn a_hook_that_exits_with_1_is_repeated_only_as_the_owner() {
     rig.read_pipe().recv_timeout(PATIENCE).unwrap();
     rig.emit(&["ownership_taken"]);
     let report = rig.reports.recv_timeout(PATIENCE).unwrap();
-    assert!(report.problems[0].what.ends_with("at ownership_taken"), "{report:?}");
+    assert!(
+        report.problems[0].what.ends_with("while handling event ownership_taken"),
+        "{report:?}"
+    );
 }
 
 #[test]

@@ -6,6 +6,7 @@ use super::runner::Message;
 use crate::cli::answer::Fault;
 use crate::cli::ask::{self, STATUS, misunderstood};
 use crate::cli::events::Follower;
+use crate::plural::counted;
 use crossbeam::channel::Sender;
 use holdfast_api::{
     Event, Named, Problem, RequestKind, ResponseKind, Role, Service, ServiceReport,
@@ -61,7 +62,10 @@ fn follow(
         }
         let missed = seen.complete(&mut events, role);
         if missed > 0 {
-            log(&format!("skipped {missed} events that the daemon no longer had"));
+            log(&format!(
+                "missed {} that the daemon had already discarded",
+                counted(missed, "event")
+            ));
         }
         if runner.send(Message::Events(std::mem::take(&mut events))).is_err() {
             return Ok(());
@@ -129,7 +133,7 @@ fn state(socket: &Path) -> Result<Event, Fault> {
         unix_ms: status.now_unix_ms,
         level: "info".to_owned(),
         event: "state".to_owned(),
-        message: format!("this member is {role}"),
+        message: format!("this member's role is {role}"),
         epoch: owner.map_or(0, |owner| owner.epoch),
         fields: fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
         ..Event::default()

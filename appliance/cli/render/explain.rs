@@ -24,24 +24,37 @@ pub(in crate::cli) fn explanation(flow: &Explanation, width: Width) -> String {
 }
 
 fn journey(journey: &Journey, width: Width) -> String {
-    let names = journey.steps.iter().map(|step| columns(&step.what)).max().unwrap_or(0);
+    let names = journey.steps.iter().map(|step| columns(label(&step.what))).max().unwrap_or(0);
     let indent = names.saturating_add(4);
     let mut text = String::new();
     for step in &journey.steps {
-        let name = clean(&step.what);
+        let name = clean(label(&step.what));
         text.push_str(&format!("  {name:<names$}  {}\n", sentence(&step.found, indent, width)));
     }
     let outcome = sentence(&journey.outcome, 5, width);
     match journey.drop_reason.as_str() {
         "" => text.push_str(&format!("  => {outcome}\n")),
         reason => {
-            let outcome = sentence(&format!("Dropped as {reason}. {}", journey.outcome), 5, width);
+            let outcome =
+                sentence(&format!("Dropped with reason {reason}. {}", journey.outcome), 5, width);
             text.push_str(&format!("  => {outcome}\n"));
             let next_action = sentence(&journey.next_action, 18, width);
             text.push_str(&format!("     NEXT ACTION: {next_action}\n"));
         }
     }
     text
+}
+
+/// Returns the label of a step in text output. The JSON keeps the released names.
+fn label(step: &str) -> &str {
+    match step {
+        "policy" => "selectors",
+        "numbers" => "sequence",
+        "row" => "hash",
+        "way" => "delivery",
+        "length" => "size",
+        other => other,
+    }
 }
 
 /// A sentence that begins `indent` columns from the left: broken, not cut.

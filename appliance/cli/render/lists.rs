@@ -2,13 +2,17 @@
 
 use super::refusals::of_established;
 use super::table::{Column, Table};
-use super::text::{clean, counted, counted_large, volume};
+use super::text::{clean, volume};
 use super::time::{duration, rfc3339};
-use super::{Width, text};
+use super::{Width, shown_value, text};
+use crate::plural::counted;
 use holdfast_api::{
     ChangedSas, ClusterStatus, DropReasons, FlowList, MemberInfo, Named, Role, SaChange, SaList,
     Target, TargetList, Traffic,
 };
+
+/// The width of the labels in `cluster status`.
+const LABEL_COLUMNS: usize = 14;
 
 /// IKE SAs and pairs of Child SAs.
 pub(in crate::cli) fn sa_list(list: &SaList, width: Width) -> String {
@@ -33,14 +37,14 @@ pub(in crate::cli) fn sa_list(list: &SaList, width: Width) -> String {
             dash(&sa.peer),
             dash(&sa.identity),
             dash(&sa.state),
-            dash(&sa.policy),
+            dash(shown_value("policy", &sa.policy)),
             yes_no(sa.takeover_ready),
         ]);
     }
     let children = child_table(list, width);
     let ready = list.child_sas.iter().filter(|sa| sa.takeover_ready).count();
     let summary = format!(
-        "{}, {}, {ready} of them ready for a takeover.",
+        "{}, {}, {ready} ready for failover.",
         shown(list.ike_sas.len(), list.ike_sas_total, "IKE SA"),
         shown(list.child_sas.len(), list.child_sas_total, "Child SA"),
     );
@@ -62,14 +66,14 @@ pub(in crate::cli) fn changed_sas(changed: &ChangedSas) -> String {
     };
     let counts = [(changed.ike_sas, "IKE SA"), (changed.child_sas, "Child SA")];
     let counts = counts.into_iter().filter(|(count, _)| *count > 0);
-    let counts: Vec<String> = counts.map(|(count, noun)| counted_large(count, noun)).collect();
+    let counts: Vec<String> = counts.map(|(count, noun)| counted(count, noun)).collect();
     format!("{verb} {}.", counts.join(" and "))
 }
 
 /// How many are shown, and of how many when those are more.
 fn shown(here: usize, total: u64, what: &str) -> String {
     if total > here as u64 {
-        format!("the first {here} of {total} {what}s")
+        format!("{here} of {} shown", counted(total, what))
     } else {
         counted(here, what)
     }
@@ -84,25 +88,25 @@ fn child_table(list: &SaList, width: Width) -> String {
             Column::WideText("IKE SPI"),
             Column::Text("CONNECTION"),
             Column::Text("PEER"),
-            Column::Text("SUITE"),
+            Column::Text("CIPHER"),
             Column::WideText("MODE"),
             Column::Number("IN"),
             Column::Number("OUT"),
-            Column::WideText("LOCAL"),
-            Column::WideText("REMOTE"),
+            Column::WideText("LOCAL TS"),
+            Column::WideText("REMOTE TS"),
             Column::WideNumber("PACKETS IN"),
             Column::WideNumber("PACKETS OUT"),
             Column::WideNumber("MISSING"),
             Column::WideNumber("REPLAYED"),
-            Column::WideNumber("FORGED"),
-            Column::WideNumber("REFUSED"),
-            Column::WideNumber("GRANTED OUT"),
-            Column::WideNumber("FLOOR IN"),
-            Column::WideNumber("HORIZON IN"),
+            Column::WideNumber("BAD ICV"),
+            Column::WideNumber("OTHER DROPS"),
+            Column::WideNumber("OUT SEQ LIMIT"),
+            Column::WideNumber("IN SEQ FLOOR"),
+            Column::WideNumber("IN SEQ LIMIT"),
             Column::WideText("POLICY"),
-            Column::Text("NUMBERS"),
+            Column::Text("SEQUENCE"),
             Column::Key("READY"),
-            Column::WideText("WHY"),
+            Column::WideText("NOT READY BECAUSE"),
         ],
     );
     for sa in &list.child_sas {
@@ -133,7 +137,7 @@ fn child_table(list: &SaList, width: Width) -> String {
             sa.outbound_granted_end.to_string(),
             sa.inbound_floor.to_string(),
             sa.inbound_horizon.to_string(),
-            dash(&sa.policy),
+            dash(shown_value("policy", &sa.policy)),
             dash(&sa.continuity),
             yes_no(sa.takeover_ready),
             sa.takeover_reason.clone(),
@@ -154,7 +158,7 @@ pub(in crate::cli) fn flow_list(list: &FlowList, width: Width) -> String {
             Column::Text("SOURCE"),
             Column::Text("DESTINATION"),
             Column::Text("TARGET"),
-            Column::Key("WAY"),
+            Column::Key("PATH"),
             Column::Number("IDLE"),
             Column::Number("WORKER"),
         ],
@@ -172,14 +176,14 @@ pub(in crate::cli) fn flow_list(list: &FlowList, width: Width) -> String {
     }
     let (here, total) = (list.flows.len(), list.flows_total.unwrap_or(0));
     let is_vague = list.truncated && total <= here as u64;
-    let more = if is_vague { ", and there are more" } else { "" };
+    let more = if is_vague { " shown; more exist" } else { "" };
     format!("{}\n{}{more}.", table.render(), shown(here, total, "flow"))
 }
 
 /// Targets and how they are.
 pub(in crate::cli) fn target_list(list: &TargetList, width: Width) -> String {
     if list.targets.is_empty() {
-        return "No targets. Add [[target]] sections to the configuration.".to_owned();
+        return "No targets are configured. Add one with `holdfast target add`.".to_owned();
     }
     let mut table = Table::new(
         width,
@@ -189,10 +193,10 @@ pub(in crate::cli) fn target_list(list: &TargetList, width: Width) -> String {
             Column::Number("WEIGHT"),
             Column::Key("STATE"),
             Column::WideText("MAC"),
-            Column::Key("WAY"),
-            Column::Text("OWNER"),
+            Column::Key("DELIVERY"),
+            Column::Text("OWNER ACK"),
             Column::Text("HEALTH"),
-            Column::Number("CONNS"),
+            Column::Number("FLOWS"),
         ],
     );
     for target in &list.targets {
@@ -201,7 +205,7 @@ pub(in crate::cli) fn target_list(list: &TargetList, width: Width) -> String {
             (true, false, _) => "down",
             (false, true, _) => "draining",
             (false, false, true) => "up",
-            (false, false, false) => "closed",
+            (false, false, false) => "no new flows",
         };
         let state = match target.drain_deadline_s {
             None => state.to_owned(),
@@ -214,7 +218,7 @@ pub(in crate::cli) fn target_list(list: &TargetList, width: Width) -> String {
             target.weight.to_string(),
             state,
             dash(&target.mac),
-            target.delivery.clone(),
+            shown_value("delivery", &target.delivery).to_owned(),
             notice(target),
             health(target),
             target.connections.to_string(),
@@ -228,7 +232,7 @@ fn notice(target: &Target) -> String {
     match (target.notice.as_str(), target.epoch, target.waiting_ms) {
         ("acknowledged", Some(epoch), _) => format!("epoch {epoch}"),
         ("refused", Some(epoch), _) => format!("refused, knows epoch {epoch}"),
-        ("pending", _, Some(waiting_ms)) => format!("not for {}", duration(waiting_ms)),
+        ("pending", _, Some(waiting_ms)) => format!("pending for {}", duration(waiting_ms)),
         ("absent", ..) => dash(""),
         (other, ..) => other.to_owned(),
     }
@@ -236,15 +240,15 @@ fn notice(target: &Target) -> String {
 
 fn health(target: &Target) -> String {
     let Some(healthy) = target.healthy else { return dash("") };
-    let health = if healthy { "well" } else { "not well" };
-    target.load_percent.map_or_else(|| health.into(), |load| format!("{health}, load {load} %"))
+    let health = if healthy { "ok" } else { "failing" };
+    target.load_percent.map_or_else(|| health.into(), |load| format!("{health}, load {load}%"))
 }
 
 /// The cluster as one member sees it.
 pub(in crate::cli) fn cluster_status(cluster: &ClusterStatus, width: Width) -> String {
     let leader = cluster.leader.map_or_else(|| "no leader".into(), |id| format!("leader {id}"));
     let owner = cluster.owner.as_ref().map_or_else(
-        || "nobody".to_owned(),
+        || "none".to_owned(),
         |owner| {
             let since =
                 rfc3339(owner.since_unix_ms).map_or(String::new(), |at| format!(" since {at}"));
@@ -252,29 +256,25 @@ pub(in crate::cli) fn cluster_status(cluster: &ClusterStatus, width: Width) -> S
             format!("member {member}{since} (epoch {epoch}, incarnation {incarnation})")
         },
     );
-    let mut text = format!(
-        "Seen by   member {}, incarnation {}\nOwner     {owner}\nRaft      term {}, {leader}\n\
-         Log       committed {}, applied {}\nState     {}\n{}{}{}\n{}",
-        cluster.member,
-        cluster.incarnation,
-        cluster.term,
-        cluster.commit_index,
-        cluster.applied_index,
-        clean(&cluster.state_hash),
-        succession(cluster),
-        guardians(cluster),
-        certificates(cluster),
-        member_table(cluster, width),
-    );
-    if !cluster.change.is_empty() {
-        text.push_str(&format!("\nMembers   {}\n", clean(&cluster.change)));
-    }
-    if !cluster.retired.is_empty() {
-        let ids: Vec<String> = cluster.retired.iter().map(ToString::to_string).collect();
-        text.push_str(&format!("\nRetired   {}\n", ids.join(", ")));
-    }
+    let (committed, applied) = (cluster.commit_index, cluster.applied_index);
+    let mut fields = vec![
+        ("Reported by", format!("member {}, incarnation {}", cluster.member, cluster.incarnation)),
+        ("Owner", owner),
+        ("Raft", format!("term {}, {leader}", cluster.term)),
+        ("Raft log", format!("committed up to entry {committed}, applied up to entry {applied}")),
+        ("State hash", cluster.state_hash.clone()),
+    ];
+    fields.extend(succession(cluster));
+    fields.extend(guardians(cluster));
+    fields.extend(certificates(cluster));
+    let retired: Vec<String> = cluster.retired.iter().map(ToString::to_string).collect();
+    fields.extend([("Membership", cluster.change.clone()), ("Retired IDs", retired.join(", "))]);
+    let mut text: String = fields.iter().map(|(label, value)| field(label, value, width)).collect();
+    text.push('\n');
+    text.push_str(&member_table(cluster, width));
     if !cluster.refusals.is_empty() {
-        let mut table = Table::new(width, &[Column::Number("COUNT"), Column::Text("REFUSED FOR")]);
+        let mut table =
+            Table::new(width, &[Column::Number("COUNT"), Column::Text("REASON FOR REFUSAL")]);
         for refusal in &cluster.refusals {
             table.push([refusal.count.to_string(), refusal.reason.clone()]);
         }
@@ -288,75 +288,87 @@ pub(in crate::cli) fn cluster_status(cluster: &ClusterStatus, width: Width) -> S
     text
 }
 
-/// Lists whose guardian is connected, and says why this member's guardian would not report a crash.
-fn guardians(cluster: &ClusterStatus) -> String {
-    if cluster.members.iter().all(|member| member.guardian_connected.is_none()) {
+/// A label and its value in `cluster status`.
+type Field = (&'static str, String);
+
+/// Formats a labelled value on as many lines as it needs. An empty value is left out.
+fn field(label: &str, value: &str, width: Width) -> String {
+    if value.is_empty() {
         return String::new();
     }
-    let each = cluster.members.iter().map(|member| {
+    let lines = text::wrap(&clean(value), width.room(LABEL_COLUMNS), usize::MAX);
+    format!("{label:<LABEL_COLUMNS$}{}\n", lines.join(&format!("\n{:LABEL_COLUMNS$}", "")))
+}
+
+/// Lists the members for which `value` returns a text, each with its ID.
+fn per_member(cluster: &ClusterStatus, value: impl Fn(&MemberInfo) -> Option<String>) -> String {
+    let each = cluster
+        .members
+        .iter()
+        .filter_map(|it| Some(format!("member {}: {}", it.member, value(it)?)));
+    each.collect::<Vec<_>>().join("; ")
+}
+
+/// Lists whose guardian is connected, and says why this member's guardian would not report a crash.
+fn guardians(cluster: &ClusterStatus) -> Vec<Field> {
+    if cluster.members.iter().all(|member| member.guardian_connected.is_none()) {
+        return Vec::new();
+    }
+    let states = per_member(cluster, |member| {
         let state = match member.guardian_connected {
             _ if member.guardian_problem.is_some() => "silent",
             Some(true) => "connected",
             Some(false) => "not connected",
             None => "unknown",
         };
-        format!("{} {state}", member.member)
+        Some(state.to_owned())
     });
-    let mut text = format!("Guardians {}\n", each.collect::<Vec<_>>().join(", "));
-    for problem in cluster.members.iter().filter_map(|member| member.guardian_problem.as_ref()) {
-        let note = clean(&format!("{}; {}", problem.what, problem.next_action));
-        for line in text::wrap(&note, super::TERMINAL_COLUMNS - 10, 8) {
-            text.push_str(&format!("          {line}\n"));
-        }
-    }
-    text
+    let problems = cluster.members.iter().filter_map(|member| member.guardian_problem.as_ref());
+    let problems =
+        problems.map(|problem| ("", format!("{}; {}", problem.what, problem.next_action)));
+    std::iter::once(("Guardians", states)).chain(problems).collect()
 }
 
-/// How long certificates last, shortest first.
-fn certificates(cluster: &ClusterStatus) -> String {
+/// Names the certificate that expires first, and the holders of certificates from the previous CA.
+fn certificates(cluster: &ClusterStatus) -> Vec<Field> {
     let members = cluster
         .members
         .iter()
         .filter_map(|member| Some((member.certificate_days?, format!("member {}", member.member))));
-    let authority = cluster.authority_days.map(|days| (days, "authority".to_owned()));
-    let Some((days, whose)) = members.chain(authority).min() else { return String::new() };
-    let former = match cluster.of_former_authority.as_slice() {
-        [] => String::new(),
-        some => {
-            format!("Certificates  still of the former authority: {}\n", clean(&some.join(", ")))
-        }
+    let authority = cluster.authority_days.map(|days| (days, "the CA".to_owned()));
+    let Some((days, whose)) = authority.into_iter().chain(members).min_by_key(|(days, _)| *days)
+    else {
+        return Vec::new();
     };
-    format!("Certificates  valid for {days} days and more; {whose} ends first\n{former}")
+    let first = format!("the certificate of {whose} expires first, in {}", counted(days, "day"));
+    let previous = match cluster.of_former_authority.as_slice() {
+        [] => String::new(),
+        some => format!("still issued by the previous CA: {}", some.join(", ")),
+    };
+    vec![("Certificates", first), ("", previous)]
 }
 
 /// Who should own, and who could.
-fn succession(cluster: &ClusterStatus) -> String {
+fn succession(cluster: &ClusterStatus) -> Vec<Field> {
     if cluster.takeback.is_empty() {
-        return String::new();
+        return Vec::new();
     }
     let order: Vec<String> = cluster.preference.iter().map(ToString::to_string).collect();
-    let fitness = cluster.members.iter().filter(|member| !member.witness).map(|member| {
-        let said = if member.fitness.is_empty() { "unheard" } else { &super::fitness(member) };
-        format!("{} {}", member.member, clean(said))
+    let (order, hold_down_s) = (order.join(" "), cluster.hold_down_ms / 1_000);
+    let failback =
+        format!("{}, hold-down {hold_down_s} s, order of preference {order}", cluster.takeback);
+    let health = per_member(cluster, |member| match member.fitness.as_str() {
+        _ if member.witness => None,
+        "" => Some("no status received".to_owned()),
+        _ => Some(super::fitness(member)),
     });
-    let away = cluster.members.iter().filter_map(|member| {
-        let us = member.round_trip_us?;
-        Some(format!("{} {}.{} ms", member.member, us / 1_000, us % 1_000 / 100))
+    let round_trips = per_member(cluster, |member| {
+        member.round_trip_us.map(|us| format!("{}.{} ms", us / 1_000, us % 1_000 / 100))
     });
-    let away = match away.collect::<Vec<_>>().join(", ") {
-        nobody if nobody.is_empty() => nobody,
-        away => format!("RTT       {away}\n"),
-    };
     let ready = cluster.successors_ready.map_or(String::new(), |ready| {
-        format!("Successors  {ready} of the others could take over at once\n")
+        format!("{} could take over immediately", counted(ready, "other member"))
     });
-    format!(
-        "Takeback  {}, hold-down {} s, order {}\nFitness   {}\n{away}{ready}",
-        clean(&cluster.takeback),
-        cluster.hold_down_ms / 1_000,
-        order.join(" "),
-        fitness.collect::<Vec<_>>().join(", "),
-    )
+    vec![("Failback", failback), ("Health", health), ("RTT", round_trips), ("Failover", ready)]
 }
 
 fn member_table(cluster: &ClusterStatus, width: Width) -> String {
@@ -367,10 +379,10 @@ fn member_table(cluster: &ClusterStatus, width: Width) -> String {
             Column::Key("ROLE"),
             Column::Text("ADDRESS"),
             Column::Key("CONNECTED"),
-            Column::Number("MATCHED"),
+            Column::Number("LOG INDEX"),
             Column::Number("BEHIND"),
             Column::Text("RELEASE"),
-            Column::WideNumber("CERTIFICATE DAYS"),
+            Column::WideNumber("CERT DAYS LEFT"),
         ],
     );
     for member in &cluster.members {

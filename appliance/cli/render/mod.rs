@@ -21,9 +21,10 @@ pub(super) use status::LINES_MAX;
 pub(super) use status::status;
 pub(super) use store::store_list;
 pub(super) use table::{Column, Table};
-pub(super) use text::{clean, clean_lines, counted, counted_large, shell_word};
+pub(super) use text::{clean, clean_lines, shell_word};
 pub(super) use time::{duration, rfc3339};
 
+use crate::plural::counted;
 use holdfast_api::MemberInfo;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
@@ -59,15 +60,26 @@ impl Width {
     }
 }
 
+/// Returns the word that text output uses for the value of a JSON field. The JSON keeps its released values.
+pub(super) fn shown_value<'a>(field: &str, value: &'a str) -> &'a str {
+    match (field, value) {
+        ("fitness", "fit") => "healthy",
+        ("policy", "renew") => "rekey",
+        ("delivery", "marked") => "gue",
+        _ => value,
+    }
+}
+
 /// Whether a member could serve, and how far it is if it is not yet.
 pub(super) fn fitness(member: &MemberInfo) -> String {
+    let health = shown_value("fitness", &member.fitness);
     match member.unready_sas {
         Some(left) if member.fitness != "fit" => {
-            format!("{}, {left} Child SAs to go", member.fitness)
+            format!("{health}, {} left to load", counted(left, "Child SA"))
         }
         _ if !member.unverified.is_empty() => {
-            format!("{} (unverified {})", member.fitness, member.unverified.join(" and "))
+            format!("{health} ({} not verified)", member.unverified.join(" and "))
         }
-        _ => member.fitness.clone(),
+        _ => health.to_owned(),
     }
 }

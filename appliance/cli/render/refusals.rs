@@ -1,8 +1,9 @@
 //! Peers that could not get in: a paragraph each.
 
 use super::Width;
-use super::text::{clean, counted, counted_large, wrap};
+use super::text::{clean, wrap};
 use super::time::rfc3339;
+use crate::plural::counted;
 use holdfast_api::{IkeSa, Refusals, RefusedPeer};
 
 /// Columns in front of what is said of a peer.
@@ -19,15 +20,14 @@ pub(in crate::cli) fn refusals(list: &Refusals, width: Width) -> String {
 }
 
 fn paragraph(peer: &RefusedPeer, width: Width) -> String {
-    let last = rfc3339(peer.last_unix_ms).map_or_else(String::new, |at| format!(", last {at}"));
-    let mut text =
-        format!("{}  {}{last}\n", clean(&peer.peer), counted_large(peer.count, "refusal"));
+    let last = rfc3339(peer.last_unix_ms).map_or_else(String::new, |at| format!(", last at {at}"));
+    let mut text = format!("{}  {}{last}\n", clean(&peer.peer), counted(peer.count, "refusal"));
     for (title, value) in [
         ("identity", &peer.identity),
         ("connection", &peer.connection),
         ("reason", &peer.reason.replace('_', " ")),
         ("offered", &peer.offered),
-        ("accepted", &peer.accepted),
+        ("expected", &peer.accepted),
     ] {
         if !value.is_empty() {
             text.push_str(&format!("  {title:<12}{}\n", sentence(value, width)));

@@ -2,12 +2,14 @@
 
 use super::Width;
 use super::table::{Column, Table};
-use super::text::{clean, counted};
+use super::text::clean;
 use super::time::{duration, rfc3339};
 use crate::cli::leases::LeaseRow;
 use crate::cli::settings::ConnectionRow;
 use crate::cli::users::UserRow;
 use crate::clock::unix_ms;
+use crate::config::shared::shown_name;
+use crate::plural::counted;
 use holdfast_api::{Dial, Dials, Settings};
 use holdfast_cluster::Occasion;
 
@@ -17,10 +19,10 @@ fn state(row: &ConnectionRow) -> String {
     match () {
         () if row.up => "up".to_owned(),
         () if row.dialling_since_unix_ms > 0 => {
-            format!("dialling {}", duration(now.saturating_sub(row.dialling_since_unix_ms)))
+            format!("initiating for {}", duration(now.saturating_sub(row.dialling_since_unix_ms)))
         }
         () if row.next_attempt_unix_ms > 0 => {
-            format!("again in {}", duration(row.next_attempt_unix_ms.saturating_sub(now)))
+            format!("retry in {}", duration(row.next_attempt_unix_ms.saturating_sub(now)))
         }
         () => "down".to_owned(),
     }
@@ -49,12 +51,11 @@ pub(in crate::cli) fn connections(rows: &[ConnectionRow], width: Width) -> Strin
         ]);
     }
     let up = rows.iter().filter(|row| row.up).count();
-    let mut text =
-        format!("{}\n{}, {up} of them up.", table.render(), counted(rows.len(), "connection"));
+    let mut text = format!("{}\n{}, {up} up.", table.render(), counted(rows.len(), "connection"));
     let former = rows.iter().filter(|row| row.former_key).map(|row| clean(&row.name));
     let former: Vec<String> = former.collect();
     if !former.is_empty() {
-        text += &format!("\nThe former key is still valid for: {}", former.join(", "));
+        text += &format!("\nThe previous pre-shared key is still valid for: {}", former.join(", "));
     }
     text
 }
@@ -74,7 +75,7 @@ pub(in crate::cli) fn users(rows: &[UserRow], width: Width) -> String {
 /// Who has which address.
 pub(in crate::cli) fn leases(rows: &[LeaseRow], width: Width) -> String {
     if rows.is_empty() {
-        return "No address is leased.".to_owned();
+        return "No pool address is leased.".to_owned();
     }
     let columns = [
         Column::Key("ADDRESS"),
@@ -87,7 +88,7 @@ pub(in crate::cli) fn leases(rows: &[LeaseRow], width: Width) -> String {
         let cells = [&row.address, &row.identity, &row.peer, &row.connection];
         table.push(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell.clone() }));
     }
-    format!("{}\n{}.", table.render(), counted(rows.len(), "lease"))
+    format!("{}\n{}.", table.render(), counted(rows.len(), "address lease"))
 }
 
 /// How connections are that the cluster may begin, one line for each.
@@ -97,7 +98,7 @@ pub(in crate::cli) fn dials(dials: &Dials) -> String {
         match dial.state.as_str() {
             "up" => format!("Connection {name} is up."),
             "dialling" => format!(
-                "Connection {name} is still being begun with {address}: see `holdfast connection list`."
+                "Connection {name} is still being initiated to {address}; see `holdfast connection list`."
             ),
             _ => format!("Connection {name} is down."),
         }
@@ -108,11 +109,12 @@ pub(in crate::cli) fn dials(dials: &Dials) -> String {
 /// The last changes, the latest first.
 pub(in crate::cli) fn revisions(settings: &Settings, width: Width) -> String {
     if settings.revisions.is_empty() {
-        return "The members go by their own files; nothing was changed yet.".to_owned();
+        return "There is no cluster-wide configuration yet. Each member uses its local file."
+            .to_owned();
     }
     let columns = [
         Column::Number("REVISION"),
-        Column::Key("WHEN"),
+        Column::Key("TIME"),
         Column::Text("NOTE"),
         Column::Text("CHANGED"),
     ];
@@ -120,14 +122,14 @@ pub(in crate::cli) fn revisions(settings: &Settings, width: Width) -> String {
     for revision in &settings.revisions {
         let trial = match revision.confirm_within_s {
             0 => String::new(),
-            Occasion::UNTIL_CONFIRMED => " (to be confirmed)".to_owned(),
-            within_s => format!(" (on trial for {})", duration(u64::from(within_s) * 1_000)),
+            Occasion::UNTIL_CONFIRMED => " (awaiting confirmation)".to_owned(),
+            within_s => format!(" (confirm within {})", duration(u64::from(within_s) * 1_000)),
         };
         table.push([
             revision.revision.to_string(),
             rfc3339(revision.unix_s.saturating_mul(1_000)).unwrap_or_default(),
             format!("{}{trial}", revision.note),
-            revision.changed.join(", "),
+            revision.changed.iter().map(|name| shown_name(name)).collect::<Vec<_>>().join(", "),
         ]);
     }
     table.render()

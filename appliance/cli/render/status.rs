@@ -5,9 +5,10 @@
 //! as long as it needs to be.
 
 use super::lists::role_name;
-use super::text::{clean, counted, fit, some_of, wrap};
+use super::text::{clean, fit, some_of, wrap};
 use super::time::{duration, rfc3339};
-use super::{TERMINAL_COLUMNS, Width};
+use super::{TERMINAL_COLUMNS, Width, shown_value};
+use crate::plural::counted;
 use holdfast_api::{ClusterStatus, Health, Named, Ownership, Role, Status};
 use std::collections::BTreeMap;
 
@@ -62,7 +63,7 @@ pub(in crate::cli) fn status(status: &Status, width: Width) -> String {
         sheet.field("Cluster", &cluster_line(cluster), CLUSTER_LINES);
         let upgrade = upgrade(cluster);
         let taken = if upgrade.is_empty() { 0 } else { UPGRADE_LINES };
-        sheet.field("", &members(cluster), MEMBER_LINES.saturating_sub(taken));
+        sheet.field("Members", &members(cluster), MEMBER_LINES.saturating_sub(taken));
         if taken > 0 {
             sheet.field("Upgrade", &upgrade, UPGRADE_LINES);
         }
@@ -113,14 +114,13 @@ impl Sheet {
             ready if total > 0 => (total, ready),
             _ => (listed, listed.saturating_sub(not_ready.len())),
         };
-        let ike_sas = usize::try_from(status.ike_sas).unwrap_or(usize::MAX);
         let summary = format!(
-            "{}, {}, {ready} ready for a takeover",
-            counted(ike_sas, "IKE SA"),
+            "{}, {}, {ready} ready for failover",
+            counted(status.ike_sas, "IKE SA"),
             counted(total, "Child SA"),
         );
         let summary = format!("{summary}{}", policies(status));
-        self.field("SAs", &summary, 1);
+        self.field("SAs", &summary, if not_ready.is_empty() { SA_LINES } else { 1 });
         let Some(first) = not_ready.first() else { return };
         let mut spis: Vec<String> =
             not_ready.iter().map(|sa| format!("{:08x}", sa.inbound_spi)).collect();
@@ -152,25 +152,37 @@ impl Sheet {
         }
     }
 
+    const fn lines_left(&self) -> usize {
+        LINES_MAX.saturating_sub(self.lines.len())
+    }
+
     fn problems(&mut self, status: &Status) {
         if status.problems.is_empty() {
             // A member that is not well and cannot say why leaves two places to look at.
             if Health::try_from(status.health) != Ok(Health::Ok) {
                 self.lines.push(String::new());
-                self.field("NEXT ACTION", "look at `holdfast cluster status` and the log", 1);
+                self.field(
+                    "NEXT ACTION",
+                    "check `holdfast cluster status` and the daemon's log",
+                    1,
+                );
             }
             return;
         }
         self.lines.push(String::new());
-        for (at, problem) in status.problems.iter().take(PROBLEMS_SHOWN).enumerate() {
-            self.field(if at == 0 { "Problem" } else { "" }, &clean(&problem.what), 1);
+        let shown = status.problems.len().min(PROBLEMS_SHOWN);
+        let more = status.problems.len().saturating_sub(shown);
+        // The lines that the other fields did not need are shared between the problems and the next action.
+        let spare = self.lines_left().saturating_sub(shown + usize::from(more > 0) + ACTION_LINES);
+        for problem in status.problems.iter().take(shown) {
+            self.field("Problem", &clean(&problem.what), 1 + spare.div_ceil(shown + 1));
         }
-        let more = status.problems.len().saturating_sub(PROBLEMS_SHOWN);
         if more > 0 {
-            self.field("", &format!("and {}", counted(more, "further problem")), 1);
+            let more = counted(more, "more problem");
+            self.field("", &format!("and {more}; see `holdfast status --json`"), 1);
         }
         if let Some(first) = status.problems.first() {
-            self.field("NEXT ACTION", &clean(&first.next_action), ACTION_LINES);
+            self.field("NEXT ACTION", &clean(&first.next_action), self.lines_left());
         }
     }
 }
@@ -178,18 +190,20 @@ impl Sheet {
 fn common_address(status: &Status) -> String {
     let address = clean(&status.common_address);
     let owner = status.cluster.as_ref().and_then(|cluster| cluster.owner.as_ref());
-    let is_owned = match status.further_common_addresses.len() {
-        0 => format!("{address} is owned"),
-        others => format!("{address} with {others} more is owned"),
+    let address = match status.further_common_addresses.len() {
+        0 => address,
+        others => format!("{address} (and {others} more)"),
     };
-    let Some(owner) = owner else { return format!("{is_owned} by nobody") };
+    let Some(owner) = owner else { return format!("{address} has no owner") };
     let Ownership { member, incarnation, epoch, since_unix_ms } = owner;
     let held = match *since_unix_ms {
         0 => String::new(),
         since => format!(" for {}", duration(status.now_unix_ms.saturating_sub(since))),
     };
     let since = rfc3339(*since_unix_ms).map_or(String::new(), |at| format!("since {at}, "));
-    format!("{is_owned} by member {member}{held}, {since}epoch {epoch}, incarnation {incarnation}")
+    format!(
+        "{address} is owned by member {member}{held}, {since}epoch {epoch}, incarnation {incarnation}"
+    )
 }
 
 fn this_member(status: &Status) -> String {
@@ -197,25 +211,25 @@ fn this_member(status: &Status) -> String {
     let name = role.map_or("unknown", Role::name);
     let (ms, tenth) = (status.lease_left_us / 1_000, status.lease_left_us % 1_000 / 100);
     let lease = match (status.lease_left_us, role) {
-        (0, Ok(Role::Owner)) => ", NO LEASE: silent".to_owned(),
+        (0, Ok(Role::Owner)) => ", NO OWNERSHIP LEASE (not forwarding)".to_owned(),
         (0, _) => String::new(),
-        _ => format!(", lease for {ms}.{tenth} ms"),
+        _ => format!(", ownership lease {ms}.{tenth} ms"),
     };
     let running = status.now_unix_ms.saturating_sub(status.started_unix_ms);
     let incarnation = status.cluster.as_ref().map_or(0, |cluster| cluster.incarnation);
-    format!("{name}{lease}, incarnation {incarnation}, running for {}", duration(running))
+    format!("{name}{lease}, incarnation {incarnation}, up {}", duration(running))
 }
 
 fn cluster_line(cluster: &ClusterStatus) -> String {
     let absent = i32::from(Role::Unreachable);
     let reachable = cluster.members.iter().filter(|member| member.role != absent).count();
     let leader = cluster.leader.map_or_else(|| "NO LEADER".into(), |id| format!("leader {id}"));
-    let all = cluster.members.len();
+    let all = counted(cluster.members.len(), "member");
     let takeback = match cluster.takeback.as_str() {
         "" => String::new(),
-        word => format!(", takeback {}", clean(word)),
+        word => format!(", failback {}", clean(word)),
     };
-    format!("{reachable} of {all} members reachable, {leader}, term {}{takeback}", cluster.term)
+    format!("{reachable} of {all} reachable, {leader}, term {}{takeback}", cluster.term)
 }
 
 fn members(cluster: &ClusterStatus) -> String {
@@ -224,7 +238,7 @@ fn members(cluster: &ClusterStatus) -> String {
         let unfit = !matches!(member.fitness.as_str(), "" | "fit");
         let fitness =
             if unfit { format!(" ({})", clean(&super::fitness(member))) } else { String::new() };
-        format!("{} {}{this}{fitness}", member.member, role_name(member))
+        format!("{}: {}{this}{fitness}", member.member, role_name(member))
     });
     each.collect::<Vec<_>>().join(", ")
 }
@@ -233,16 +247,16 @@ fn members(cluster: &ClusterStatus) -> String {
 fn upgrade(cluster: &ClusterStatus) -> String {
     let Some(level) = cluster.level_held_back else { return String::new() };
     let news = clean(&cluster.held_back.join(", "));
-    format!("`holdfast cluster finalize` ends it, for level {level}: {news}")
+    format!("run `holdfast cluster finalize` to enable feature level {level}: {news}")
 }
 
 fn replication(cluster: &ClusterStatus) -> String {
     let (committed, applied) = (cluster.commit_index, cluster.applied_index);
     let behind = match committed.saturating_sub(applied) {
         0 => String::new(),
-        entries => format!(", {entries} to go"),
+        entries => format!(", {entries} pending"),
     };
-    format!("{applied} of {committed} committed entries applied{behind}")
+    format!("{applied} of {committed} committed log entries applied{behind}")
 }
 
 fn ports(status: &Status) -> String {
@@ -261,7 +275,7 @@ fn drops(status: &Status) -> String {
 fn policies(status: &Status) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for sa in status.child_sas.iter().filter(|sa| !sa.policy.is_empty()) {
-        let count = counts.entry(&sa.policy).or_default();
+        let count = counts.entry(shown_value("policy", &sa.policy)).or_default();
         *count = count.saturating_add(1);
     }
     let names: Vec<String> = match counts.len() {
@@ -273,5 +287,5 @@ fn policies(status: &Status) -> String {
         }
         _ => counts.iter().map(|(name, count)| format!("{count} {}", clean(name))).collect(),
     };
-    format!(" ({})", names.join(", "))
+    format!(" (policy {})", names.join(", "))
 }

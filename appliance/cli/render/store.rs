@@ -2,8 +2,9 @@
 
 use super::Width;
 use super::table::{Column, Table};
-use super::text::{clean, counted};
+use super::text::clean;
 use super::time::duration;
+use crate::plural::{counted, counted_irregular};
 use holdfast_api::{Named, RecordKind, RecordReadiness, StoreList, StoreRecord};
 
 /// The records of one common address.
@@ -15,7 +16,10 @@ pub(in crate::cli) fn store_list(list: &StoreList, width: Width) -> String {
     }
     text.push_str(&summary(list));
     if !list.refused_changes.is_empty() {
-        let mut table = Table::new(width, &[Column::Number("COUNT"), Column::Text("REFUSED FOR")]);
+        let mut table = Table::new(
+            width,
+            &[Column::Number("COUNT"), Column::Text("REASON FOR REFUSED CHANGES")],
+        );
         for refusal in &list.refused_changes {
             table.push([refusal.count.to_string(), refusal.reason.clone()]);
         }
@@ -27,28 +31,23 @@ pub(in crate::cli) fn store_list(list: &StoreList, width: Width) -> String {
 
 fn head(list: &StoreList) -> String {
     let owner = list.owner.as_ref().map_or_else(
-        || "nobody".to_owned(),
+        || "none".to_owned(),
         |owner| format!("member {} (epoch {})", owner.member, owner.epoch),
     );
     let lag = match (list.follows, list.lag_entries) {
-        (false, _) => "no leader known: this may be old".to_owned(),
+        (false, _) => "possibly stale (no Raft leader)".to_owned(),
         (true, 0) => "up to date".to_owned(),
-        (true, lag) => format!("{} behind", counted_entries(lag)),
+        (true, lag) => format!("{} behind", counted_irregular(lag, "entry", "entries")),
     };
-    let ready = if list.takeover_ready { "yes" } else { "no" };
+    let ready = if list.takeover_ready { "ready" } else { "not ready" };
     format!(
-        "Address   {}\nOwner     {owner}\nSeen by   member {}, applied {}, {lag}\n\
-         Takeover  {ready}: {}\n",
+        "Address      {}\nOwner        {owner}\nReported by  member {}, at log entry {}, {lag}\n\
+         Failover     {ready}: {}\n",
         clean(&list.common_address),
         list.member,
         list.applied_index,
         clean(&list.takeover_reason),
     )
-}
-
-fn counted_entries(count: u64) -> String {
-    let plural = if count == 1 { "entry" } else { "entries" };
-    format!("{count} {plural}")
 }
 
 fn table(list: &StoreList, width: Width) -> String {
@@ -57,7 +56,7 @@ fn table(list: &StoreList, width: Width) -> String {
         &[
             Column::Key("RECORD"),
             Column::Key("SPI"),
-            Column::Key("OF IKE SA"),
+            Column::Key("IKE SPI"),
             Column::WideText("MODE"),
             Column::WideText("CONNECTION"),
             Column::WideText("PEER"),
@@ -65,7 +64,7 @@ fn table(list: &StoreList, width: Width) -> String {
             Column::WideNumber("INCARNATION"),
             Column::Number("EPOCH"),
             Column::Key("STATE"),
-            Column::Text("WHY"),
+            Column::Text("REASON"),
         ],
     );
     for record in &list.records {
@@ -98,13 +97,12 @@ fn row(record: &StoreRecord) -> [String; 11] {
 }
 
 fn summary(list: &StoreList) -> String {
-    let size = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
-    let (ike_sas, child_sas) = (size(list.ike_sas), size(list.child_sas));
+    let (ike_sas, child_sas) = (list.ike_sas, list.child_sas);
     if ike_sas == 0 && child_sas == 0 {
         return "No records.".to_owned();
     }
     format!(
-        "{}, {} with as many relations: {} inherited, {} pending, {} failed.",
+        "{} and {}; records: {} inherited, {} pending, {} failed.",
         counted(ike_sas, "IKE SA"),
         counted(child_sas, "Child SA"),
         list.inherited,

@@ -78,16 +78,6 @@ pub(super) fn some_of(names: &[String], width: usize) -> String {
     fit(&format!("{shown}{more}"), width)
 }
 
-/// "1 target", "2 targets".
-pub(in crate::cli) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
-/// "1 packet", "2 packets", of a 64-bit count.
-pub(in crate::cli) fn counted_large(count: u64, noun: &str) -> String {
-    counted(usize::try_from(count).unwrap_or(usize::MAX), noun)
-}
-
 /// Octets in three digits or so: `999`, `1.2k`, `3.4M`.
 pub(super) fn volume(octets: u64) -> String {
     let units = "kMGTPE".chars().zip((1..).map(|power| 1_000_u64.pow(power)));

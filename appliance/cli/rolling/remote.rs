@@ -35,8 +35,11 @@ impl Remote<'_> {
     ) -> Result<String, Fault> {
         let mut words = self.ssh.split_whitespace();
         let failed = |detail: String| {
-            let what = format!("`{command}` at {}: {detail}", self.login);
-            Fault::failure(what, "try it yourself: ssh has to let you in there without a question")
+            let what = format!("`{command}` failed on {}: {detail}", self.login);
+            Fault::failure(
+                what,
+                "run the command over SSH yourself; the login must work without a prompt",
+            )
         };
         let mut ssh = Command::new(words.next().unwrap_or("ssh"));
         ssh.args(words).arg(&self.login).arg(command).stdin(input);
@@ -52,8 +55,8 @@ impl Remote<'_> {
         let text = self.output(command, Stdio::null(), &[Exit::Ok, Exit::Degraded], limit)?;
         serde_json::from_str(&text).map_err(|error| {
             Fault::failure(
-                format!("`{command}` at {}: {error}", self.login),
-                "is Holdfast installed there?",
+                format!("`{command}` on {} did not print valid JSON: {error}", self.login),
+                "check that Holdfast is installed on that host",
             )
         })
     }
@@ -65,8 +68,10 @@ fn output_within(command: &mut Command, limit: Duration) -> io::Result<Output> {
     thread::Builder::new().spawn(move || send.send(crate::child_output::collect(child)).is_ok())?;
     output.recv_timeout(limit).unwrap_or_else(|_| {
         let _gone = kill_process(pid, Signal::KILL);
-        let what =
-            format!("it did not finish within {} s and may still run there", limit.as_secs());
+        let what = format!(
+            "the command did not finish within {} s and may still be running",
+            limit.as_secs()
+        );
         Err(io::Error::new(io::ErrorKind::TimedOut, what))
     })
 }

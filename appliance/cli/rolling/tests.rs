@@ -165,7 +165,7 @@ fn a_remote_command_has_a_deadline() {
 #[test]
 fn members_are_upgraded_one_after_the_other() {
     let (result, told) = upgraded("nobody", "10.99.0.1", "0");
-    assert_eq!(result.unwrap().text, "Members 2, 3, 1 run holdfast_1.deb.");
+    assert_eq!(result.unwrap().text, "These members now run holdfast_1.deb: 2, 3, 1.");
     let install = |host: &str| format!("{host} DEBIAN_FRONTEND=noninteractive apt-get");
     let owner = "10.99.0.1 holdfast handover".to_owned();
     assert_eq!(told, [install("10.99.0.2"), install("10.99.0.3"), owner, install("10.99.0.1")]);
@@ -175,7 +175,7 @@ fn members_are_upgraded_one_after_the_other() {
 fn an_owner_that_changes_meanwhile_ends_nothing() {
     // Since the order was made, and between the look at it and the word to it.
     let (result, told) = upgraded("nobody", "10.99.0.3", "4");
-    assert_eq!(result.unwrap().text, "Members 2, 3, 1 run holdfast_1.deb.");
+    assert_eq!(result.unwrap().text, "These members now run holdfast_1.deb: 2, 3, 1.");
     assert_eq!(told[1], "10.99.0.3 holdfast handover");
     assert_eq!(told.len(), 4, "{told:?}");
 }
@@ -183,7 +183,7 @@ fn an_owner_that_changes_meanwhile_ends_nothing() {
 #[test]
 fn a_refused_handover_ends_it() {
     let (result, told) = upgraded("nobody", "10.99.0.1", "3");
-    assert!(result.unwrap_err().message.contains("upgraded before it: 2, 3"));
+    assert!(result.unwrap_err().message.contains("members upgraded so far: 2, 3"));
     assert_eq!(told.len(), 3, "{told:?}");
 }
 
@@ -192,6 +192,6 @@ fn all_ends_at_the_first_that_does_not_come_back() {
     let (result, told) = upgraded("10.99.0.3", "10.99.0.1", "0");
     let fault = result.unwrap_err();
     assert!(fault.message.starts_with("member 3: "), "{}", fault.message);
-    assert!(fault.message.contains("no room; upgraded before it: 2"), "{}", fault.message);
+    assert!(fault.message.contains("no room; members upgraded so far: 2"), "{}", fault.message);
     assert_eq!(told.len(), 2, "the owner was not touched: {told:?}");
 }

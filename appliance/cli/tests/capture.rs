@@ -86,12 +86,12 @@ fn packets_are_written_with_their_drop_reasons_and_an_account() {
     };
     assert_eq!(asked[0], RequestKind::Capture(request));
     assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
-    assert_eq!(ran.out, format!("3 packets in {file}\n"));
-    assert!(ran.complaints.contains("not the owner any more"), "{}", ran.complaints);
-    assert!(ran.complaints.contains("2 packets came too fast"), "{}", ran.complaints);
+    assert_eq!(ran.out, format!("Wrote 3 packets to {file}\n"));
+    assert!(ran.complaints.contains("no longer the owner"), "{}", ran.complaints);
+    assert!(ran.complaints.contains("the capture missed 2 packets"), "{}", ran.complaints);
 
     let (packets, missed) = read(&std::fs::read(&path).unwrap());
-    let remark = "this member is not the owner any more from here on";
+    let remark = "this member is no longer the owner";
     assert_eq!(
         packets,
         [(1, vec![]), (2, vec!["replayed".to_owned(), remark.to_owned()]), (3, vec![])]
@@ -111,7 +111,7 @@ fn the_standard_output_has_packets_and_nothing_else() {
     assert_eq!(run(words, &mut out, &mut complaints), Exit::Ok);
     member.join().unwrap();
     assert_eq!(read(&out).0.len(), 1);
-    assert!(String::from_utf8(complaints).unwrap().contains("1 packet in -"));
+    assert!(String::from_utf8(complaints).unwrap().contains("Wrote 1 packet to standard output"));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_full_disk_ends_a_capture_with_its_reason() {
     let pages = [page(vec![packet(1, "")])].map(ResponseKind::Capture);
     let ran = against_all(pages, &["capture", "--write", "/dev/full"]).0;
     assert_eq!(ran.exit, Exit::Failure);
-    assert!(ran.complaints.contains("/dev/full takes nothing more"), "{}", ran.complaints);
+    assert!(ran.complaints.contains("cannot write to /dev/full"), "{}", ran.complaints);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn a_member_that_dies_leaves_a_file_that_can_be_read() {
     let pages = [page(vec![packet(1, "")])].map(ResponseKind::Capture);
     let ran = against_all(pages, &["capture", "--write", path.to_str().unwrap()]).0;
     assert_eq!(ran.exit, Exit::Failure);
-    assert!(ran.complaints.contains("broke off"), "{}", ran.complaints);
+    assert!(ran.complaints.contains("lost the connection"), "{}", ran.complaints);
     assert_eq!(read(&std::fs::read(&path).unwrap()), (vec![(1, vec![])], 2));
 }
 

@@ -49,7 +49,7 @@ fn a_profile_goes_by_a_file_and_only_its_owner_may_read_a_key() {
     assert_eq!(mode(Path::new(&output)), 0o600);
     let again = profile(&words);
     assert_eq!(again.exit, Exit::Failure);
-    assert!(again.complaints.contains("nothing is overwritten"), "{}", again.complaints);
+    assert!(again.complaints.contains("never overwritten"), "{}", again.complaints);
 
     let output = place("people.ps1");
     let json = profile(&["people", "--for", "windows", "--output", &output, "--json"]).json();
@@ -68,7 +68,11 @@ fn a_profile_goes_by_a_file_and_only_its_owner_may_read_a_key() {
     assert_eq!((refused.exit, refused.out.as_str()), (Exit::Failure, ""));
     assert!(refused.complaints.contains("NEXT ACTION: "), "{}", refused.complaints);
     let unknown = profile(&["raod", "--for", "windows"]);
-    assert!(unknown.complaints.contains("there are: road, people"), "{}", unknown.complaints);
+    assert!(
+        unknown.complaints.contains("choose a configured connection: road, people"),
+        "{}",
+        unknown.complaints
+    );
 }
 
 #[test]

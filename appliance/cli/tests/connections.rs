@@ -24,7 +24,7 @@ fn a_connection_is_started_by_its_name_and_tells_how_it_is() {
     assert_eq!(asked, Some(RequestKind::StartConnection(order)));
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Ok, "Connection site is up.\n"));
     let ran = against(answer(&slow), &words).0;
-    assert!(ran.out.contains("still being begun with 203.0.113.9"), "{}", ran.out);
+    assert!(ran.out.contains("still being initiated to 203.0.113.9"), "{}", ran.out);
     let json = against(answer(&dial), &["connection", "start", "site", "--json"]).0.json();
     let expected = serde_json::json!({
         "connection": "site", "start": "never", "state": "up", "address": "203.0.113.9",
@@ -50,7 +50,7 @@ fn the_list_tells_what_is_done_about_those_that_are_down() {
         line.strip_prefix(name).expect("its name").trim().to_owned()
     };
     assert!(state("up").starts_with("up"), "{text}");
-    assert!(state("under-way").starts_with("dialling 1 min"), "{text}");
-    assert!(state("later").starts_with("again in 1 h"), "{text}");
+    assert!(state("under-way").starts_with("initiating for 1 min"), "{text}");
+    assert!(state("later").starts_with("retry in 1 h"), "{text}");
     assert!(state("waits").starts_with("down"), "{text}");
 }

@@ -63,12 +63,12 @@ fn a_flow_that_arrives_reads_like_this() {
 tcp 10.77.0.5:40000 > 198.51.100.100:443, worker 1
 
 To the target
-  policy  10.77.0.0/16 <> 198.51.100.100
-  target  web2: its row would be web1's, but that one drains
+  selectors  10.77.0.0/16 <> 198.51.100.100
+  target     web2: its row would be web1's, but that one drains
   => Packets go to web2.
 
 Back to the peer
-  numbers  12 packets sent; 4084 numbers left
+  sequence  12 packets sent; 4084 numbers left
   => Packets go to peer 203.0.113.9.
 "
     );
@@ -86,7 +86,11 @@ fn a_flow_that_ends_on_its_way_says_why_and_what_to_do() {
     let ran = explain(stuck(), &["explain", "10.77.0.5"]).0;
     assert_eq!(ran.exit, Exit::Degraded);
     assert_fits_width(&ran.out);
-    assert!(ran.out.contains("  => Dropped as no_policy. No outbound policy"), "{}", ran.out);
+    assert!(
+        ran.out.contains("  => Dropped with reason no_policy. No outbound policy"),
+        "{}",
+        ran.out
+    );
     assert!(ran.out.contains("NEXT ACTION: see `holdfast sa list --wide`"), "{}", ran.out);
 
     let json = explain(stuck(), &["explain", "10.77.0.5", "--json"]).0.json();
@@ -100,6 +104,6 @@ fn a_flow_that_makes_no_sense_is_not_asked_for() {
     let ran = holdfast(&["explain", "tpc", "10.77.0.5"]);
     assert_eq!(ran.exit, Exit::Usage);
     assert!(ran.complaints.contains("tcp?"), "{}", ran.complaints);
-    assert!(ran.complaints.contains("write for example: holdfast explain tcp"));
+    assert!(ran.complaints.contains("write the flow like this: holdfast explain tcp"));
     assert_eq!(holdfast(&["explain"]).exit, Exit::Usage);
 }

@@ -83,7 +83,7 @@ fn force_quorum_reads_the_log_although_a_key_file_was_deleted() {
     let file = configuration_with_deleted_key(folder.path());
     let sure = "--i-know-the-others-are-dead";
     let ran = holdfast(&["cluster", "force-quorum", "--config", &file, "--survivor", "1", sure]);
-    assert!(ran.complaints.contains("holds no log"), "{}", ran.complaints);
+    assert!(ran.complaints.contains("contains no replicated log"), "{}", ran.complaints);
 }
 
 #[test]
@@ -126,15 +126,19 @@ fn what_may_not_be_meant_is_told_and_fails_only_where_nobody_can_mean_it() {
     mode(0o644);
     let (ran, json) = check(&|text| text);
     assert_eq!((ran.exit, &json.json()["valid"]), (Exit::Ok, &true.into()));
-    let warned = "warning: every user of this machine may read the key here; chmod 600";
-    assert!(ran.out.contains(warned) && ran.out.contains(": sound as far as"), "{}", ran.out);
+    let warned = "warning: this file contains a pre-shared key and is readable by every user of this machine; run `chmod 600`";
+    assert!(
+        ran.out.contains(warned) && ran.out.contains(": the configuration is sound as far as"),
+        "{}",
+        ran.out
+    );
     assert_eq!(keys(&json.json()["warnings"][0]), ["column", "line", "remedy", "what"]);
     mode(0o600);
     assert!(!check(&|text| text).0.out.contains("warning"));
 
     for (from, to, expected) in [
-        (SECRET, r"correct\new", "psk: has a line end"),
-        ("\"road\"", r#""road\tail""#, "name: has a line end or another control"),
+        (SECRET, r"correct\new", "psk: contains a line break"),
+        ("\"road\"", r#""road\tail""#, "name: contains a line break or another control"),
         ("10.99.0.2:7000", "[::ffff:10.99.0.2]:7000", "write \"10.99.0.2:7000\""),
     ] {
         let (ran, json) = check(&|text| text.replacen(from, to, 1));
@@ -206,7 +210,10 @@ fn what_the_workers_count_is_shown_with_what_it_means() {
     let words = ["--socket", socket.to_str().unwrap(), "counters"];
     let ran = holdfast(&words);
     assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
-    assert_eq!(ran.out, "40  sealed  Packets from targets that were encrypted.\n");
+    assert_eq!(
+        ran.out,
+        "40  sealed  Packets from the inside network that were encrypted for peers.\n"
+    );
     assert!(ran.complaints.contains("read from"), "{}", ran.complaints);
 
     let json = holdfast(&[&words[..], &["--all", "--json"]].concat()).json();
@@ -231,7 +238,7 @@ fn without_daemon_and_segment_the_daemon_is_what_is_missed() {
     let file = configuration(folder.path(), |text| text);
     let ran = holdfast(&["drop-reasons", "--config", &file]);
     assert_eq!(ran.exit, Exit::Failure);
-    assert!(ran.complaints.contains("is not a statistics segment"), "{}", ran.complaints);
+    assert!(ran.complaints.contains("is not a Holdfast statistics file"), "{}", ran.complaints);
 }
 
 #[test]
@@ -250,7 +257,7 @@ fn init_makes_certificates_tells_the_next_step_and_prints_no_key() {
 
     let again = holdfast(&[&["cluster", "init", "--dir", dir], &members[..]].concat());
     assert_eq!(again.exit, Exit::Failure);
-    assert!(again.complaints.contains("nothing is overwritten"), "{}", again.complaints);
+    assert!(again.complaints.contains("never overwritten"), "{}", again.complaints);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use clap::error::ErrorKind;
 use std::fs;
 
 /// What a reader would type of a line: without its comment, up to the next command.
-fn typed(line: &str) -> Vec<&str> {
+pub(super) fn typed(line: &str) -> Vec<&str> {
     let command = line.split(" #").next().unwrap_or_default();
     let command = command.split(['|', '&', ';', '>']).next().unwrap_or_default();
     command.split_whitespace().collect()
@@ -29,6 +29,9 @@ fn every_command_of_the_manual_is_understood() {
             for command in commands.into_iter().filter(|line| line.starts_with("holdfast ")) {
                 count += 1;
                 let Err(error) = Arguments::try_parse_from(typed(command)) else { continue };
+                if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
+                    continue;
+                }
                 // In the text a command may be named without all that it needs.
                 let is_named = !is_block
                     && matches!(

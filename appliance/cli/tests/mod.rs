@@ -5,8 +5,10 @@ mod clients;
 mod connections;
 mod explain;
 mod files;
+mod help;
 mod manual;
 mod pages;
+mod reference;
 pub(super) mod samples;
 mod sas;
 
@@ -130,12 +132,12 @@ fn refused_peers_are_named_with_what_would_be_accepted() {
     assert_eq!(
         ran.out,
         "\
-198.51.100.21:4500  3 refusals, last 2026-03-01T12:00:00Z
+198.51.100.21:4500  3 refusals, last at 2026-03-01T12:00:00Z
   identity    client@holdfast.example
   connection  road
   reason      authentication failed
   offered     another key
-  accepted    the connection's key
+  expected    the connection's key
 
 1 peer refused.
 "
@@ -166,11 +168,11 @@ fn a_sound_cluster_reads_like_this() {
 OK  member 1, Holdfast 0.1.0 (1a2b3c4d5e6f), AES-GCM vaes512
 Common address  198.51.100.100 is owned by member 1 for 3 min 12 s, since
                 2026-03-01T11:56:48Z, epoch 5, incarnation 7
-This member     owner, lease for 24.3 ms, incarnation 7, running for 1 d 0 h
-Cluster         3 of 3 members reachable, leader 1, term 5, takeback never
-                1 owner (this), 2 standby, 3 standby
-Replication     1042 of 1042 committed entries applied
-SAs             1 IKE SA, 1 Child SA, 1 ready for a takeover (reestablish)
+This member     owner, ownership lease 24.3 ms, incarnation 7, up 1 d 0 h
+Cluster         3 of 3 members reachable, leader 1, term 5, failback never
+Members         1: owner (this), 2: standby, 3: standby
+Replication     1042 of 1042 committed log entries applied
+SAs             1 IKE SA, 1 Child SA, 1 ready for failover (policy reestablish)
 Targets         2 of 2 up
 Ports           outside up, inside up (192.0.2.100)
 Drops           none
@@ -200,20 +202,32 @@ fn status_lists_what_is_not_ready_with_a_count_and_says_what_to_do() {
     let ran = status_of(&samples::worst_status(5_000), &["status"]);
     assert_eq!(ran.exit, Exit::Degraded);
     for part in [
-        "5000 IKE SAs, 5000 Child SAs, 2500 ready for a takeover",
+        "5000 IKE SAs, 5000 Child SAs, 2500 ready for failover",
         "not ready: c0de0002, c0de0004, ",
         " and 2496 more\n",
         "committed, but only 0 other members",
         "NO LEADER",
         "outside NO LINK",
-        "NO LEASE",
+        "NO OWNERSHIP LEASE",
         "192 of 255 up",
         "Problem         problem 1: ",
-        "and 38 further problems\n",
+        "and 38 more problems; see `holdfast status --json`\n",
         "NEXT ACTION     do this, then that",
     ] {
         assert!(ran.out.contains(part), "{part:?} is missing in:\n{}", ran.out);
     }
+}
+
+#[test]
+fn status_wraps_a_long_problem_when_the_screen_has_room() {
+    let what = format!("{}end of the problem", "word ".repeat(30));
+    let next_action = format!("{}end of the action", "word ".repeat(50));
+    let problems = vec![holdfast_api::Problem { what, next_action }];
+    let out = status_of(&Status { problems, ..samples::status() }, &["status"]).out;
+    assert!(
+        out.contains("problem\n") && out.ends_with("action\n") && !out.contains("..."),
+        "{out}"
+    );
 }
 
 #[test]
@@ -225,10 +239,10 @@ fn status_counts_every_child_sa_though_it_lists_some() {
         ..samples::status()
     };
     let ran = status_of(&Status { child_sas_ready: 1_000, ..listed.clone() }, &["status"]);
-    let expected = "1000 IKE SAs, 1000 Child SAs, 1000 ready for a takeover";
+    let expected = "1000 IKE SAs, 1000 Child SAs, 1000 ready for failover";
     assert!(ran.out.contains(expected), "{}", ran.out);
     let ran = status_of(&listed, &["status"]);
-    assert!(ran.out.contains("1000 Child SAs, 0 ready for a takeover"), "{}", ran.out);
+    assert!(ran.out.contains("1000 Child SAs, 0 ready for failover"), "{}", ran.out);
     assert!(ran.out.contains(" and 996 more\n"), "{}", ran.out);
 }
 
@@ -238,7 +252,7 @@ fn nobody_owning_the_address_is_said_plainly() {
     let failed = Status { cluster, health: Health::Failed.into(), ..samples::status() };
     let ran = status_of(&failed, &["status"]);
     assert_eq!(ran.exit, Exit::Degraded);
-    assert!(ran.out.contains("198.51.100.100 is owned by nobody"), "{}", ran.out);
+    assert!(ran.out.contains("198.51.100.100 has no owner"), "{}", ran.out);
     assert!(ran.out.contains("NEXT ACTION"), "{}", ran.out);
 }
 
@@ -305,11 +319,11 @@ fn the_store_shows_who_each_record_stands_under_and_how() {
     assert_eq!(ran.exit, Exit::Degraded, "a record failed");
     assert_fits_width(&ran.out);
     for shown in [
-        "applied 4711, up to date",
+        "at log entry 4711, up to date",
         "child_sa",
         "relation",
         "inherited",
-        "1 IKE SA, 2 Child SAs with as many relations: 1 inherited, 0 pending, 1 failed.",
+        "1 IKE SA and 2 Child SAs; records: 1 inherited, 0 pending, 1 failed.",
         "stale_record",
     ] {
         assert!(ran.out.contains(shown), "{shown}: {}", ran.out);
@@ -332,7 +346,7 @@ fn the_store_shows_who_each_record_stands_under_and_how() {
 fn an_old_answer_of_the_store_says_that_it_may_be_old() {
     let alone = StoreList { follows: false, ..samples::store() };
     let out = against(ResponseKind::StoreList(Box::new(alone)), &["store", "list"]).0.out;
-    assert!(out.contains("no leader known: this may be old"), "{out}");
+    assert!(out.contains("possibly stale (no Raft leader)"), "{out}");
     let empty = StoreList { follows: true, ..StoreList::default() };
     let out = against(ResponseKind::StoreList(Box::new(empty)), &["store", "list"]).0.out;
     assert!(out.contains("No records."), "{out}");
@@ -342,7 +356,7 @@ fn an_old_answer_of_the_store_says_that_it_may_be_old() {
 fn the_cluster_shows_how_far_its_members_are_from_each_other() {
     let cluster = ResponseKind::ClusterStatus(Box::new(samples::cluster()));
     let out = against(cluster, &["cluster", "status"]).0.out;
-    assert!(out.contains("\nRTT       2 0.3 ms, 3 0.3 ms\n"), "{out}");
+    assert!(out.contains("\nRTT           member 2: 0.3 ms; member 3: 0.3 ms\n"), "{out}");
 }
 
 #[test]
@@ -354,7 +368,12 @@ fn cluster_status_shows_whose_guardian_is_connected() {
     cluster.members[1].guardian_connected = Some(true);
     cluster.members[2].guardian_connected = Some(false);
     let out = against(ResponseKind::ClusterStatus(Box::new(cluster)), &["cluster", "status"]).0.out;
-    assert!(out.contains("\nGuardians 1 silent, 2 connected, 3 not connected\n"), "{out}");
+    assert!(
+        out.contains(
+            "\nGuardians     member 1: silent; member 2: connected; member 3: not connected\n"
+        ),
+        "{out}"
+    );
     assert!(out.contains("no generation ID device"), "{out}");
 }
 
@@ -364,11 +383,11 @@ fn numbers_stand_to_the_right() {
     assert_eq!(
         out,
         "\
-NAME  ADDRESS    WEIGHT  STATE     WAY     OWNER    HEALTH          CONNS
-web1  192.0.2.1       1  up        marked  epoch 5  well, load 7 %      3
-web2  192.0.2.2       1  up        clear   -        -                   0
-web3  192.0.2.3       1  draining  clear   -        -                   0
-web4  192.0.2.4       1  down      clear   -        -                   0
+NAME  ADDRESS    WEIGHT  STATE     DELIVERY  OWNER ACK  HEALTH       FLOWS
+web1  192.0.2.1       1  up        gue       epoch 5    ok, load 7%      3
+web2  192.0.2.2       1  up        clear     -          -                0
+web3  192.0.2.3       1  draining  clear     -          -                0
+web4  192.0.2.4       1  down      clear     -          -                0
 "
     );
 }
@@ -610,7 +629,7 @@ fn a_missing_or_dead_daemon_is_named_with_the_remedy() {
     assert_eq!(missing.json()["error"]["kind"], "failed");
 
     drop(UnixListener::bind(&path).unwrap());
-    assert!(ask(&path).complaints.contains("nobody listens"));
+    assert!(ask(&path).complaints.contains("holdfastd has exited"));
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn pages_of_sas_are_one_table_and_one_json_value() {
         [SaListRequest::default(), next.clone()].map(RequestKind::SaList),
         "the second page is asked for as the first one said"
     );
-    assert!(ran.out.ends_with("\n5 IKE SAs, 5 Child SAs, 3 of them ready for a takeover.\n"));
+    assert!(ran.out.ends_with("\n5 IKE SAs, 5 Child SAs, 3 ready for failover.\n"));
     let json = against_all(pages(), &["sa", "list", "--json"]).0.json();
     assert_eq!(json["child_sas"].as_array().map(Vec::len), Some(5));
     assert_eq!(keys(&json), ["child_sas", "child_sas_total", "ike_sas", "ike_sas_total"]);
@@ -73,6 +73,6 @@ fn flows_of_a_worker_that_does_not_answer_are_said_to_be_missing() {
     };
     let last = FlowList { truncated: false, ..samples::flows() };
     let ran = against_all([silent, last].map(ResponseKind::FlowList), &["flow", "list"]).0;
-    assert!(ran.complaints.contains("worker 1 did not answer"), "{}", ran.complaints);
-    assert!(ran.out.ends_with("\n2 flows, and there are more.\n"), "{}", ran.out);
+    assert!(ran.complaints.contains("worker 1 did not respond"), "{}", ran.complaints);
+    assert!(ran.out.ends_with("\n2 flows shown; more exist.\n"), "{}", ran.out);
 }

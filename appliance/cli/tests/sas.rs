@@ -82,15 +82,15 @@ fn a_list_that_is_cut_tells_how_much_there_is() {
     let (ran, asked) = against(cut(), &["sa", "list", "--limit", "2"]);
     let request = SaListRequest { limit: 2, ..SaListRequest::default() };
     assert_eq!(asked, Some(RequestKind::SaList(request)));
-    assert!(ran.out.contains("the first 2 of 5000 IKE SAs, the first 2 of 9000 Child SAs"));
+    assert!(ran.out.contains("2 of 5000 IKE SAs shown, 2 of 9000 Child SAs shown"));
 
     let flows = holdfast_api::FlowList { flows_total: Some(70_000), ..samples::flows() };
     let (ran, asked) =
         against(ResponseKind::FlowList(flows.clone()), &["flow", "list", "--limit", "1"]);
     let request = FlowListRequest { limit: 1, ..FlowListRequest::default() };
     assert_eq!(asked, Some(RequestKind::FlowList(request)));
-    assert!(ran.out.ends_with("\nthe first 1 of 70000 flows.\n"), "{}", ran.out);
-    assert!(ran.complaints.contains("1 of 70000 flows are shown"), "{}", ran.complaints);
+    assert!(ran.out.ends_with("\n1 of 70000 flows shown.\n"), "{}", ran.out);
+    assert!(ran.complaints.contains("showing 1 of 70000 flows"), "{}", ran.complaints);
 
     // All are wanted where rows are chosen here.
     let words = ["flow", "list", "--limit", "1", "--where", "target=web1"];
@@ -100,21 +100,37 @@ fn a_list_that_is_cut_tells_how_much_there_is() {
     let targets = || ResponseKind::TargetList(samples::targets(200));
     let ran = against(targets(), &["target", "list", "--limit", "3", "--sort", "-address"]).0;
     assert_eq!(ran.out.lines().nth(1).unwrap().split(' ').next(), Some("web200"));
-    assert_eq!(ran.complaints, "holdfast: 3 of 200 targets are shown; see --limit\n");
+    assert_eq!(
+        ran.complaints,
+        "holdfast: showing 3 of 200 targets; raise or omit --limit to see more\n"
+    );
     let store = ResponseKind::StoreList(Box::new(samples::store()));
     let ran = against(store, &["store", "list", "--where", "epoch=4", "--limit", "1"]).0;
     assert_eq!((ran.exit, ran.complaints.as_str()), (Exit::Degraded, ""), "one of each kind");
 }
 
 #[test]
+fn where_accepts_the_names_and_values_of_both_the_table_and_the_json() {
+    for condition in ["delivery=gue", "delivery=marked", "flows=3", "connections=3"] {
+        let words = ["target", "list", "--json", "--where", condition];
+        let json = against(ResponseKind::TargetList(samples::targets(4)), &words).0.json();
+        assert_eq!(json["targets"].as_array().map(Vec::len), Some(1), "{condition}");
+        assert_eq!(json["targets"][0]["delivery"], "marked");
+    }
+}
+
+#[test]
 fn what_does_not_fit_or_is_mistyped_is_said() {
     let targets = || ResponseKind::TargetList(samples::targets(4));
     let ran = against(targets(), &["target", "list", "--where", "name=web7"]).0;
-    assert_eq!((ran.exit, ran.out.as_str()), (Exit::Ok, "No target fits; there are 4.\n"));
+    assert_eq!(
+        (ran.exit, ran.out.as_str()),
+        (Exit::Ok, "No target matches the filter (4 in total).\n")
+    );
     let ran = against(targets(), &["target", "list", "--where", "nmae=web1"]).0;
-    assert!(ran.complaints.contains("no row has a column \"nmae\"; there are address, "));
+    assert!(ran.complaints.contains("unknown column \"nmae\"; the columns are address, "));
     let ran = against(ResponseKind::SaList(three_peers()), &["sa", "list", "--peer", "carla"]).0;
-    assert_eq!(ran.out, "No IKE SA fits; there are 3.\n");
+    assert_eq!(ran.out, "No IKE SA matches the filter (3 in total).\n");
     assert_eq!(holdfast(&["target", "list", "--where", "web1"]).exit, Exit::Usage);
 
     // How a cluster is does not depend on who looks at how much of it.

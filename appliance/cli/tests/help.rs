@@ -1,0 +1,107 @@
+//! The help of all three programs is complete, its examples parse, and released names still work.
+
+use super::manual::typed;
+use super::*;
+use crate::cli::help::{GROUPS, sections};
+use crate::programs::{DaemonArguments, TargetArguments};
+use clap::Command;
+
+/// The words that a command's help line may start with.
+const VERBS: &str = "Add Apply Back Cancel Capture Change Check Close Collect Confirm Convert Create Finalize Force \
+    Generate Initiate Inspect Install Issue List Manage Monitor Move Prepare Print Reboot Rekey Remove Replace Reserve \
+    Restore Resume Rotate Run Serve Set Show Stop Upgrade";
+
+/// Returns the command lines of `holdfast`, `holdfastd` and `holdfast-target`.
+pub(super) fn programs() -> [Command; 3] {
+    [Arguments::command(), DaemonArguments::command(), TargetArguments::command()].map(|program| {
+        let mut program = program.disable_help_subcommand(true);
+        program.build();
+        program
+    })
+}
+
+/// Returns a command and all visible commands below it.
+pub(super) fn with_subcommands(command: &Command) -> Vec<&Command> {
+    let below = command.get_subcommands().filter(|it| !it.is_hide_set());
+    std::iter::once(command).chain(below.flat_map(with_subcommands)).collect()
+}
+
+/// Returns the words that call a command, such as "holdfast sa list".
+pub(super) fn full_name(command: &Command) -> &str {
+    command.get_bin_name().unwrap_or_else(|| command.get_name())
+}
+
+#[test]
+fn the_top_level_help_lists_every_visible_command_in_one_group() {
+    let [program, ..] = programs();
+    let visible = program.get_subcommands().filter(|it| !it.is_hide_set());
+    let mut visible: Vec<_> = visible.map(Command::get_name).collect();
+    let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+    visible.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(grouped, visible);
+
+    let help = holdfast(&["--help"]).out;
+    for part in [
+        "high-availability IPsec/IKEv2 gateway and load balancer",
+        "\nStatus and monitoring:\n  status        Show the cluster's health",
+        "--socket <PATH>",
+        "\nExit codes:\n",
+    ] {
+        assert!(help.contains(part), "{part:?} is missing in:\n{help}");
+    }
+}
+
+#[test]
+fn every_command_starts_its_help_with_a_verb_and_describes_its_arguments() {
+    for command in programs().iter().flat_map(with_subcommands) {
+        let name = full_name(command);
+        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        let first = about.split([' ', ',']).next().unwrap();
+        assert!(VERBS.split(' ').any(|verb| verb == first), "{name}: {about}");
+        for argument in command.get_arguments() {
+            assert!(argument.get_help().is_some(), "{name}: {argument}");
+        }
+        // The man pages and the reference show only text that is in a titled section.
+        let after = command.get_after_help().map(ToString::to_string);
+        let paragraphs = after.map_or(0, |text| text.split("\n\n").count());
+        assert_eq!(sections(command).len(), paragraphs, "{name}");
+    }
+}
+
+#[test]
+fn every_command_has_an_example_and_every_example_parses() {
+    for program in programs() {
+        for command in with_subcommands(&program) {
+            let name = full_name(command);
+            let examples = sections(command).into_iter().find(|(title, _)| title == "Examples");
+            let text = examples.map(|(_, lines)| lines.join("\n")).unwrap_or_default();
+            let text = text.replace("\\\n", " ");
+            let lines: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
+            assert!(command.has_subcommands() || !lines.is_empty(), "{name} has no example");
+            for line in lines {
+                assert!(line.starts_with(name), "{name}: {line}");
+                if let Err(error) = program.clone().try_get_matches_from(typed(line)) {
+                    panic!("{line}\n{error}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn released_names_parse_like_the_new_names() {
+    let parsed = |line: &str| {
+        format!("{:?}", Arguments::try_parse_from(typed(&format!("holdfast {line}"))).unwrap())
+    };
+    for (released, new) in [
+        ("handover", "switchover"),
+        ("handover --to 2", "switchover --to 2"),
+        ("connection key road --forget-former", "connection key road --forget-previous"),
+        ("cluster new lab --common 192.0.2.1/24", "cluster new lab --vip 192.0.2.1/24"),
+        ("cluster init --members 3 --out pki", "cluster init --members 3 --dir pki"),
+        ("store list --vip 192.0.2.1", "store list --address 192.0.2.1"),
+    ] {
+        assert_eq!(parsed(released), parsed(new));
+    }
+}
