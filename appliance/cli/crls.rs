@@ -1,27 +1,57 @@
-//! The warnings of `config diff` and `config apply` about a change that takes back revocations.
+//! The warnings about a configuration change that takes back revocations.
 
 use super::render::clean;
+use super::settings::{as_map, fetch};
 use crate::config::shared::text_of;
 use holdfast_cluster::SettingMap;
 use holdfast_pki::{CrlLoss, NewCrls};
+use std::path::Path;
 use toml::Table;
 
+/// Compares the CRLs that were in force `before` a change with those in force now.
+///
+/// A reload and a rollback need this, because only the daemon knows their new configuration in advance.
+pub(super) fn warnings_since(socket: &Path, before: &SettingMap) -> Vec<String> {
+    if crls(before).next().is_none() {
+        return Vec::new();
+    }
+    compare(socket, |now| warnings(before, now))
+}
+
+/// Compares the CRLs in force with those that a change would install.
+pub(super) fn warnings_for(socket: &Path, wished: &SettingMap) -> Vec<String> {
+    compare(socket, |in_force| warnings(in_force, wished))
+}
+
+/// Fetches the configuration for a comparison. A failure is only a warning, because it must not stop the change.
+fn compare(socket: &Path, with: impl FnOnce(&SettingMap) -> Vec<String>) -> Vec<String> {
+    match fetch(socket, false) {
+        Ok(in_force) => with(&as_map(&in_force)),
+        Err(fault) => {
+            vec![format!(
+                "warning: cannot compare the new CRLs with the previous CRLs: {}",
+                fault.message
+            )]
+        }
+    }
+}
+
 /// Returns a warning for each `[[authority]]` whose CRL `wished` removes or replaces by an older one.
-pub(super) fn warnings(in_force: &SettingMap, wished: &SettingMap) -> Vec<String> {
+fn warnings(in_force: &SettingMap, wished: &SettingMap) -> Vec<String> {
     let texts: Vec<String> = crls(wished).map(|(_, text)| text).collect();
     let new = NewCrls::new(&texts);
     let found = crls(in_force).filter_map(|(name, text)| {
         let what = match new.loss(&text)? {
             CrlLoss::Older => {
-                "the new CRL is older than the one in force, so certificates that it does not list are no longer revoked"
+                "the new CRL is older than the CRL that it replaces, so later revocations no longer apply"
             }
             CrlLoss::Removed if wished.contains_key(&format!("authority.{name}")) => {
-                "the CRL in force is removed, so the certificates that it lists are no longer revoked"
+                "the CRL is removed, so its revocations no longer apply"
             }
             // The CA is removed together with its CRL.
             CrlLoss::Removed => return None,
         };
-        Some(format!("warning: authority \"{}\": {what}", clean(name)))
+        Some(format!("warning: CA \"{}\": {what}", clean(name)))
     });
     found.collect()
 }
@@ -40,7 +70,6 @@ mod tests {
     use super::*;
     use crate::config::shared::Document;
     use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
-    use std::path::Path;
 
     #[test]
     fn an_older_or_removed_crl_causes_a_warning() {
@@ -65,10 +94,10 @@ mod tests {
             [first, fourth, both].map(|pem| settings(&format!("crl = {pem:?}")));
         let (without_crl, without_ca) = (settings(""), SettingMap::new());
         for (wished, expected) in
-            [(&first, "the new CRL is older"), (&without_crl, "the CRL in force is removed")]
+            [(&first, "the new CRL is older"), (&without_crl, "the CRL is removed")]
         {
             let said = warnings(&fourth, wished).join("\n");
-            let expected = format!("warning: authority \"company\": {expected}");
+            let expected = format!("warning: CA \"company\": {expected}");
             assert!(said.starts_with(&expected), "{said}");
         }
         for (in_force, wished) in [

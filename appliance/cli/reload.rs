@@ -2,7 +2,7 @@
 
 use super::answer::{Answer, Exit, Fault};
 use super::render::clean;
-use super::settings::order;
+use super::settings::{as_map, fetch, order};
 use crate::config::{Config, SOCKET_DEFAULT};
 use holdfast_api::{ReloadSettings, RequestKind, TakeCertificates};
 use rustix::process::{Pid, Signal, kill_process};
@@ -15,24 +15,25 @@ const UNIT_CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
 /// Makes the member reread its configuration file and its certificates, and fails if the member refuses either.
 pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
     let socket = &unit_socket(socket).unwrap_or_else(|| socket.to_owned());
+    // A member that cannot show its configuration can still be reloaded.
+    let before = fetch(socket, false).map(|settings| as_map(&settings)).unwrap_or_default();
     let certificates = order(socket, RequestKind::TakeCertificates(TakeCertificates {}));
     let file = match order(socket, RequestKind::ReloadSettings(ReloadSettings {})) {
         // Only a daemon that does not know the request answers with a usage error.
         Err(fault) if fault.exit == Exit::Usage => return signal_earlier_release(fault),
         outcome => outcome?,
     };
-    let certificates = certificates.map_err(|fault| Fault {
-        message: format!(
-            "{}, but the certificates were refused: {}",
-            clean(&file.text),
-            fault.message
-        ),
-        ..fault
+    let notes = super::crls::warnings_since(socket, &before);
+    let certificates = certificates.map_err(|fault| {
+        let warnings: String = notes.iter().map(|note| format!("; {note}")).collect();
+        let (file, reason) = (clean(&file.text), &fault.message);
+        let message = format!("{file}, but the certificates were refused: {reason}{warnings}");
+        Fault { message, ..fault }
     })?;
     let text = format!("{}\n{}", clean(&file.text), clean(&certificates.text));
     let value =
         json!({ "revision": file.operation, "file": file.text, "certificates": certificates.text });
-    Answer::new(text, &value)
+    Ok(Answer { notes, ..Answer::new(text, &value)? })
 }
 
 /// Returns the socket path from the unit's configuration file if the default socket is missing. The unit cannot pass
@@ -47,10 +48,12 @@ fn unit_socket(socket: &Path) -> Option<PathBuf> {
 fn signal_earlier_release(fault: Fault) -> Result<Answer, Fault> {
     let daemon = std::env::var("MAINPID").ok().and_then(|pid| pid.parse::<i32>().ok());
     let Some(daemon) = daemon.filter(|pid| *pid > 0).and_then(Pid::from_raw) else {
-        return Err(Fault { next_action: "send the daemon SIGHUP instead".to_owned(), ..fault });
+        return Err(Fault { next_action: "send SIGHUP to holdfastd instead".to_owned(), ..fault });
     };
-    let next_action = "send the daemon SIGHUP as root";
-    kill_process(daemon, Signal::HUP).map_err(|error| Fault::failure(error, next_action))?;
+    let next_action = "send SIGHUP to holdfastd as root";
+    kill_process(daemon, Signal::HUP).map_err(|error| {
+        Fault::failure(format_args!("cannot signal holdfastd: {error}"), next_action)
+    })?;
     let text = "The daemon runs an earlier release and was sent SIGHUP; its log has the result.";
     Answer::new(text.to_owned(), &json!({ "signalled": true }))
 }

@@ -2,6 +2,7 @@
 
 use super::answer::{Answer, Exit, Fault};
 use super::ask::{Member, misunderstood};
+use super::crls;
 use super::files::unsound;
 use super::key::{self, KeyArguments};
 use super::lists::{Screen, View};
@@ -201,13 +202,13 @@ pub(super) fn run(socket: &Path, command: SharedCommand, width: Width) -> Result
         SharedCommand::Diff { file } => {
             let wished = read_wish(&file)?;
             let plan = planned(socket, whole(&wished))?;
-            let notes = crl_warnings(socket, &wished);
+            let notes = crls::warnings_for(socket, &wished);
             let exit = if plan.changes.is_empty() { Exit::Ok } else { Exit::Different };
             Ok(Answer { notes, exit, ..Answer::new(told(&plan), &plan)? })
         }
         SharedCommand::Apply(ApplyArguments { file, trial }) => {
             let wished = read_wish(&file)?;
-            let notes = crl_warnings(socket, &wished);
+            let notes = crls::warnings_for(socket, &wished);
             Ok(Answer { notes, ..change(socket, whole(&wished), &trial, "apply")? })
         }
         SharedCommand::Reload => super::reload::run(socket),
@@ -220,16 +221,8 @@ pub(super) fn run(socket: &Path, command: SharedCommand, width: Width) -> Result
             let revision = revision.unwrap_or(before.revision.saturating_sub(1));
             let wish = ChangeSettings { back_to: Some(revision), ..ChangeSettings::default() };
             let answer = change(socket, wish, &trial, &format!("rollback to revision {revision}"))?;
-            Ok(answer)
+            Ok(Answer { notes: crls::warnings_since(socket, &as_map(&before)), ..answer })
         }
-    }
-}
-
-/// Compares the CRLs in force with the wished ones. A failure is only a warning, because it must not stop the change.
-fn crl_warnings(socket: &Path, wished: &SettingMap) -> Vec<String> {
-    match fetch(socket, false) {
-        Ok(in_force) => super::crls::warnings(&as_map(&in_force), wished),
-        Err(fault) => vec![format!("warning: the CRLs were not compared: {}", fault.message)],
     }
 }
 

@@ -9,6 +9,7 @@ mod help;
 mod manual;
 mod pages;
 mod reference;
+mod revocations;
 pub(super) mod samples;
 mod sas;
 
