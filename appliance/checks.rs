@@ -626,7 +626,7 @@ mod tests {
     #[test]
     fn a_thread_that_does_not_start_or_dies_is_a_local_fault_and_is_started_again() {
         let failures: [(Spawn, &str); 2] = [
-            (|_| Err(Errno::AGAIN.into()), "no thread can be started"),
+            (|_| Err(Errno::AGAIN.into()), "cannot start a thread"),
             (|_| Ok(()), "the health check thread has exited"),
         ];
         for (failing, reason) in failures {

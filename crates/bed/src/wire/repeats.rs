@@ -269,7 +269,7 @@ mod tests {
             (repeat.missing_before.as_slice(), repeat.missing_after.len()),
             (&[90, 88][..], 0)
         );
-        assert!(repeat.to_string().contains("ANOTHER FRAME"), "{repeat}");
+        assert!(repeat.to_string().contains("a DIFFERENT frame"), "{repeat}");
     }
 
     #[test]
