@@ -120,9 +120,21 @@ fn report_databases(charon: &Section, files: &mut Files) {
 fn report(section: &Section, prefix: &str, all: &mut Source) {
     for (key, value) in section.values() {
         let name = format!("{prefix}{key}");
-        if options::program(Place::Daemon, &name).is_some() {
-            let label = format!("charon.{name}");
-            Setting { label: &label, ..Setting::new(Place::Daemon, &name, value) }.report(all);
+        let label = format!("charon.{name}");
+        // The attr plugin takes any attribute, by its name or its number.
+        let is_attribute = prefix == "plugins.attr." && !matches!(key, "load" | "dns");
+        let name = if is_attribute { "plugins.attr.*" } else { name.as_str() };
+        if options::program(Place::Daemon, name).is_some() {
+            Setting { label: &label, ..Setting::new(Place::Daemon, name, value) }.report(all);
+        }
+        if prefix == "start-scripts." && !value.contains("--load-") {
+            all.remark(format!(
+                "{label}: Holdfast does not run this script; set start in each connection that the \
+                 script initiated"
+            ));
+        }
+        if name == "tls.version_min" && matches!(value, "1.0" | "1.1") {
+            all.remark(format!("{label}: EAP-TLS clients need TLS 1.2 or 1.3"));
         }
     }
     for (name, inner) in section.sections() {

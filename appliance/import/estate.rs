@@ -6,6 +6,7 @@ use super::files::Files;
 use super::identity::{self, Who};
 use super::keys::Key;
 use super::plan::Section;
+use super::ranges;
 use super::sides::Dialect;
 use super::source::{Obstacle, Source, Way, items};
 use crate::config::USERS_MAX;
@@ -29,6 +30,14 @@ pub(super) struct Pool {
     /// Prefixes and ranges.
     pub(super) addresses: Vec<String>,
     pub(super) dns: Vec<IpAddr>,
+}
+
+impl Pool {
+    /// Returns the DNS servers whose addresses the pool would otherwise lease to peers.
+    pub(super) fn reserved(&self) -> Vec<String> {
+        let is_leased = |dns: &&IpAddr| self.addresses.iter().any(|it| ranges::leases(it, **dns));
+        self.dns.iter().filter(is_leased).map(IpAddr::to_string).collect()
+    }
 }
 
 /// A RADIUS server.
@@ -178,6 +187,7 @@ impl Estate {
         });
         let own = own.map_err(|what| source.stop(Obstacle::Certificates, what)).ok()?;
         source.own_certificate = Some(own.name.clone());
+        self.report_certificates(source, &own);
         let is_confirmed =
             source.local.who.exactly().is_some_and(|id| own.facts.names.contains(id));
         // strongSwan's starter replaces an identity that the certificate does not contain.
@@ -202,6 +212,27 @@ impl Estate {
             }
         }
         Some(own)
+    }
+
+    /// Reports the certificates that the original gateway could send in addition to `own`.
+    fn report_certificates(&self, source: &mut Source, own: &Own) {
+        if source.local.certificates.len() > 1 {
+            source.remark(format!(
+                "only the gateway certificate {} is imported; add a [[credential]] for each of the \
+                 others",
+                own.name
+            ));
+        }
+        let is_intermediate = |ca: &&Authority| {
+            ca.facts.subject == own.facts.issuer && ca.facts.subject != ca.facts.issuer
+        };
+        if let Some(ca) = self.certificates.authorities.iter().find(is_intermediate) {
+            source.remark(format!(
+                "Holdfast sends only the certificates in the [[credential]]; append the \
+                 intermediate CA {} to its certificate_file unless it is already there",
+                ca.certificate.display()
+            ));
+        }
     }
 
     fn log_in(&self, source: &mut Source) {
@@ -274,6 +305,12 @@ impl Estate {
             "pinned certificate {list}: Holdfast accepts any certificate with the same identity \
              from a trusted CA"
         ));
+        if source.remote.certificates.len() > 1 {
+            source.remark(format!(
+                "remote_id comes from {name} alone; add a connection for each other pinned \
+                 certificate that has a different identity"
+            ));
+        }
         let Some(facts) = self.certificates.facts(&name, files) else {
             if !source.remote.is_named || source.remote.who.exactly().is_none() {
                 let what = format!(

@@ -183,6 +183,18 @@ impl Conn<'_> {
             Some("route" | "ondemand") => Start::OnTraffic,
             _ => Start::Never,
         };
+        if self.get("auto") == Some("keep") {
+            source.remark("auto = keep: Holdfast does not wait for the peer to initiate first");
+        }
+        for key in ["dpdaction", "closeaction"] {
+            source.restart(key, self.get(key).unwrap_or_default());
+        }
+        // The table of options has the value `insist`.
+        if let Some(value @ ("yes" | "propose" | "permit")) = self.get("ppk") {
+            source.wider.push(format!(
+                "ppk = {value}: peers connect without their post-quantum pre-shared keys (PPKs)"
+            ));
+        }
         self.kind(source);
         source.local = self.end(source, self.sides.local);
         source.remote = self.end(source, self.sides.remote);
@@ -425,13 +437,21 @@ impl Conn<'_> {
                 ));
             }
         }
-        let Some(list) = list else { return };
         let lists = [
             self.of(remote, "dns"),
             self.get("modecfgdns"),
             self.get("modecfgdns1"),
             self.get("modecfgdns2"),
         ];
+        let Some(list) = list else {
+            if let Some(servers) = lists.into_iter().flatten().next() {
+                source.remark(format!(
+                    "DNS server {servers}: left out, because Holdfast sends DNS servers only with \
+                     an address from a pool"
+                ));
+            }
+            return;
+        };
         let mut dns: Vec<IpAddr> = Vec::new();
         for item in lists
             .into_iter()
@@ -495,6 +515,15 @@ impl Conn<'_> {
             _ => {}
         }
         if self.is_libreswan()
+            && self.get("pfs").is_some_and(is_off)
+            && proposals::remove_groups(&mut source.options.esp)
+        {
+            source.remark(
+                "pfs = no: the Diffie-Hellman groups of ESP are left out, because libreswan \
+                 ignored them",
+            );
+        }
+        if self.is_libreswan()
             && self.get("pfs").is_none_or(is_on)
             && !proposals::require_pfs(&source.options.esp)
         {
@@ -513,6 +542,8 @@ impl Conn<'_> {
         source.limit_child(&get, &LIMITS, &mut options);
         if self.is_libreswan() || get("dpdaction").is_some_and(|action| !is_off(action)) {
             options.liveness_s = source.liveness(&get, "dpddelay");
+        } else if get("dpdaction").is_some() {
+            options.liveness_s = Some(0);
         }
         source.options = options;
     }

@@ -12,7 +12,7 @@ const REFUSED: &str = "# cannot be used yet: ";
 const SECRETS: &str = ": PSK key\nann %any% : EAP a\nbob %any% : XAUTH b\n";
 
 /// Imports the first of some files, beside the certificates of a gateway with two CAs.
-fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, ImportError> {
+pub(super) fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, ImportError> {
     let folder = gateway_files(files);
     let import = import(&folder.path().join(files[0].0), choices)?;
     if import.usable() > 0 {
@@ -22,7 +22,7 @@ fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, Impor
 }
 
 /// Writes some files beside the certificates of a gateway with two CAs.
-fn gateway_files(files: &[(&str, &str)]) -> tempfile::TempDir {
+pub(super) fn gateway_files(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let [hosts, keys, cas] = match files[0].0 {
         "ipsec.conf" => ["ipsec.d/certs", "ipsec.d/private", "ipsec.d/cacerts"],
@@ -49,7 +49,7 @@ fn gateway_files(files: &[(&str, &str)]) -> tempfile::TempDir {
 }
 
 /// Returns an `ipsec.conf` from a text in which `;` separates the lines.
-fn conf(lines: &str) -> String {
+pub(super) fn conf(lines: &str) -> String {
     let line = |line: &str| {
         let is_header = ["conn ", "ca ", "config "].iter().any(|it| line.starts_with(it));
         format!("{}{line}\n", if is_header { "" } else { "\t" })
@@ -57,11 +57,11 @@ fn conf(lines: &str) -> String {
     lines.split("; ").map(line).collect()
 }
 
-fn ipsec(lines: &str) -> Import {
+pub(super) fn ipsec(lines: &str) -> Import {
     try_import(&[("ipsec.conf", &conf(lines))], &Choices::default()).unwrap()
 }
 
-fn swanctl(connections: &str, rest: &str) -> Import {
+pub(super) fn swanctl(connections: &str, rest: &str) -> Import {
     let text = format!(
         "connections {{ {connections} }}\n{rest}\npools {{ p {{ addrs = 10.9.0.0/24 }} }}\n\
          secrets {{ ike {{ secret = key }}\n eap {{ id = ann\n secret = a }} }}"
@@ -71,7 +71,7 @@ fn swanctl(connections: &str, rest: &str) -> Import {
 
 /// Asserts that lines with these beginnings are in the result or, after `!`, are not.
 #[track_caller]
-fn expect(import: &Import, expected: &[&str]) {
+pub(super) fn expect(import: &Import, expected: &[&str]) {
     for line in expected {
         let (start, is_wanted) =
             line.strip_prefix('!').map_or((*line, true), |start| (start, false));
@@ -85,8 +85,8 @@ fn expect(import: &Import, expected: &[&str]) {
     }
 }
 
-const SITE: &str = "conn a; keyexchange=ikev2; authby=secret; leftsubnet=10.1.0.0/16; rightsubnet=10.2.0.0/16; auto=add";
-const PEOPLE: &str = "conn a; keyexchange=ikev2; leftcert=gateway.pem; leftid=gateway.example.org; \
+pub(super) const SITE: &str = "conn a; keyexchange=ikev2; authby=secret; leftsubnet=10.1.0.0/16; rightsubnet=10.2.0.0/16; auto=add";
+pub(super) const PEOPLE: &str = "conn a; keyexchange=ikev2; leftcert=gateway.pem; leftid=gateway.example.org; \
                       leftsubnet=10.1.0.0/16; rightsourceip=10.9.0.0/24; auto=add";
 const AS_WRITTEN: &str = "local_ts = [\"10.1.0.0/16\"]";
 const SWAPPED: &str = "local_ts = [\"10.2.0.0/16\"]";
@@ -472,7 +472,7 @@ fn every_option_is_listed_once_and_each_that_matters_is_reported() {
         let is_ipsec = matches!(place, Place::Conn | Place::End | Place::Setup | Place::Ca);
         assert!(!(is_ipsec && name.contains('_')), "{name} can never be found");
         let mut source = Source::new("a");
-        for value in ["yes", "no", "ah", "insist", "force", "relaxed", "1.3"] {
+        for value in ["yes", "no", "ah", "insist", "force", "relaxed", "1.3", "ipv6", "pass"] {
             options::Setting::new(place, name, value).report(&mut source);
         }
         let is_silent =

@@ -10,12 +10,14 @@
 //!
 //! Contract:
 //! * every option is translated, listed as harmless in [`options`], or reported;
+//! * every default that differs from Holdfast's is translated or reported (see [`defaults`]);
 //! * whatever is not a comment in the result passes the checks of [`crate::config`], with the same keys;
 //! * no error and no remark contains a secret, though a section that cannot be used is a comment with its key;
 //! * text from the files can neither end a comment nor control a terminal.
 
 mod certificates;
 mod daemon;
+mod defaults;
 mod estate;
 mod files;
 mod identity;
@@ -87,6 +89,8 @@ pub struct Import {
     pub notes: Vec<String>,
     /// The number of connections for which the file leaves open which end is the gateway.
     pub guessed: usize,
+    /// The program as whose file an `ipsec.conf` was read, if the file leaves that open.
+    pub guessed_dialect: Option<Dialect>,
     /// Whether the sections name IPv6, which `[addresses]` must serve then.
     pub needs_ipv6: bool,
 }
@@ -172,11 +176,13 @@ impl Import {
         let obstacles: Vec<String> =
             obstacles.map(|(kind, count)| format!("{count} {}", kind.of_many())).collect();
         let (usable, all) = (self.usable(), self.connections.len());
-        let through = format!("{usable} of {} imported", counted(all, "connection"));
-        if obstacles.is_empty() {
-            through
-        } else {
-            format!("{through}; not imported: {}", obstacles.join(", "))
+        let mut summary = format!("{usable} of {} imported", counted(all, "connection"));
+        if !obstacles.is_empty() {
+            summary = format!("{summary}; not imported: {}", obstacles.join(", "));
+        }
+        match self.guessed_dialect.map(Dialect::name) {
+            Some(name) => format!("{summary}; the file is assumed to be {name}'s (see --dialect)"),
+            None => summary,
         }
     }
 }
@@ -193,13 +199,13 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
         .ok()
         .and_then(|it| it.parent().map(Path::to_owned))
         .unwrap_or_default();
-    let mut reading =
-        Reading { path, folder, files, estate: Estate::default(), all: Source::new("") };
+    let (estate, all) = (Estate::default(), Source::new(""));
+    let mut reading = Reading { path, folder, files, estate, all, guessed_dialect: None };
     let sources = match is_ipsec(&text, path) {
         true => reading.ipsec_conf(&text, choices),
         false => reading.swanctl_conf(&text),
     };
-    let Reading { mut files, mut estate, all, .. } = reading;
+    let Reading { mut files, mut estate, all, guessed_dialect, .. } = reading;
     files.within_limits()?;
     let mut sources = sources?;
     if sources.is_empty() && files.left_out.is_empty() {
@@ -211,6 +217,8 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
         } else {
             source.wider.extend(all.wider.iter().take(REPEATED_MAX).cloned());
             source.report_devices(all.uniqueness.as_ref());
+            source.report_restarts();
+            defaults::report_sha1(source);
         }
         source.options.is_never_unique |= all.options.is_never_unique;
         source.strict_revocation =
@@ -230,7 +238,10 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
         all.wider.into_iter().skip(REPEATED_MAX).map(|it| format!("allows more than before: {it}")),
     );
     notes.extend(verify::verify(&mut sections, &mut estate, &mut files.left_out));
-    Ok(result(&sources, &sections, &estate, path, [notes, files.left_out]))
+    if !choices.from_peer {
+        notes.extend(defaults::paragraph(&sources, all.dialect));
+    }
+    Ok(result(&sources, &sections, &estate, (path, guessed_dialect), [notes, files.left_out]))
 }
 
 fn too_large(path: &Path, limit: usize, unit: &str) -> ImportError {
@@ -245,7 +256,7 @@ fn result(
     sources: &[Source],
     sections: &[plan::Section],
     estate: &Estate,
-    path: &Path,
+    (path, guessed_dialect): (&Path, Option<Dialect>),
     [mut notes, mut left_out]: [Vec<String>; 2],
 ) -> Import {
     unique(&mut notes);
@@ -259,6 +270,7 @@ fn result(
         text: Zeroizing::default(),
         wider: usable.iter().filter(|section| !section.wider.is_empty()).count(),
         guessed: sources.iter().filter(|source| source.is_side_guessed).count(),
+        guessed_dialect,
         needs_ipv6: addresses.any(|address| address.contains(':')),
         connections: outcomes(sources, sections),
         left_out,
@@ -324,11 +336,12 @@ struct Reading<'a> {
     estate: Estate,
     /// The stand-in for every connection, at which global options are recorded.
     all: Source,
+    guessed_dialect: Option<Dialect>,
 }
 
 impl Reading<'_> {
     fn swanctl_conf(&mut self, text: &str) -> Result<Vec<Source>, ImportError> {
-        let Self { path, folder, files, estate, all } = self;
+        let Self { path, folder, files, estate, all, .. } = self;
         let root = settings::parse(text, path, files)?;
         if root.section("connections").is_some_and(|it| it.sections().count() > SOURCES_MAX) {
             return Err(too_large(path, SOURCES_MAX, "connections"));
@@ -345,19 +358,20 @@ impl Reading<'_> {
 
     /// Reads an `ipsec.conf` and the secrets beside it: `ipsec.secrets`, or a file with its own name.
     fn ipsec_conf(&mut self, text: &str, choices: &Choices) -> Result<Vec<Source>, ImportError> {
-        let Self { path, folder, files, estate, all } = self;
+        let Self { path, folder, files, estate, all, guessed_dialect } = self;
         let sections = sections::parse(text, path, files)?;
         if sections.count(Kind::Conn) > SOURCES_MAX {
             return Err(too_large(path, SOURCES_MAX, "connections"));
         }
         let known = choices.dialect.or_else(|| Dialect::of(&sections));
-        let dialect = known.unwrap_or(Dialect::StrongSwan);
+        let dialect = known.unwrap_or_else(|| Dialect::guess(&sections));
+        *guessed_dialect = known.is_none().then_some(dialect);
         all.dialect = Some(dialect);
         if choices.dialect.is_none() {
             let (own, other) = (dialect.name(), dialect.other().name());
             let option = other.to_lowercase();
             let doubt = if known.is_none() {
-                ", which is a guess because its options fit both programs equally"
+                ", which is a guess that affects the algorithms, PFS and which side is the gateway"
             } else {
                 ""
             };
@@ -412,6 +426,8 @@ impl Reading<'_> {
     }
 }
 
+#[cfg(test)]
+mod default_tests;
 #[cfg(test)]
 mod meaning_tests;
 #[cfg(test)]

@@ -56,7 +56,8 @@ enum When {
 enum Effect {
     /// The reader of the format translates the option, and reports the values that it cannot translate.
     Translated,
-    /// The option has no influence on who gets in, what they reach or whether they can connect.
+    /// The option has no influence on who gets in, what they reach or whether they can connect, beyond what
+    /// [`super::defaults`] says about all connections.
     Harmless,
     /// The option lets nobody else in, but the operator may miss it.
     Noted(When, &'static str),
@@ -99,6 +100,12 @@ const NOT_SENT: Effect = Noted(On, "Holdfast does not send this attribute to cli
 const PPK: Effect = Noted(On, "post-quantum pre-shared keys (PPKs) are not supported");
 const IKEV1_MODE: Effect =
     Noted(On, "aggressive mode is part of IKEv1, which Holdfast does not support");
+const PRIORITY: Effect =
+    Noted(On, "not imported; Holdfast prefers the narrowest remote_ts, and then the lowest metric");
+const EAP_SERVER: Effect = Noted(
+    On,
+    "not imported; for EAP-TLS, Holdfast uses the gateway's own identity and certificate",
+);
 const KIND: Effect = Unsupported(On, Obstacle::Kind, "Holdfast does not support this option");
 
 /// Each row has the names of options, separated by spaces.
@@ -106,21 +113,27 @@ const KIND: Effect = Unsupported(On, Obstacle::Kind, "Holdfast does not support 
 const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Conn, Both, Translated, "also auto type keyexchange authby ike esp ikelifetime lifetime keylife dpddelay \
         dpdaction replay-window pfs"),
-    (Place::Conn, StrongSwan, Translated, "eap-identity lifebytes lifepackets"),
+    (Place::Conn, StrongSwan, Translated, "eap-identity lifebytes lifepackets closeaction"),
     (Place::Conn, Libreswan, Translated, "alsoflip ikev2 phase2alg esn salifetime ipsec-lifetime ipsec-max-bytes \
         ipsec-max-packets modecfgdns modecfgdns1 modecfgdns2"),
     (Place::Conn, Both, Harmless, "fragmentation keyingtries rekeymargin rekeyfuzz dpdtimeout reqid"),
-    (Place::Conn, StrongSwan, Harmless, "margintime marginbytes marginpackets closeaction modeconfig xauth \
-        xauth-identity aaa-identity me-peerid pfsgroup eap"),
-    (Place::Conn, Libreswan, Harmless, "accept-redirect accept-redirect-to cisco-unity cisco-split clientaddrfamily \
-        connaddrfamily hostaddrfamily connalias debug disablearrivalcheck failureshunt negotiationshunt \
+    (Place::Conn, StrongSwan, Harmless, "margintime marginbytes marginpackets modeconfig xauth \
+        xauth-identity me-peerid pfsgroup eap"),
+    (Place::Conn, Libreswan, Harmless, "accept-redirect-to cisco-unity cisco-split clientaddrfamily \
+        connalias debug disablearrivalcheck \
         fake-strongswan ignore-peer-dns ike-frag ikepad ikev1-dpdtimeout initial-contact intermediate iptfs-drop-time \
         iptfs-fragmentation iptfs-init-delay iptfs-max-queue-size iptfs-packet-size iptfs-reorder-window modecfgpull \
-        ms-dh-downgrade narrowing nat-ikev1-method nat-keepalive nflog nflog-group nic-offload nm-configured \
-        pfs-rekey-workaround ppk-ids priority redirect-to reject-simultaneous-ike-auth remote-peer-type \
+        narrowing nat-ikev1-method nat-keepalive nflog nflog-group nic-offload nm-configured \
+        pfs-rekey-workaround ppk-ids redirect-to reject-simultaneous-ike-auth remote-peer-type \
         retransmit-interval retransmit-timeout sareftrack send-esp-tfc-padding-not-supported send-no-esp-tfc \
         send-supported-auth-methods send-vendorid sendca session-resumption share-lease tcp-remoteport vti-routing \
         vti-shared x-comment xauthby xauthfail"),
+    (Place::Conn, StrongSwan, EAP_SERVER, "aaa-identity"),
+    (Place::Conn, Libreswan, PRIORITY, "priority"),
+    (Place::Conn, Libreswan, Noted(On, "Holdfast does not follow a peer's redirect"), "accept-redirect"),
+    (Place::Conn, Libreswan, Noted(On, "Windows clients that rekey with modp1024 need that group in ike_proposals"), "ms-dh-downgrade"),
+    (Place::Conn, Libreswan, Noted(Is(&["ipv6"]), "peers can connect over IPv6 only if [addresses] has common_ipv6"), "connaddrfamily hostaddrfamily"),
+    (Place::Conn, Libreswan, Noted(Is(&["pass", "passthrough"]), "Holdfast does not forward traffic in cleartext while the tunnel is down"), "failureshunt negotiationshunt"),
     (Place::Conn, Both, COMPRESSION, "compress"),
     (Place::Conn, Both, PADDING, "tfc"),
     (Place::Conn, Both, ENCAPSULATION, "forceencaps"),
@@ -176,12 +189,13 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Setup, Libreswan, Harmless, "audit-log crl-timeout curl-iface curl-timeout ddos-ike-threshold ddos-mode \
         disable-port-floating dns-resolver dnssec-anchors dnssec-enable dnssec-rootkey-file drop-oppo-null exampledir \
         expire-lifetime expire-shunt-interval force-busy forwardcontrol global-redirect-to ike-socket-bufsize \
-        ike-socket-errqueue ikev1-policy ikev1-secctx-attr-type ipsec-interface-managed ipsecdir listen-udp logappend \
+        ike-socket-errqueue ikev1-policy ikev1-secctx-attr-type ipsec-interface-managed ipsecdir logappend \
         logfile logip loglimit logstderr logtime max-halfopen-ike myvendorid nflog-all nhelpers nssdir \
         ocsp-cache-max-age ocsp-cache-min-age ocsp-cache-size ocsp-method ocsp-timeout ocsp-trust-name ocsp-trustname \
         ocsp-uri oe perpeerlog perpeerlogdir pluto plutofork plutoopts plutorestartoncrash plutostderrlogtime plutowait \
         protostack rp-filter rundir seccomp secctx-attr-type secctx-attr-value seedbits seeddev shuntlifetime statsbin \
         syslog xfrmlifetime"),
+    (Place::Setup, Libreswan, Widening(Off, "Holdfast accepts IKE over UDP"), "listen-udp"),
     (Place::Setup, Libreswan, PORT, "ikeport nat-ikeport"),
     (Place::Setup, Libreswan, Noted(On, "IKE and ESP over TCP are not supported"), "listen-tcp"),
     (Place::Setup, Libreswan, Widening(On, "Holdfast accepts peers instead of redirecting them"), "global-redirect"),
@@ -206,15 +220,17 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Connection, StrongSwan, Unsupported(On, Obstacle::VirtualAddresses, "Holdfast cannot request a virtual IP address from its peer"), "vips"),
 
     (Place::Round, StrongSwan, Translated, "auth id eap_id certs cacerts ca_id revocation"),
-    (Place::Round, StrongSwan, Harmless, "round aaa_id xauth_id"),
+    (Place::Round, StrongSwan, Harmless, "round xauth_id"),
+    (Place::Round, StrongSwan, EAP_SERVER, "aaa_id"),
     (Place::Round, StrongSwan, GROUPS, "groups"),
     (Place::Round, StrongSwan, POLICY, "cert_policy"),
     (Place::Round, StrongSwan, Unsupported(On, Obstacle::Certificates, "raw public keys are not supported; use certificates"), "pubkeys"),
 
     (Place::Child, StrongSwan, Translated, "local_ts remote_ts esp_proposals rekey_time life_time rekey_bytes life_bytes \
-        rekey_packets life_packets mode replay_window per_cpu_sas start_action"),
-    (Place::Child, StrongSwan, Harmless, "rand_time rand_bytes rand_packets close_action dpd_action hostaccess \
-        policies_fwd_out hw_offload reqid priority label_mode mark_in_sa"),
+        rekey_packets life_packets mode replay_window per_cpu_sas start_action close_action dpd_action"),
+    (Place::Child, StrongSwan, Harmless, "rand_time rand_bytes rand_packets hostaccess \
+        policies_fwd_out hw_offload reqid label_mode mark_in_sa"),
+    (Place::Child, StrongSwan, PRIORITY, "priority"),
     (Place::Child, StrongSwan, SCRIPT, "updown"),
     (Place::Child, StrongSwan, COMPRESSION, "ipcomp"),
     (Place::Child, StrongSwan, INACTIVITY, "inactivity"),
@@ -234,8 +250,18 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
         plugins.stroke.secrets_file plugins.eap-radius.server plugins.eap-radius.port plugins.eap-radius.secret \
         plugins.eap-radius.accounting plugins.sql.database plugins.attr-sql.database"),
     (Place::Daemon, StrongSwan, PORT, "port port_nat_t"),
-    (Place::Daemon, StrongSwan, NOT_SENT, "nbns1 nbns2 plugins.attr.nbns plugins.attr.subnet plugins.attr.split-include \
-        plugins.attr.split-exclude"),
+    (Place::Daemon, StrongSwan, NOT_SENT, "nbns1 nbns2 plugins.attr.*"),
+    (Place::Daemon, StrongSwan, Noted(On, "not imported; set replay_window_packets in each connection that needs more than 1024"), "replay_window"),
+    (Place::Daemon, StrongSwan, Noted(On, "not imported; see the options mtu and clamp_mss in docs/options.md"), "plugins.kernel-netlink.mtu \
+        plugins.kernel-netlink.mss"),
+    (Place::Daemon, StrongSwan, Noted(On, "Holdfast does not support this option, so peers that rely on it may fail"), "cisco_flexvpn \
+        hash_and_url force_eap_only_authentication accept_private_algs"),
+    (Place::Daemon, StrongSwan, Noted(Off, "Holdfast uses RFC 7427 signatures with every peer that announces them"), "signature_authentication"),
+    (Place::Daemon, StrongSwan, Noted(Off, "Holdfast refuses certificates with unknown critical extensions"), "x509.enforce_critical"),
+    (Place::Daemon, StrongSwan, Noted(On, "not imported, so the RADIUS server sees different requests"), "plugins.eap-radius.eap_start \
+        plugins.eap-radius.source plugins.eap-radius.forward.ike_to_radius"),
+    (Place::Daemon, StrongSwan, NOT_SENT, "plugins.eap-radius.forward.radius_to_ike"),
+    (Place::Daemon, StrongSwan, Widening(On, "Holdfast does not apply this limit"), "ikesa_limit"),
     (Place::Daemon, StrongSwan, Noted(Is(&["reordered", "relaxed"]), "Holdfast requires certificate subjects to match in full and in order"), "rdn_matching"),
     (Place::Daemon, StrongSwan, Noted(On, "Holdfast sends user names to the RADIUS server without a prefix"), "plugins.eap-radius.id_prefix"),
     (Place::Daemon, StrongSwan, Noted(On, "not imported, so the RADIUS server sees a different NAS-Identifier"), "plugins.eap-radius.nas_identifier"),

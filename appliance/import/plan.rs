@@ -153,14 +153,17 @@ impl Section {
     /// Records that Holdfast cannot tell the peers of `later` from those of this section.
     fn hide(&mut self, later: &mut Self) {
         let first = &self.name;
+        let fix = match &self.remote {
+            Some(id) => format!("both have the remote_id {id}, so give each peer its own identity"),
+            None => "set a different remote_id in each".to_owned(),
+        };
         self.wider.push(format!(
             "peers of {} get this connection when they initiate, because both have the same \
-             credentials; set a different remote_id in each",
+             credentials; {fix}",
             later.name
         ));
         let what = format!(
-            "peers that initiate get the connection {first}, which has the same credentials; set \
-             a different remote_id in each"
+            "peers that initiate get the connection {first}, which has the same credentials; {fix}"
         );
         if later.options.remote_addresses.is_empty() {
             later.stop(Obstacle::Identity, what);

@@ -328,6 +328,19 @@ pub(super) fn require_pfs(proposals: &[String]) -> bool {
     !proposals.is_empty() && proposals.iter().all(has_group)
 }
 
+/// Removes the key exchanges from ESP proposals, and returns whether there were any.
+pub(super) fn remove_groups(proposals: &mut Vec<String>) -> bool {
+    let is_group = |word: &str| {
+        KNOWN.iter().any(|it| matches!(it.0, Kind::Group | Kind::Additional) && it.1 == word)
+    };
+    let had_any = proposals.iter().any(|proposal| proposal.split('-').any(is_group));
+    for proposal in proposals.iter_mut() {
+        *proposal = Vec::from_iter(proposal.split('-').filter(|word| !is_group(word))).join("-");
+    }
+    unique(proposals);
+    had_any
+}
+
 /// Leaves the first of equal texts.
 pub(super) fn unique(texts: &mut Vec<String>) {
     let mut seen = std::collections::BTreeSet::new();

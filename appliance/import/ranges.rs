@@ -56,6 +56,17 @@ pub(super) fn pool(text: &str) -> Option<String> {
     })
 }
 
+/// Returns whether a pool's prefix or range leases an address. A prefix does not lease its network and
+/// broadcast addresses.
+pub(super) fn leases(pool: &str, address: IpAddr) -> bool {
+    let Some(range) = range(pool) else { return false };
+    let is_end = match range {
+        AddressRange::V4(first, last) => address == first || address == last,
+        AddressRange::V6(first, _) => address == first,
+    };
+    range.contains(address) && !(is_end && pool.contains('/'))
+}
+
 /// A prefix, one address, or the first and the last of some.
 pub(super) fn range(text: &str) -> Option<AddressRange> {
     if let Some((first, last)) = text.split_once('-') {

@@ -4,6 +4,7 @@
 //! concludes what it can from the files, and says so where it has to guess.
 
 use super::identity;
+use super::ipsec::is_loaded;
 use super::options::{self, Place, Program};
 use super::sections::{Kind, Sections, Settings};
 use super::source::{is_name, items};
@@ -72,6 +73,43 @@ impl Dialect {
             Ordering::Equal => None,
         }
     }
+
+    /// Returns the likelier program for a file that both accept, from the habits of their users.
+    pub(super) fn guess(sections: &Sections) -> Self {
+        let connections = sections.resolved(Kind::Conn, Self::Libreswan).unwrap_or_default();
+        let mut loaded = connections.iter().map(|it| &it.settings).filter(|it| is_loaded(it));
+        // libreswan would refuse such a connection, or take its right end as the gateway.
+        if loaded.any(|it| {
+            !it.contains_key("right") || it.get("left").is_none_or(|it| it.starts_with("%any"))
+        }) {
+            return Self::StrongSwan;
+        }
+        let habits: BTreeSet<(&str, bool)> = sections
+            .lines()
+            .filter_map(|(_, key, value)| Some((key, is_libreswan_habit(key, value)?)))
+            .collect();
+        let for_libreswan = habits.iter().filter(|(_, is_libreswan)| *is_libreswan).count();
+        if for_libreswan.saturating_mul(2) > habits.len() {
+            Self::Libreswan
+        } else {
+            Self::StrongSwan
+        }
+    }
+}
+
+/// Returns which program's users tend to write a line that both accept, or `None` if all of them do.
+fn is_libreswan_habit(key: &str, value: &str) -> Option<bool> {
+    match key {
+        "ike" | "esp" if value.contains("sha2_") => Some(true),
+        // strongSwan has ignored these options since release 5.0.
+        "pfs" | "leftnexthop" | "rightnexthop" | "nat-traversal" | "virtual-private" => Some(true),
+        "leftrsasigkey" | "rightrsasigkey" if value == "%cert" => Some(true),
+        // libreswan has accepted a version here only since release 5.0.
+        "keyexchange" => Some(value == "ike"),
+        // libreswan names a certificate by its nickname, not by its file.
+        "leftcert" | "rightcert" if value.contains('.') => Some(false),
+        _ => None,
+    }
 }
 
 /// Returns whether both ends have a subnet and one address to send from. To strongSwan that address would be a pool.
@@ -86,6 +124,11 @@ fn is_interface(host: &str) -> bool {
     host.strip_prefix('%').is_some_and(|name| {
         !name.contains(['.', ':']) && !name.starts_with("any") && name != "defaultroute"
     })
+}
+
+/// Returns whether a word names a Diffie-Hellman group as only libreswan does, such as `dh14`.
+fn is_numbered_group(word: &str) -> bool {
+    word.strip_prefix("dh").is_some_and(|number| number.parse::<u8>().is_ok())
 }
 
 /// Returns `None` for a value that both programs accept.
@@ -108,6 +151,9 @@ fn is_libreswan_value(key: &str, name: &str, value: &str) -> Option<bool> {
         {
             Some(true)
         }
+        "ike" | "esp" if value.split(['-', ',']).any(is_numbered_group) => Some(true),
+        "ike" | "esp" if value.contains("gcm16") || value.contains("-prf") => Some(false),
+        "authby" if value == "null" || value.contains("rsa-sha") => Some(true),
         "dpdaction" if value == "restart_by_peer" => Some(true),
         "auto" if matches!(value, "up" | "ondemand" | "keep") => Some(true),
         "subnet" if value.starts_with("vhost:") || value.starts_with("vnet:") => Some(true),

@@ -267,6 +267,8 @@ pub(super) struct Source {
     pub(super) strict_revocation: Option<String>,
     /// The policy by which an identity could have only one device connected.
     pub(super) uniqueness: Option<Uniqueness>,
+    /// The options by which a tunnel came up again after it had ended, each with its equivalent here.
+    restarts: Vec<(String, Start)>,
 }
 
 impl Source {
@@ -289,6 +291,7 @@ impl Source {
             is_side_guessed: false,
             strict_revocation: None,
             uniqueness: None,
+            restarts: Vec::new(),
         }
     }
 
@@ -326,6 +329,35 @@ impl Source {
 
     pub(super) fn remark(&mut self, what: impl Into<String>) {
         self.remarks.push(what.into());
+    }
+
+    /// Records the action after a DPD timeout or a Delete.
+    pub(super) fn restart(&mut self, key: &str, action: &str) {
+        let start = match action.to_ascii_lowercase().as_str() {
+            it if it.contains("start") => Start::Now,
+            "hold" | "trap" | "route" => Start::OnTraffic,
+            _ => return,
+        };
+        self.restarts.push((format!("{key} = {action}"), start));
+    }
+
+    /// Reports the recorded actions that `start` does not cover. They are not translated, because
+    /// `start` also initiates a tunnel that was never up.
+    pub(super) fn report_restarts(&mut self) {
+        let lost = || self.restarts.iter().filter(|(_, start)| *start > self.options.start);
+        let Some(start) = lost().map(|(_, start)| *start).max() else { return };
+        let mut options: Vec<String> = lost().map(|(option, _)| option.clone()).collect();
+        unique(&mut options);
+        let what = if self.options.start == Start::OnTraffic {
+            "Holdfast reconnects only when there is traffic; set start = \"now\" to reconnect at once"
+                .to_owned()
+        } else if self.options.remote_addresses.is_empty() || self.pools.is_some() {
+            "Holdfast waits for the peer to reconnect".to_owned()
+        } else {
+            let start = start.name();
+            format!("Holdfast waits for the peer to reconnect, unless you set start = \"{start}\"")
+        };
+        self.remark(format!("{}: {what}", options.join(", ")));
     }
 
     /// Reports the uniqueness policy `keep`, which Holdfast does not have.

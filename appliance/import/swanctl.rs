@@ -319,6 +319,9 @@ fn child_options(source: &mut Source, child: &Section) -> Options {
         () if action.contains("trap") || action.contains("route") => Start::OnTraffic,
         () => Start::Never,
     };
+    for key in ["dpd_action", "close_action"] {
+        source.restart(key, child.get(key).unwrap_or_default());
+    }
     source.limit_child(&|key| child.get(key), &LIMITS, &mut options);
     options
 }

@@ -216,7 +216,11 @@ fn connections_of_strongswans_ipsec_conf_for_one_peer_become_one() {
     assert_eq!(site.unique, holdfast_ike::Unique::Never);
     assert_eq!(site.start, Start::Now, "as one of the two");
     assert_eq!(site.remote_addresses, [std::net::IpAddr::from([203, 0, 113, 5])]);
-    assert_eq!(import.summary(), "2 of 3 connections imported; not imported: 1 using IKEv1");
+    assert_eq!(
+        import.summary(),
+        "2 of 3 connections imported; not imported: 1 using IKEv1; the file is assumed to be \
+         strongSwan's (see --dialect)"
+    );
     assert!(import.left_out[0].starts_with("conn site: auto is ignore"), "{:?}", import.left_out);
 }
 

@@ -114,6 +114,9 @@ fn estate(text: &mut String, needed: &Needed<'_>) {
             ("addresses", Zeroizing::new(list(&pool.addresses))),
         ];
         values.extend((!dns.is_empty()).then(|| ("dns", Zeroizing::new(list(&dns)))));
+        let reserved = pool.reserved();
+        values
+            .extend((!reserved.is_empty()).then(|| ("reserved", Zeroizing::new(list(&reserved)))));
         table("pool", &values);
     }
     for user in needed.users {
@@ -151,10 +154,10 @@ fn needs(import: &Import, sections: &[Section]) -> Vec<String> {
             common.join(", ")
         ));
     }
-    if usable().any(|section| !section.local_ts.is_empty()) {
+    if usable().any(|section| !section.local_ts.is_empty() && !section.options.transport) {
         needs.push(
-            "[addresses] needs a service address within local_ts, because peers can reach only \
-             service addresses."
+            "[addresses] needs a service address within local_ts, and inside_gateway if peers must \
+             also reach hosts that are not targets."
                 .to_owned(),
         );
     }
@@ -167,8 +170,8 @@ fn needs(import: &Import, sections: &[Section]) -> Vec<String> {
     }
     if usable().any(|section| section.options.transport) {
         needs.push(
-            "[addresses] must not set service for transport mode, in which peers talk to the \
-             common address."
+            "[addresses]: if you set service, include the common address, because peers in \
+             transport mode talk to that address."
                 .to_owned(),
         );
     }
