@@ -472,6 +472,11 @@ impl<P: Port> Nodes<P> {
         context.drop_packet(reason);
     }
 
+    /// Receives and processes one burst of up to 64 packets.
+    ///
+    /// Bursts of 128 or 256 were measured: they gain nothing with one SA, and cost 6% to 28% more with 100,000 SAs. A
+    /// poll has a fixed cost, because it reads the clock twice for the lease and visits every node. A single packet
+    /// therefore takes about 1,700 instructions in addition to its cipher.
     fn receive(&mut self, context: &Context<'_>, side: Side) -> usize {
         let mut burst = ArrayVec::new();
         let received = self.io.rx(side, &mut burst);

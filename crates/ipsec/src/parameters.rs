@@ -166,6 +166,10 @@ impl fmt::Debug for SaKey {
 
 /// Up to so many pairs of SAs, keys are made whole: 24 MiB, about what a processor's caches hold. Among more they
 /// mostly come from memory, and then half of one serves as fast.
+///
+/// A halved key is completed for packets of more than 96 bytes, once for consecutive packets of one SA. With 100,000
+/// SAs that is within 5% of fetching the whole key. With 1,000 SAs, which fit the cache, it costs up to 33% more at
+/// 256 bytes and 10% more at 1420 bytes.
 pub const WHOLE_KEY_PAIRS: usize = 16_384;
 
 /// Everything two SAs, one in each direction, need to process packets. Sequence numbers are not

@@ -29,6 +29,7 @@ pub enum Replay {
 pub struct ReplayWindow {
     right_edge: u64,
     packets: u64,
+    /// Storing the blocks inside the SA instead, or aligning to pairs of cache lines, was measured and is no faster.
     blocks: Box<[u64]>,
 }
 

@@ -74,8 +74,9 @@ pub(crate) fn ask_to_write(line: *const u8) {
     }
 }
 
-/// Asks for the first lines of a value that will be needed some time later: into the second level, as the first
-/// would have lost them by then.
+/// Prefetches the first cache lines of a value into the L2 cache, because L1 would evict them before they are used.
+///
+/// With 100,000 SAs on Zen 4, prefetching into L1 instead costs 17% to 33% more cycles per packet.
 #[inline(always)]
 pub(crate) fn ask_for_later<T>(value: &T, lines: usize) {
     let first = std::ptr::from_ref(value).cast::<i8>();

@@ -5,6 +5,10 @@
 //!   inside --> policy --SA of another, findings---> bundle --> its SA: `outbound`
 //!                                                     '--other tables, no lease, a capture--> inside, from its beginning
 //! ```
+//!
+//! Passing a packet on costs the sorting into bundles, two half bursts instead of one, and for ESP a second parse of the
+//! header. Between distant cores, the workers mostly wait for the packet's cache lines and for their inboxes, even though
+//! the lines are prefetched. `perf/results/README.md` has the measurements.
 
 use crate::control::counters::Metric;
 use crate::control::handoff::{Bundle, Finding, Kind, OfEachKind, Sent};

@@ -199,6 +199,10 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Gives whether any SA of the burst has separate integrity or limits, is in transport mode or over IPv6.
+    ///
+    /// Also prefetches the SAs. With 100,000 SAs, a packet misses the caches on ten lines to encrypt and twelve to
+    /// decrypt (policy, index, SA, anti-replay window, flow, and five for the key), so each node prefetches what the
+    /// next nodes read. Prefetching the keys later, between the cipher's work, is slower.
     #[inline(never)]
     fn touch_outbound(
         &mut self,
