@@ -462,5 +462,5 @@ fn main() {
 fn markdown(rows: &[Row]) -> String {
     let heads = ["direction", "aead", "sas", "implementation"];
     let table = report::table(rows, &heads, "size", Row::cycles);
-    format!("Cycles a packet: least / median of the bursts.\n\n{table}")
+    format!("Cycles per packet: minimum / median of the bursts.\n\n{table}")
 }

@@ -188,6 +188,6 @@ pub(crate) fn compare<const N: usize>(
     for (name, _, cycles) in benches {
         let [least, median, _] = report::spread(cycles);
         let ratio = least / *first.get_or_insert(least);
-        println!("{what}, {name}: {least:.0} / {median:.0}, {ratio:.2} times");
+        println!("{what}, {name}: minimum {least:.0}, median {median:.0} cycles, ratio {ratio:.2}");
     }
 }

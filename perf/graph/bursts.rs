@@ -10,10 +10,11 @@ use holdfast_packet::BURST;
 pub(crate) fn run(options: &Options, tsc: Tsc) {
     for direction in [Direction::Encrypt, Direction::Decrypt] {
         let benches =
-            [(BURST, "64 at once"), (16, "16"), (4, "4"), (1, "1")].map(|(burst, name)| {
-                let load = Load { burst, ..Load::usual(Size::Octets(64), 1) };
-                (name, Bench::new(direction, &load, implementations().remove(0), options.runs))
-            });
-        compare(&format!("{} 64 octets", direction.name()), benches, options.runs, tsc);
+            [(BURST, "64 per poll"), (16, "16 per poll"), (4, "4 per poll"), (1, "1 per poll")]
+                .map(|(burst, name)| {
+                    let load = Load { burst, ..Load::usual(Size::Octets(64), 1) };
+                    (name, Bench::new(direction, &load, implementations().remove(0), options.runs))
+                });
+        compare(&format!("{} 64 bytes", direction.name()), benches, options.runs, tsc);
     }
 }

@@ -13,8 +13,8 @@ fn captures() -> [(&'static str, Option<CaptureFilter>); 4] {
     let all = CaptureFilter::default();
     [
         ("no capture", None),
-        ("nothing matches", Some(CaptureFilter { spi: Some(1), ..all })),
-        ("drops, there are none", Some(CaptureFilter { fate: CaptureFate::Dropped, ..all })),
+        ("filter matches nothing", Some(CaptureFilter { spi: Some(1), ..all })),
+        ("capturing drops, without any", Some(CaptureFilter { fate: CaptureFate::Dropped, ..all })),
         ("everything", Some(all)),
     ]
 }

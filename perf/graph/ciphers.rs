@@ -22,7 +22,7 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
                 let load = Load { algorithm, ..Load::usual(Size::Octets(64), sas) };
                 (name, Bench::new(direction, &load, Box::new(NoAead), options.runs))
             });
-            let what = format!("{} 64 octets, {sas} SAs", direction.name());
+            let what = format!("{} 64 bytes, SAs: {sas}", direction.name());
             compare(&what, benches, options.runs, tsc);
         }
     }

@@ -50,7 +50,7 @@ impl Spread {
 type Cycles = [f64; 3];
 
 pub(crate) fn run(options: &Options, tsc: Tsc) {
-    println!("cycles, least / median of the runs");
+    println!("Cycles per packet: minimum / median of the runs");
     for direction in [Direction::Encrypt, Direction::Decrypt] {
         for sas in [FEW_SAS, 1_000] {
             let load = Load { workers: WORKERS, ..Load::usual(Size::Octets(64), sas) };
@@ -67,7 +67,7 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
             };
             let handing = |[right, blind, _]: &Cycles| 2.0 * (blind - right);
             println!(
-                "{} {sas} SAs: a packet {}, handing it on {}; on one processor {}; its buffer's crossing alone {}",
+                "{} {sas} SAs: at the right worker {}; extra at the wrong worker {}, or {} on one CPU; cache line transfer alone {}",
                 direction.name(),
                 of(&apart, |[right, ..]| *right),
                 of(&apart, handing),

@@ -178,7 +178,7 @@ fn table(options: &Options, tsc: Tsc) -> Vec<Row> {
 fn markdown(rows: &[Row]) -> String {
     let heads = ["direction", "aead", "sas", "flows", "window", "implementation"];
     let table = report::table(rows, &heads, "size", Row::cycles);
-    format!("Cycles a packet: least / median of the runs.\n\n{table}")
+    format!("Cycles per packet: minimum / median of the runs.\n\n{table}")
 }
 
 /// Every row's load, in the order of the table.

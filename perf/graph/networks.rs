@@ -20,8 +20,9 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
                 let load = Load { networks, ..Load::usual(Size::Octets(64), sas) };
                 Bench::new(Direction::Encrypt, &load, aead(), options.runs)
             };
-            let what = format!("encrypt 64 for {sas} peers, {}", aead().name());
-            let benches = [("a host each", bench(false)), ("a network each", bench(true))];
+            let what = format!("encrypt 64 bytes, peers: {sas}, {}", aead().name());
+            let benches =
+                [("one host per peer", bench(false)), ("one network per peer", bench(true))];
             compare(&what, benches, options.runs, tsc);
         }
     }

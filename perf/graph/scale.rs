@@ -103,7 +103,7 @@ fn markdown(rows: &[Row]) -> String {
     let heads = ["direction", "sas", "flows", "workers"];
     let table = report::table(rows, &heads, "implementation", Row::mpps);
     format!(
-        "64 octets, AES-128-GCM. SAs and flows are those of each worker. Mpps of all workers (cycles a \
-         packet of each: least / median of the runs).\n\n{table}"
+        "64 bytes, AES-128-GCM. SAs and flows are per worker. Mpps of all workers (cycles per \
+         packet of one worker: minimum / median of the runs).\n\n{table}"
     )
 }

@@ -44,6 +44,8 @@ fn main() {
         "peers",
         &rows,
         named.is_none(),
-        &format!("Times are processor time, memory is what an allocator counted.\n\n{table}"),
+        &format!(
+            "Rates are per second of CPU time. Memory is counted by the allocator.\n\n{table}"
+        ),
     );
 }

@@ -55,5 +55,5 @@ fn main() {
 fn markdown(rows: &[Row]) -> String {
     let value = |row: &Row| format!("{:.1}", row.value.unwrap_or(f64::NAN));
     let table = report::table(rows, &["what", "unit"], "sas", value);
-    format!("Processor time of one thread, and counts, with so many SAs.\n\n{table}")
+    format!("CPU time of one thread, and counts, by number of SAs.\n\n{table}")
 }

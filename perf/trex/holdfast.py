@@ -35,15 +35,15 @@ class Tunnels:
 
 def arguments():
     parser = argparse.ArgumentParser(prog="holdfast.py", formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-    parser.add_argument("--send", choices=["requests", "answers"], help="by the port's number unless told")
-    parser.add_argument("--service", default="198.51.100.100", help="the service inside the tunnels")
-    parser.add_argument("--service-port", type=int, default=9, help="its UDP port")
+    parser.add_argument("--send", choices=["requests", "answers"], help="the traffic to send; if omitted, even ports send requests and odd ports answers")
+    parser.add_argument("--service", default="198.51.100.100", help="the address of the service inside the tunnels")
+    parser.add_argument("--service-port", type=int, default=9, help="the UDP port of the service")
     parser.add_argument("--inner", default="10.77.0.10", help="the first of the peers' inner addresses")
-    parser.add_argument("--peers", type=int, default=1, help="how many inner addresses, counted from there")
-    parser.add_argument("--flows", type=int, default=1024, help="how many flows, spread over these addresses")
-    parser.add_argument("--size", default="64", help="octets of the IPv4 packet, or imix")
-    parser.add_argument("--mac", help="of the next hop; what the port has resolved unless told")
-    parser.add_argument("--stats", type=int, default=0, help="count arrivals in this group, latency in the next")
+    parser.add_argument("--peers", type=int, default=1, help="the number of consecutive inner addresses")
+    parser.add_argument("--flows", type=int, default=1024, help="the number of flows, spread over the inner addresses")
+    parser.add_argument("--size", default="64", help="the size of the IPv4 packet in bytes, or imix")
+    parser.add_argument("--mac", help="the next hop's MAC address; if omitted, the one that the port resolved")
+    parser.add_argument("--stats", type=int, default=0, help="the packet group ID for flow statistics; latency uses the next ID")
     return parser
 
 

@@ -1,4 +1,4 @@
-"""Looks for the highest rate that Holdfast carries without loss, by a TRex server with two ports."""
+"""Search for the highest rate that Holdfast carries without loss, using a TRex server with two ports."""
 import argparse
 import json
 import pathlib
@@ -16,17 +16,17 @@ COLUMNS = "{:>10} {:>10} {:>10} {:>12} {:>10} {:>12} {:>10}"
 def arguments():
     parser = argparse.ArgumentParser(
         prog="perf/load trex", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter,
-        epilog="What follows -- goes to the profile: -- --size imix --peers 16. Exit codes: 0 a rate without loss was "
-               "found, 1 none or a failure, 2 usage.")
-    parser.add_argument("--server", required=True, metavar="HOST", help="where TRex runs, as ./t-rex-64 -i")
-    parser.add_argument("--peers-port", type=int, default=0, metavar="N", help="its port at the peers' gateway")
-    parser.add_argument("--targets-port", type=int, default=1, metavar="N", help="its port among the targets")
+        epilog="Arguments after -- go to the profile, as in: -- --size imix --peers 16. Exit codes: 0 a rate without "
+               "loss was found, 1 no such rate or a failure, 2 usage error.")
+    parser.add_argument("--server", required=True, metavar="HOST", help="the host that runs ./t-rex-64 -i")
+    parser.add_argument("--peers-port", type=int, default=0, metavar="N", help="the TRex port at the peer gateway")
+    parser.add_argument("--targets-port", type=int, default=1, metavar="N", help="the TRex port on the inside network")
     parser.add_argument("--send", choices=["requests", "answers", "both"], default="both")
-    parser.add_argument("--mpps", type=float, default=10.0, help="the highest rate to try, each way")
-    parser.add_argument("--steps", type=int, default=10, help="how often the distance is halved")
-    parser.add_argument("--seconds", type=float, default=10.0, help="how long each step sends")
-    parser.add_argument("--loss", type=float, default=0.0, metavar="PERCENT", help="what counts as none")
-    parser.add_argument("--json", metavar="FILE", help="writes the findings as one JSON object")
+    parser.add_argument("--mpps", type=float, default=10.0, help="the highest rate to try in each direction")
+    parser.add_argument("--steps", type=int, default=10, help="the number of steps of the binary search")
+    parser.add_argument("--seconds", type=float, default=10.0, help="the duration of each step")
+    parser.add_argument("--loss", type=float, default=0.0, metavar="PERCENT", help="the packet loss to tolerate")
+    parser.add_argument("--json", metavar="FILE", help="also write the results as JSON")
     parser.add_argument("tunables", nargs="*", help=argparse.SUPPRESS)
     return parser.parse_args()
 
@@ -73,7 +73,7 @@ def step(client, loads, mpps, seconds):
     sent, octets, received, latencies = zip(*(way.counted(stats) for way in loads))
     lost = sum(sent) - sum(received)
     if lost < 0:
-        sys.exit("perf/load: more packets came than were sent: a gateway cuts them up, and its fragments would hide a loss. "
+        sys.exit("perf/load: more packets arrived than were sent, so a gateway fragments them, which would hide losses. "
                  "Choose a --size that fits its tunnel.")
     return {
         "asked_mpps": round(mpps * len(loads), 6),
@@ -117,7 +117,7 @@ def main():
             ask_for_next_hops(client, ports)
         for way in loads:
             client.add_streams(way.streams, ports=[way.sender])
-        print(COLUMNS.format("asked Mpps", "sent Mpps", "Gbit/s", "lost", "loss %", "latency us", "max us"))
+        print(COLUMNS.format("set Mpps", "sent Mpps", "Gbit/s", "lost", "loss %", "latency us", "max us"))
         steps = search(client, loads, given)
     except STLError as error:
         print(f"perf/load: {error}", file=sys.stderr)
@@ -126,7 +126,7 @@ def main():
         client.disconnect()
     carried = [found for found in steps if found["loss_percent"] <= given.loss]
     best = max(carried, key=lambda found: found["sent_mpps"], default=None)
-    print(f"without loss: {best['sent_mpps']} Mpps, {best['gbit_per_s']} Gbit/s" if best else "no rate was without loss")
+    print(f"highest rate without loss: {best['sent_mpps']} Mpps, {best['gbit_per_s']} Gbit/s" if best else "every rate lost packets")
     if given.json:
         findings = {"ok": best is not None, "highest": best, "steps": steps}
         pathlib.Path(given.json).write_text(json.dumps(findings, indent=2) + "\n")

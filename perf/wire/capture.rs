@@ -16,7 +16,7 @@ use std::path::Path;
 pub(crate) fn check(case: &Case, file: &Path) -> Result<(), String> {
     let frames = pcap::read(file);
     if frames.len() != PACKETS {
-        return Err(format!("{} packets came through of {PACKETS}", frames.len()));
+        return Err(format!("{} of {PACKETS} packets arrived", frames.len()));
     }
     let mut receiver = InboundSa::new(&case.load.mirrored(0), 0, u64::MAX);
     for (n, (frame, inner)) in frames.iter().zip(case.inner_packets()).enumerate() {

@@ -231,8 +231,8 @@ fn markdown(rows: &[Row], across: &str) -> String {
         format!("{least:.2} / {median:.2}")
     };
     format!(
-        "Mpps (cycles a packet: least / median of the windows).\n\n{}\n\
-         Times the packets of the better gateway, by the least / the median cycles:\n\n{}",
+        "Median Mpps (cycles per packet: minimum / median of the one-second samples).\n\n{}\n\
+         Holdfast's rate divided by that of the faster ipsec-secgw mode (minimum / median cycles):\n\n{}",
         report::table(rows, &heads, across, Row::mpps),
         report::table(&ours, &heads[..3], across, times),
     )

@@ -107,5 +107,5 @@ pub(crate) fn latencies(replay: &Replay<'_>, rounds: usize, tsc: Tsc) -> Vec<Row
 pub(crate) fn latencies_markdown(rows: &[Row]) -> String {
     let cell = |row: &Row| format!("{:.1}", row.value.unwrap_or(f64::NAN));
     let table = report::table(rows, &["direction", "size", "implementation"], "what", cell);
-    format!("Microseconds, at shares of each one's own highest rate.\n\n{table}")
+    format!("Microseconds, at a share of each program's own highest rate.\n\n{table}")
 }

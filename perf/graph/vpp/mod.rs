@@ -98,8 +98,8 @@ fn markdown(rows: &[Row]) -> String {
         format!("{least:.2} / {median:.2}")
     };
     format!(
-        "Cycles a packet: least / median of the runs.\n\n{}\n\
-         Our cycles as a share of those of VPP's better engine, by the least / the median:\n\n{}",
+        "Cycles per packet: minimum / median of the runs.\n\n{}\n\
+         Holdfast's cycles divided by those of VPP's faster engine (minimum / median):\n\n{}",
         report::table(rows, &heads, "size", Row::cycles),
         report::table(&ours, &heads[..3], "size", share),
     )
