@@ -302,7 +302,10 @@ fn example(page: &str) -> String {
 fn the_examples_of_the_manual_make_the_files_that_it_shows() {
     let page = include_str!("../../docs/start.md");
     let (_home, lab, ran) = lab(&example(page));
-    assert_eq!(ran.complaints, "");
+    for printed in [&ran.out, &ran.complaints] {
+        let printed = printed.replace(lab.to_str().unwrap(), "lab");
+        assert!(page.contains(&format!("```\n{}\n```", printed.trim_end())), "{printed}");
+    }
     let own = fs::read_to_string(lab.join("m1/holdfast.toml")).unwrap();
     assert!(page.contains(&format!("```toml\n{own}```")), "{own}");
     let targets = fs::read_to_string(lab.join("targets.sh")).unwrap();
@@ -311,6 +314,10 @@ fn the_examples_of_the_manual_make_the_files_that_it_shows() {
     let key = fs::read_to_string(lab.join("m1/road.psk")).unwrap();
     let shown = peer.replace(key.trim(), "...");
     assert!(page.contains(&format!("```\n{shown}```")), "{shown}");
+
+    let production =
+        page.split_once("## Production").unwrap().1.replace("new production", "new lab");
+    assert_eq!(self::lab(&example(&production)).2.complaints, "");
 
     let help = run_help();
     assert_eq!(example(&help).split_whitespace().count(), 18, "{help}");
