@@ -253,7 +253,20 @@ fn a_remote_id_that_admits_every_peer_gets_a_warning() {
         let more = site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}"));
         assert_found(&findings(&more), "warning", "in earlier releases it admitted nobody");
         let config = Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap();
-        assert!(config.carrying().connections[0].is_remote_id_any);
+        let previous = &config.carrying().connections[0].previous_remote_id;
+        assert_eq!(*previous, Some(holdfast_ike::Identity::Fqdn(id.to_owned())));
+    }
+}
+
+#[test]
+fn a_remote_id_that_names_another_peer_below_level_15_gets_a_warning() {
+    for (id, is_reported) in
+        [("fqdn:a", true), ("keyid:#1234", true), ("keyid:a", false), ("@a", false)]
+    {
+        let found =
+            findings(&site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}")));
+        let fits = |it: &String| it.contains("below that level it is compared literally");
+        assert_eq!(found.iter().any(fits), is_reported, "{id}: {found:?}");
     }
 }
 

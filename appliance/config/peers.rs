@@ -2,7 +2,7 @@
 
 use super::Traffic;
 use super::overlaps::nested;
-use super::read::Problems;
+use super::read::{At, Problems, Section, text};
 use holdfast_eap::normal_name;
 use holdfast_ike::{
     Connection, Identity, LocalAuth, Reassignment, RemoteAuth, changed_by_level, hidden_connections,
@@ -23,6 +23,29 @@ const PREFIXES: [&str; 10] = [
     "xmppaddr",
     "uri",
 ];
+
+/// Reads `remote_id`. Returns its meaning, and its meaning below feature level 15 if that differs.
+pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identity>) {
+    let Some(At { value, offset }) = s.optional("remote_id", text) else { return (None, None) };
+    let meanings = (Identity::parse_remote(&value), Identity::parse_previous_remote(&value));
+    match &meanings {
+        (None, _) => s.problems().warn(
+            offset,
+            "this remote_id admits every peer that authenticates; in earlier releases it admitted nobody",
+            "remove remote_id if that is intended, or set it to the peer's identity",
+        ),
+        // A peer that logs in below level 15 can lose its access.
+        (Some(identity), Some(previous)) if !identity.matches(previous) => s.problems().warn(
+            offset,
+            format!(
+                "remote_id {value:?} means {identity} only from cluster feature level 15 on; below that level it is compared literally"
+            ),
+            "if the cluster is still below feature level 15, check which identity the peer sends before you upgrade",
+        ),
+        _ => {}
+    }
+    meanings
+}
 
 /// Warns of peers that could be taken for each other, or that do not get what they ask for.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {

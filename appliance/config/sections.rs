@@ -65,6 +65,8 @@ type KnownPool = (Arc<AddressPool>, Vec<TrafficSelector>);
 /// Places of values that checks across sections point at.
 #[derive(Debug, Default)]
 pub(super) struct Places {
+    /// Whether the local sections may be placeholders, so that only the members can check what depends on them.
+    pub(super) is_wish: bool,
     pub(super) member_id: usize,
     pub(super) members: Vec<usize>,
     pub(super) addresses: usize,
@@ -112,7 +114,7 @@ pub(super) fn parse_with(
     }
     problems.outside_status(|| habits::check(table.get_ref(), &problems));
     habits::check_names(table.get_ref(), &problems);
-    let mut places = Places::default();
+    let mut places = Places { is_wish: home.is_wish, ..Places::default() };
     let config = whole(Section::whole(table.get_ref(), &problems), home, &mut places);
     if let Some(config) = config.as_ref().filter(|_| !problems.is_over_limit()) {
         across_sections(config, &places, &problems);
@@ -608,16 +610,7 @@ fn connection(
     const STARTS: &[(&str, Start)] =
         &[("never", Start::Never), ("on-traffic", Start::OnTraffic), ("now", Start::Now)];
     let name = s.required("name", text);
-    let remote_identity =
-        s.optional("remote_id", |value| Ok(Identity::parse_remote(&text(value)?)));
-    if let Some(At { value: None, offset }) = remote_identity {
-        let what = "this remote_id admits every peer that authenticates; in earlier releases it admitted nobody";
-        s.problems().warn(
-            offset,
-            what,
-            "remove remote_id if that is intended, or set it to the peer's identity",
-        );
-    }
+    let (remote_identity, previous_remote_id) = super::peers::remote_id(&s);
     let auth = certificates.of_connection(&s, has_radius);
     let is_keyed = !matches!(
         &auth,
@@ -662,8 +655,8 @@ fn connection(
     let (local_auth, remote_auth) = auth?;
     Some(Connection {
         name: name?.value,
-        is_remote_id_any: matches!(remote_identity, Some(At { value: None, .. })),
-        remote_identity: remote_identity.and_then(|at| at.value),
+        remote_identity,
+        previous_remote_id,
         local_auth,
         remote_auth,
         psk,

@@ -271,7 +271,8 @@ impl Ike {
         let identity = sa.authenticated.identity();
         self.config.connections.iter().find(|other| {
             width(other, range).is_some_and(|width| width < own_width)
-                && !(other.admits(identity) && other.shares_proof_with(connection))
+                && !(other.admits(identity, self.record_format)
+                    && other.shares_proof_with(connection))
         })
     }
 

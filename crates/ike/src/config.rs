@@ -17,6 +17,7 @@ use crate::dial::Start;
 pub use crate::identity::Identity;
 use crate::lease::AddressPool;
 use crate::sa::Path;
+use crate::state::RecordFormat;
 use crate::sync::SyncSupport;
 
 /// Who may connect, and to what: one entry of the Peer Authorization Database joined with the policy
@@ -27,9 +28,9 @@ pub struct Connection {
     pub name: String,
     /// The identity, or the pattern of identities, that may use the connection; `None` admits every identity.
     pub remote_identity: Option<Identity>,
-    /// Whether `remote_identity` is `None` because `remote_id` is `%any` or `*`. Earlier releases read that as a literal
-    /// name, so the connection admits nobody below feature level 15.
-    pub is_remote_id_any: bool,
+    /// The meaning of `remote_id` in releases below feature level 15, if that is not `remote_identity`. Below that level
+    /// the connection admits exactly this identity.
+    pub previous_remote_id: Option<Identity>,
     /// How we prove who we are.
     pub local_auth: LocalAuth,
     /// How a peer proves who it is.
@@ -295,14 +296,15 @@ impl Connection {
         self.common.is_none_or(|common| common == own)
     }
 
-    /// Whether a peer of this identity may use it, if it knows the key.
-    pub(crate) fn admits(&self, identity: &Identity) -> bool {
-        self.remote_identity.as_ref().is_none_or(|wanted| wanted.matches(identity))
+    /// Returns the meaning of `remote_id` that all members agree on if they all read `format`.
+    pub(crate) fn remote_id(&self, format: RecordFormat) -> Option<&Identity> {
+        let previous = self.previous_remote_id.as_ref().filter(|_| format < RecordFormat::Newest);
+        previous.or(self.remote_identity.as_ref())
     }
 
-    /// Returns whether `remote_id` is a wildcard, which only takes effect from feature level 15 on.
-    pub(crate) const fn has_wildcard(&self) -> bool {
-        self.is_remote_id_any || matches!(self.remote_identity, Some(Identity::Pattern(_)))
+    /// Whether a peer of this identity may use it, if it knows the key.
+    pub(crate) fn admits(&self, identity: &Identity, format: RecordFormat) -> bool {
+        self.remote_id(format).is_none_or(|wanted| wanted.matches(identity))
     }
 
     /// The groups a Child SA may be rekeyed in where its proposal names none. That of the IKE SA is among them
@@ -344,7 +346,7 @@ impl Connection {
         Self {
             name: name.to_owned(),
             remote_identity: None,
-            is_remote_id_any: false,
+            previous_remote_id: None,
             local_auth: LocalAuth::Psk,
             remote_auth: RemoteAuth::Psk,
             psk,

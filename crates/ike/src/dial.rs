@@ -88,9 +88,9 @@ impl Ike {
             local_port: PORT_IKE,
             peer: (address, PORT_IKE).into(),
             identity: known
-                .remote_identity
-                .clone()
-                .filter(|it| !matches!(it, Identity::Pattern(_))),
+                .remote_id(self.record_format)
+                .filter(|it| !matches!(it, Identity::Pattern(_)))
+                .cloned(),
             selectors: known.coverages().into_iter().next().ok_or(nothing)?,
             replaces: None,
         };

@@ -174,7 +174,9 @@ impl Ike {
         };
         let tried = self.config.connections.iter().filter(|it| match (stage, &identity) {
             (Some(_), _) => it.offer().is_some(),
-            (None, identity) => identity.as_ref().is_some_and(|identity| it.admits(identity)),
+            (None, identity) => {
+                identity.as_ref().is_some_and(|identity| it.admits(identity, self.record_format))
+            }
         });
         let connection = shortened(tried.map(|it| &*it.name).collect::<Vec<_>>().join(", "));
         let (reason, offered, accepted) = cause(half_open, ending);

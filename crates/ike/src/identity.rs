@@ -152,19 +152,7 @@ impl FromStr for Identity {
     type Err = std::convert::Infallible;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if let Ok(address) = text.parse::<IpAddr>() {
-            return Ok(address.into());
-        }
-        if let Some(identity) = Self::with_prefix(text) {
-            return Ok(identity);
-        }
-        if let Ok(name) = text.parse() {
-            return Ok(Self::Distinguished(name));
-        }
-        Ok(match text.strip_prefix('@') {
-            Some(name) => Self::Fqdn(name.to_owned()),
-            None => Self::named(text),
-        })
+        Ok(Self::with_prefix(text).unwrap_or_else(|| Self::without_prefix(text)))
     }
 }
 
@@ -188,6 +176,17 @@ impl Identity {
         Some(if is_pattern { Self::Pattern(Pattern(Box::new(identity))) } else { identity })
     }
 
+    /// Parses `remote_id` as releases below feature level 15 do, without wildcards, trimming or most prefixes. Returns
+    /// `None` if the result is that of [`parse_remote`](Self::parse_remote).
+    #[must_use]
+    pub fn parse_previous_remote(text: &str) -> Option<Self> {
+        let previous = match text.strip_prefix("keyid:") {
+            Some(id) => Self::KeyId(id.as_bytes().to_vec()),
+            None => Self::without_prefix(text),
+        };
+        Some(previous).filter(|previous| Self::parse_remote(text).as_ref() != Some(previous))
+    }
+
     /// Returns whether `peer` is this identity, or fits this pattern.
     #[must_use]
     pub fn matches(&self, peer: &Self) -> bool {
@@ -200,6 +199,19 @@ impl Identity {
     /// Returns the identity of a user or host with this name, which is never read as any other type of identity.
     pub(crate) fn named(name: &str) -> Self {
         if name.contains('@') { Self::Email(name.to_owned()) } else { Self::Fqdn(name.to_owned()) }
+    }
+
+    fn without_prefix(text: &str) -> Self {
+        if let Ok(address) = text.parse::<IpAddr>() {
+            return address.into();
+        }
+        if let Ok(name) = text.parse() {
+            return Self::Distinguished(name);
+        }
+        match text.strip_prefix('@') {
+            Some(name) => Self::Fqdn(name.to_owned()),
+            None => Self::named(text),
+        }
     }
 
     fn with_prefix(text: &str) -> Option<Self> {

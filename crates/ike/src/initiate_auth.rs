@@ -66,10 +66,7 @@ impl Ike {
             return self.give_up(spi, begun, Refusal::BadResponse);
         };
         let proof = self.connection(&begun.dial.connection).map(|connection| {
-            if !self.rules().understands(&connection) {
-                return Err(Stop::Refused((FAILED, Refusal::UnknownIdentity)));
-            }
-            let wanted = begun.dial.identity.as_ref();
+            let wanted = [begun.dial.identity.as_ref(), connection.remote_id(self.record_format)];
             verify(auth, &connection, wanted, (&response, &contents, self.unix_s(now)))
         });
         let proof = match proof {
@@ -299,15 +296,14 @@ impl Auth {
 fn verify(
     auth: &Auth,
     connection: &Connection,
-    wanted: Option<&Identity>,
+    wanted: [Option<&Identity>; 2],
     (response, contents, unix_s): (&AuthResponse, &Contents<'_>, u64),
 ) -> Result<(Authenticated, usize), Stop> {
     let failed = (FAILED, Refusal::AuthenticationFailed);
     let unproven = |_| failed;
     let id = contents.id_r().map_err(unproven)?;
     let identity = Identity::parse(id).map_err(unproven)?;
-    let meant = |wanted: &Identity| wanted.matches(&identity);
-    if !wanted.is_none_or(meant) || !connection.remote_identity.as_ref().is_none_or(meant) {
+    if !wanted.into_iter().flatten().all(|wanted| wanted.matches(&identity)) {
         return Err(failed.into());
     }
     let signed = SignedOctets {

@@ -58,7 +58,7 @@ impl<'a> Offers<'a> {
         // The IKE identity is the only hint at the client's connection. Without a hint the certificate wins, because
         // most clients accept nothing else, and every user who has the pre-shared key could pose as the gateway.
         let connection = reachable.iter().copied().min_by_key(|it| {
-            let admits = it.admits(identity);
+            let admits = it.admits(identity, format);
             let is_named = admits && it.remote_identity.is_some();
             (!is_named, it.local_auth != LocalAuth::Certificate, !admits)
         })?;

@@ -100,7 +100,9 @@ impl Ike {
         let identity = contents.and_then(Contents::claimed_identity);
         let tried = |connection: &&Connection| {
             !matches!(reason, Refusal::UnknownIdentity | Refusal::InvalidSyntax)
-                && identity.as_ref().is_some_and(|identity| connection.admits(identity))
+                && identity
+                    .as_ref()
+                    .is_some_and(|identity| connection.admits(identity, self.record_format))
         };
         let tried = self.config.connections.iter().filter(tried);
         let connection = tried.map(|c| &*c.name).collect::<Vec<_>>().join(", ");

@@ -93,8 +93,9 @@ impl<'a> Audience<'a> {
             && (self.kind != other.kind || !self.anchors.is_disjoint(&other.anchors))
     }
 
-    const fn is_pattern(&self) -> bool {
-        self.connection.has_wildcard()
+    /// Returns whether `remote_id` has its present meaning only from level 15 on.
+    const fn is_reinterpreted(&self) -> bool {
+        self.connection.previous_remote_id.is_some()
     }
 }
 
@@ -125,11 +126,12 @@ pub fn changed_by_level(
             // Of two equally narrow connections, the first in the file wins.
             _ => old.kind == new.kind && (new.breadth, connection) < (old.breadth, place),
         };
-        // A pattern matches nobody below level 15, so its peers went on to later connections.
-        let searched = if new.is_pattern() { all.len() } else { connection };
+        // Below level 15 a wildcard or a prefix is part of a literal name, so its peers went on to later connections.
+        let searched = if new.is_reinterpreted() { all.len() } else { connection };
         let mut before = all.iter().enumerate().take(searched);
-        let previous = before
-            .position(|(place, old)| !old.is_pattern() && loses(place, old) && old.overlaps(new))?;
+        let previous = before.position(|(place, old)| {
+            !old.is_reinterpreted() && loses(place, old) && old.overlaps(new)
+        })?;
         Some(Reassignment { connection, previous })
     });
     changes.collect()

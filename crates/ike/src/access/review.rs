@@ -133,15 +133,18 @@ impl Rules<'_> {
     /// key. Such an SA keeps its connection for as long as that admits the identity, and follows a renamed connection.
     fn connection_without_evidence(&self, sa: &IkeSa) -> Option<&Connection> {
         let Authenticated { identity, connection, key_mark, .. } = &sa.authenticated;
+        // The peer logged in under the previous meaning of `remote_id`, and the upgrade ends no session.
+        let was_named = |it: &Connection| it.previous_remote_id.as_ref() == Some(identity);
+        let admits = |it: &Connection| was_named(it) || it.admits(identity, self.format);
         if let Some((_, present)) = self.named(connection) {
-            return (!self.is_current() || present.admits(identity)).then_some(present);
+            return (!self.is_current() || admits(present)).then_some(present);
         }
         self.connections.iter().find(|it| {
             let is_same = match key_mark {
-                Some(mark) => it.admits(identity) && it.has_marked(identity, mark),
-                None => it.remote_identity.as_ref() == Some(identity),
+                Some(mark) => admits(it) && it.has_marked(identity, mark),
+                None => was_named(it) || it.remote_id(self.format) == Some(identity),
             };
-            is_same && self.understands(it) && it.can_take_over(sa)
+            is_same && it.can_take_over(sa)
         })
     }
 }

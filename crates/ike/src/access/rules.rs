@@ -136,11 +136,6 @@ impl<'a> Rules<'a> {
         self.format == RecordFormat::Newest
     }
 
-    /// Returns whether every member understands the `remote_id` of a connection. Until then the connection admits nobody.
-    pub(crate) fn understands(&self, connection: &Connection) -> bool {
-        self.is_current() || !connection.has_wildcard()
-    }
-
     /// Completes the proof of a new IKE SA. `at` is the address that the peer connected to, if the peer initiated.
     pub(crate) fn record(&self, mut proof: Authenticated, at: Option<IpAddr>) -> Authenticated {
         // A login under the previous rules must not be judged by the current ones later.
@@ -194,8 +189,7 @@ impl<'a> Rules<'a> {
     ) -> Vec<Candidate<'a>> {
         let is_reached = |connection: &Connection| at.is_none_or(|at| connection.is_at(at));
         if !self.is_current() {
-            let admits =
-                |it: &&Connection| is_reached(it) && self.understands(it) && it.admits(identity);
+            let admits = |it: &&Connection| is_reached(it) && it.admits(identity, self.format);
             let fitting = self.connections.iter().filter(admits);
             return fitting.map(|it| (Breadth::default(), it)).collect();
         }

@@ -21,11 +21,10 @@ const KINDS: [&str; 5] = ["psk", "certificate", "eap", "radius", "eap-tls"];
 fn connection(description: &str) -> Connection {
     let (kind, remote_id) = description.split_once(' ').unzip();
     let kind = kind.unwrap_or(description);
-    let remote_identity = remote_id.map(Identity::parse_remote);
     Connection {
         name: description.to_owned(),
-        is_remote_id_any: matches!(remote_identity, Some(None)),
-        remote_identity: remote_identity.flatten(),
+        remote_identity: remote_id.and_then(Identity::parse_remote),
+        previous_remote_id: remote_id.and_then(Identity::parse_previous_remote),
         remote_auth: match kind {
             "psk" => RemoteAuth::Psk,
             "certificate" => RemoteAuth::Certificate(trust(AUTHORITY).unwrap()),
@@ -187,7 +186,7 @@ fn below_level_15_the_first_connection_wins_and_the_upgrade_ends_no_session() {
 }
 
 #[test]
-fn a_wildcard_admits_nobody_below_level_15() {
+fn a_wildcard_is_no_wildcard_below_level_15() {
     for wildcard in ["psk %any", "psk *", "psk *@example.org"] {
         let connection_at = |format, descriptions: &[&str]| {
             connection_of(&log_in_at(format, gateway(descriptions), peer_for("psk").0))
@@ -199,8 +198,46 @@ fn a_wildcard_admits_nobody_below_level_15() {
 }
 
 #[test]
-fn a_wildcard_admits_no_responder_below_level_15() {
-    for wildcard in ["psk %any", "psk *@example.org"] {
+fn below_level_15_remote_id_is_the_literal_name_and_the_upgrade_ends_no_session() {
+    let name = |text: &str| Identity::Fqdn(text.to_owned());
+    let email = |text: &str| Identity::Email(text.to_owned());
+    for (remote_id, literal, meant) in [
+        ("fqdn:branch", name("fqdn:branch"), name("branch")),
+        ("branch ", name("branch "), name("branch")),
+        ("email:b@a.org", email("email:b@a.org"), email("b@a.org")),
+        ("@@b@a.org", name("@b@a.org"), email("b@a.org")),
+        ("@#01", name("#01"), Identity::KeyId(vec![1])),
+        ("keyid:#01", Identity::KeyId(b"#01".to_vec()), Identity::KeyId(vec![1])),
+        ("ipv4:10.0.0.7", name("ipv4:10.0.0.7"), Identity::Ipv4([10, 0, 0, 7].into())),
+        ("%any", name("%any"), name("branch")),
+        ("*.a.org", name("*.a.org"), name("b.a.org")),
+    ] {
+        let config = gateway(&[&format!("psk {remote_id}")]);
+        let log_in = |format, identity: &Identity| {
+            log_in_at(
+                format,
+                config.clone(),
+                ClientConfig { identity: identity.clone(), ..client() },
+            )
+        };
+        assert!(connection_of(&log_in(RecordFormat::Newest, &meant)).is_some(), "{remote_id}");
+        assert!(connection_of(&log_in(RecordFormat::Accounts, &meant)).is_none(), "{remote_id}");
+        let mut pair = log_in(RecordFormat::Accounts, &literal);
+        assert!(connection_of(&pair).is_some(), "{remote_id}");
+        assert_eq!(verdict(&mut pair, &config), Verdict::Stays, "{remote_id}");
+    }
+}
+
+#[test]
+fn a_remote_id_that_all_releases_read_alike_has_one_meaning() {
+    for text in ["branch", "@branch", "b@a.org", "keyid:a ", "10.0.0.7", "fd00::7", "O=A, CN=b"] {
+        assert_eq!(Identity::parse_previous_remote(text), None, "{text}");
+    }
+}
+
+#[test]
+fn a_wildcard_or_a_prefix_does_not_match_a_responder_below_level_15() {
+    for wildcard in ["psk %any", "psk *@example.org", "psk email:client@example.org"] {
         for (format, is_up) in [(RecordFormat::Accounts, false), (RecordFormat::Newest, true)] {
             let mut pair = Pair::new(gateway(&[wildcard]), client(), 5);
             pair.gateway.set_record_format(format);
@@ -397,5 +434,8 @@ fn the_connections_that_an_upgrade_changes_are_known_beforehand() {
     assert_eq!(changes(&["psk *.org", "psk"]), [(0, 1)]);
     assert_eq!(changes(&["psk %any", "psk"]), [(0, 1)]);
     assert_eq!(changes(&["psk %any", "psk guest"]), []);
+    assert_eq!(changes(&["psk fqdn:guest", "psk"]), [(0, 1)]);
+    assert_eq!(changes(&["psk fqdn:guest", "psk guest"]), [(0, 1)]);
+    assert_eq!(changes(&["psk guest", "psk fqdn:guest"]), []);
     assert_eq!(changes(&["psk guest", "psk", "certificate guest", "eap-tls", "eap"]), []);
 }

@@ -202,8 +202,8 @@ pub fn connection_digests(
     let connection = |it: &holdfast_ike::Connection| {
         let others = it.other_keys.iter().map(|other| &other.psk);
         let secrets: Vec<&SecretBytes> = std::iter::once(&it.psk).chain(others).collect();
-        // The field is left out while it is off, so that members of an earlier release compute the same digest.
-        let text = format!("{it:?}").replace(", is_remote_id_any: false", "");
+        // The field is left out while it is unset, so that members of an earlier release compute the same digest.
+        let text = format!("{it:?}").replace(", previous_remote_id: None", "");
         (it.name.clone(), digest(Section::Connections, &format_args!("{text}"), &secrets))
     };
     connections.iter().map(connection).collect()
