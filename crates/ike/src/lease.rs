@@ -164,7 +164,7 @@ impl Ike {
             let substitute = lease.iter().find(|other| other.is_ipv6() == address.is_ipv6());
             // A server may send addresses that are meant for another gateway. Only `reserved` says that this pool
             // relies on them.
-            let allowed = substitute.filter(|_| pool.reserved.is_empty());
+            let allowed = substitute.filter(|_| !pool.reserves_for_users());
             if substitute.is_none() && !lease.is_empty() {
                 continue;
             }

@@ -42,6 +42,12 @@ impl AddressPool {
             || self.fixed.iter().any(|(_, fixed)| *fixed == address)
     }
 
+    /// Returns whether `reserved` has an entry that is more than the address of one of the pool's DNS servers.
+    pub(super) fn reserves_for_users(&self) -> bool {
+        let is_dns = |range| self.dns.iter().any(|dns| AddressRange::only(*dns) == range);
+        !self.reserved.iter().copied().all(is_dns)
+    }
+
     /// Returns the fixed addresses of an identity. The identity of an EAP user is a name in its normal form.
     pub(super) fn fixed_for(&self, identity: &Identity, is_user: bool) -> Vec<IpAddr> {
         let is_own = |entry: &Identity| match (entry, identity) {

@@ -136,9 +136,13 @@ fn reserved_addresses_go_only_to_users_for_whom_they_are_assigned_or_fixed() {
 
 #[test]
 fn an_assigned_address_outside_the_pool_is_reported_and_replaced_only_without_reserved() {
-    for reserved in [vec![], vec![range(1, 9)]] {
-        let is_replaced = reserved.is_empty();
-        let mut crowd = with_server(AddressPool { reserved, ..pool() });
+    for (reserved, is_replaced) in [
+        (vec![], true),
+        (vec![range(1, 1)], true),
+        (vec![range(1, 9)], false),
+        (vec![range(1, 1), range(2, 2)], false),
+    ] {
+        let mut crowd = with_server(AddressPool { reserved, dns: vec![inner(1)], ..pool() });
         let lease = log_in(&mut crowd, "bob", at(1), assigning(200));
         assert_eq!(lease.len(), usize::from(is_replaced));
         let [row] = crowd.refusals(Refusal::AddressOutsidePool)[..] else { panic!("no row") };
