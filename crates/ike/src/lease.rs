@@ -150,12 +150,7 @@ impl Ike {
                     self.report_assignment(sa, Refusal::AddressTaken, (address, BY_SERVER), owner);
                     return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
                 }
-                Choice::FixedTaken { fixed, substitute } => {
-                    let mut owner = self.describe_owner(pool, fixed);
-                    owner.extend(substitute.map(|other| format!("; the user got {other} instead")));
-                    self.report_assignment(sa, Refusal::AddressTaken, (fixed, BY_POOL), owner);
-                    lease.extend(substitute);
-                }
+                Choice::FixedTaken { substitute, .. } => lease.extend(substitute),
                 Choice::Pending | Choice::Exhausted => {}
             }
         }
@@ -173,6 +168,14 @@ impl Ike {
             self.report_assignment(sa, Refusal::AddressOutsidePool, (address, BY_SERVER), accepted);
             if allowed.is_none() {
                 return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
+            }
+        }
+        // Only now is it certain that the user gets the substitute.
+        for choice in choices {
+            if let Choice::FixedTaken { fixed, substitute } = *choice {
+                let mut owner = self.describe_owner(pool, fixed);
+                owner.extend(substitute.map(|other| format!("; the user got {other} instead")));
+                self.report_assignment(sa, Refusal::AddressTaken, (fixed, BY_POOL), owner);
             }
         }
         if lease.is_empty() {

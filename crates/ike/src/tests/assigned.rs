@@ -102,6 +102,18 @@ fn a_fixed_address_that_another_peer_holds_is_reported_with_its_holder() {
 }
 
 #[test]
+fn a_user_who_gets_no_address_is_not_reported_to_have_a_substitute() {
+    let fixed = vec![(Identity::Fqdn("ann".to_owned()), inner(7))];
+    let mut crowd = with_server(AddressPool { fixed, reserved: vec![range(1, 3)], ..pool() });
+    assert_eq!(log_in(&mut crowd, "ann", at(1), Terms::default()), [inner(7)]);
+    assert!(log_in(&mut crowd, "ann", at(2), assigning(200)).is_empty());
+    assert_eq!(crowd.refusals(Refusal::AddressOutsidePool).len(), 1);
+    assert!(crowd.refusals(Refusal::AddressTaken).is_empty());
+    assert_eq!(log_in(&mut crowd, "ann", at(3), Terms::default()).len(), 1);
+    assert_eq!(crowd.refusals(Refusal::AddressTaken).len(), 1);
+}
+
+#[test]
 fn fixed_names_match_users_in_the_normal_form_and_other_identities_exactly() {
     let entries = [("OFFICE\\Bob", 7), ("JÜRG", 8), ("OFFICE\\Ann@Example.org", 9)];
     let fixed = entries.map(|(name, n)| (name.parse().unwrap(), inner(n))).to_vec();
