@@ -291,8 +291,9 @@ impl Ike {
         let shares = |other: &Connection| {
             other.name != connection.name && other.shares_proof_with(connection)
         };
-        !connection.is_keyed()
-            || connection.remote_identity.is_some() && !self.config.connections.iter().any(shares)
+        let remote_id = connection.remote_id(self.record_format);
+        let is_for_one = remote_id.is_some_and(|it| !matches!(it, crate::Identity::Pattern(_)));
+        !connection.is_keyed() || is_for_one && !self.config.connections.iter().any(shares)
     }
 }
 

@@ -10,7 +10,7 @@ use super::{client, config};
 use crate::algorithm::ChildSuite;
 use crate::codec::{Chain, Notify, NotifyType};
 use crate::testing::ClientConfig;
-use crate::{Connection, Identity, Refusal, Remark, Unique};
+use crate::{Connection, Identity, RecordFormat, Refusal, Remark, Unique};
 
 const fn inner(n: u8) -> TrafficSelector {
     TrafficSelector::host(Ipv4Addr::new(10, 77, 0, n))
@@ -215,6 +215,40 @@ fn an_address_is_for_the_connection_with_the_fewest_around_it() {
     assert_eq!(crowd.connect(of(2, "boss", inner(5))), [inner(5)], "it is not the site's");
     let Some(Remark::Refused(refused)) = crowd.remarks.first() else { panic!("nothing is said") };
     assert_eq!(refused.accepted, "10.77.0.5 is reserved for connection boss");
+}
+
+fn for_domain(name: &str, remote: TrafficSelector) -> Connection {
+    Connection {
+        name: name.to_owned(),
+        remote_identity: Identity::parse_remote("*@example.org"),
+        previous_remote_id: Identity::parse_previous_remote("*@example.org"),
+        remote_ts: vec![remote],
+        ..config().connections.remove(0)
+    }
+}
+
+#[test]
+fn a_wildcard_opens_the_addresses_of_its_connection_only_from_level_15_on() {
+    for (format, expected) in
+        [(RecordFormat::Accounts, vec![]), (RecordFormat::Newest, vec![inner(5)])]
+    {
+        let mut both = config();
+        both.connections[0].remote_identity = Some(peer(1, inner(5)).identity);
+        both.connections.push(for_domain("boss", inner(5)));
+        let mut crowd = Crowd::new(both);
+        crowd.gateway.set_record_format(format);
+        assert_eq!(crowd.connect(peer(1, inner(5))), expected, "{format:?}");
+    }
+}
+
+#[test]
+fn the_key_of_a_wildcard_connection_proves_no_identity() {
+    let mut shared = config();
+    shared.connections = vec![for_domain("road", network(16))];
+    let mut crowd = Crowd::new(shared);
+    crowd.connect(peer(1, inner(5)));
+    assert_eq!(crowd.connect(ClientConfig { address: outer(2), ..peer(1, inner(5)) }), []);
+    assert_eq!(crowd.committed_for(outer(1)), [inner(5)]);
 }
 
 #[test]
