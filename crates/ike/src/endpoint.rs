@@ -595,7 +595,7 @@ impl Ike {
     pub(crate) fn connection_of(&self, sa: &IkeSa) -> Option<Connection> {
         let name = sa.authenticated.connection();
         let connection = self.config.connections.iter().find(|connection| connection.name == name);
-        connection.map(|connection| connection.clone().for_lease(&sa.lease))
+        connection.map(|connection| connection.for_lease(&sa.lease))
     }
 
     fn dispatch(&mut self, now: Nanos, datagram: &Datagram) {

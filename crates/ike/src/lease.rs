@@ -59,12 +59,25 @@ struct Login<'a> {
 
 impl Connection {
     /// This connection for a peer that has these addresses and no others.
-    pub(crate) fn for_lease(mut self, lease: &[IpAddr]) -> Self {
-        if self.pool.is_some() {
-            let hosts = lease.iter().copied().map(AddressRange::only);
-            self.remote_ts = hosts.map(TrafficSelector::any_of).collect();
+    pub(crate) fn for_lease(&self, lease: &[IpAddr]) -> Self {
+        let hosts = lease.iter().copied().map(AddressRange::only).map(TrafficSelector::any_of);
+        // The fields are cloned one by one, because `remote_ts` has an entry for each of a pool's many ranges.
+        Self {
+            remote_ts: if self.pool.is_some() { hosts.collect() } else { self.remote_ts.clone() },
+            name: self.name.clone(),
+            remote_identity: self.remote_identity.clone(),
+            previous_remote_id: self.previous_remote_id.clone(),
+            remote_auth: self.remote_auth.clone(),
+            psk: self.psk.clone(),
+            other_keys: self.other_keys.clone(),
+            local_ts: self.local_ts.clone(),
+            pool: self.pool.clone(),
+            ike_proposals: self.ike_proposals.clone(),
+            esp_proposals: self.esp_proposals.clone(),
+            rekey_groups: self.rekey_groups.clone(),
+            remote_addresses: self.remote_addresses.clone(),
+            ..*self
         }
-        self
     }
 
     /// The addresses that a peer has from the pool, as the selectors of its Child SAs tell.

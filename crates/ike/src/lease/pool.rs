@@ -64,14 +64,17 @@ impl AddressPool {
     /// Returns the addresses of one IP version that are not reserved.
     pub(super) fn unreserved(&self, is_v6: bool) -> Ranges {
         let of_version = |range: &&AddressRange| range.first().is_ipv6() == is_v6;
-        let mut ends: Vec<_> = self.ranges.iter().filter(of_version).map(|it| it.ends()).collect();
-        for (from, to) in self.reserved.iter().filter(of_version).map(|it| it.ends()) {
-            let remains = |(first, last): (u128, u128)| {
-                let below = (first < from).then(|| (first, last.min(from - 1)));
-                let above = (to < last).then(|| (first.max(to + 1), last));
-                below.into_iter().chain(above)
-            };
-            ends = ends.into_iter().flat_map(remains).collect();
+        let reserved = RangeIndex::of(self.reserved.iter().filter(of_version));
+        let mut ends = Vec::new();
+        for range in self.ranges.iter().filter(of_version) {
+            let (first, last) = range.ends();
+            let mut next = Some(first);
+            for (from, to) in reserved.reaching(range.first()).take_while(|(from, _)| *from <= last)
+            {
+                ends.extend(next.filter(|next| *next < from).map(|next| (next, from - 1)));
+                next = to.checked_add(1);
+            }
+            ends.extend(next.filter(|next| *next <= last).map(|next| (next, last)));
         }
         Ranges { is_v6, ends }
     }
@@ -82,9 +85,9 @@ impl AddressPool {
 struct RangeIndex(Vec<(IpAddr, (bool, u128))>);
 
 impl RangeIndex {
-    fn of(ranges: &[AddressRange]) -> Self {
+    fn of<'a>(ranges: impl IntoIterator<Item = &'a AddressRange>) -> Self {
         let entry = |it: &AddressRange| (it.first(), (it.first().is_ipv6(), it.ends().1));
-        let mut entries: Vec<_> = ranges.iter().map(entry).collect();
+        let mut entries: Vec<_> = ranges.into_iter().map(entry).collect();
         entries.sort_unstable();
         let mut highest = (false, 0);
         for (_, last) in &mut entries {
@@ -92,6 +95,12 @@ impl RangeIndex {
             *last = highest;
         }
         Self(entries)
+    }
+
+    /// Returns both ends of the entries that end at or after `address`, in ascending order.
+    fn reaching(&self, address: IpAddr) -> impl Iterator<Item = (u128, u128)> {
+        let ended = self.0.partition_point(|(_, highest)| *highest < number_of(address));
+        self.0.iter().skip(ended).map(|(first, (_, highest))| (number_of(*first).1, *highest))
     }
 
     fn contains(&self, address: IpAddr) -> bool {
@@ -193,6 +202,38 @@ mod tests {
         let start = Instant::now();
         assert_eq!(pool.selectors().len(), 400_000);
         assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
+    }
+
+    /// Rebuilding the ranges for each reserved entry would take 20 billion steps.
+    #[test]
+    fn the_unreserved_addresses_of_a_large_pool_are_found_quickly() {
+        let every =
+            |step| (0..200_000).step_by(step).map(|n| AddressRange::only(address_of(false, n)));
+        let pool = AddressPool {
+            ranges: every(1).collect(),
+            reserved: every(2).collect(),
+            ..AddressPool::default()
+        };
+        let start = Instant::now();
+        assert_eq!(pool.unreserved(false).ends.len(), 100_000);
+        assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
+    }
+
+    #[test]
+    fn reserved_ranges_may_be_unordered_and_nested_and_end_at_the_last_address() {
+        let range = |first: u128, last: u128| AddressRange::V6(first.into(), last.into());
+        let pool = AddressPool {
+            ranges: vec![range(20, u128::MAX), range(0, 12)],
+            reserved: vec![
+                range(30, u128::MAX),
+                range(3, 4),
+                range(2, 8),
+                range(40, 50),
+                range(12, 21),
+            ],
+            ..AddressPool::default()
+        };
+        assert_eq!(pool.unreserved(true).ends, [(22, 29), (0, 1), (9, 11)]);
     }
 
     #[test]
