@@ -1,19 +1,29 @@
 //! Clients that discard our IKE_AUTH response without a notification.
 
+use holdfast_eap::testing::Peer;
+use holdfast_eap::{Offer, PasswordHash};
 use holdfast_packet::Nanos;
 
 use super::crowd::{Crowd, outer};
 use super::{client, config};
+use crate::probe::{Inquiry, Presence};
 use crate::testing::ClientConfig;
-use crate::{Refusal, RefusedPeer};
+use crate::{IkeConfig, Refusal, RefusedPeer, RemoteAuth};
 
 /// Logs a client in, runs `meanwhile`, and lets the client vanish. Returns the rows after DPD has removed its IKE SA.
 fn rows_after_dpd(meanwhile: impl FnOnce(&mut Crowd)) -> Vec<RefusedPeer> {
-    let mut config = config();
+    rows_of(config(), client(), meanwhile)
+}
+
+fn rows_of(
+    mut config: IkeConfig,
+    client: ClientConfig,
+    meanwhile: impl FnOnce(&mut Crowd),
+) -> Vec<RefusedPeer> {
     config.connections[0].liveness_s = Some(30);
     let timeout_ms = config.retransmit.patience_ms();
     let mut crowd = Crowd::new(config);
-    crowd.log_in(ClientConfig { address: outer(1), ..client() });
+    crowd.log_in(ClientConfig { address: outer(1), ..client });
     meanwhile(&mut crowd);
     crowd.vanish(1);
     crowd.run_ms(31_000 + timeout_ms);
@@ -43,6 +53,26 @@ fn a_client_that_sent_esp_leaves_no_row() {
         crowd.gateway.alive_since(crowd.now, child, Nanos::ZERO);
     });
     assert_eq!(rows, []);
+}
+
+#[test]
+fn a_client_whose_esp_is_older_than_an_open_probe_leaves_no_row() {
+    let rows = rows_after_dpd(|crowd| {
+        let (spi, child) = crowd.gateway.sas().map(|sa| (sa.spi, sa.children[0])).next().unwrap();
+        let mut inquiry = Inquiry::brief(crowd.now, crowd.now);
+        assert_eq!(crowd.gateway.probe(&mut inquiry, spi), Presence::Pending);
+        crowd.gateway.alive_since(crowd.now, child, Nanos::ZERO);
+    });
+    assert_eq!(rows, []);
+}
+
+#[test]
+fn an_eap_client_leaves_no_row_because_it_has_accepted_the_gateway() {
+    let mut config = config();
+    config.connections[0].remote_auth = RemoteAuth::Eap(Offer::Passwords);
+    config.users = [("alice".to_owned(), PasswordHash::of("wonderland"))].into();
+    let alice = ClientConfig { eap: Some(Peer::new("alice", &["wonderland"])), ..client() };
+    assert_eq!(rows_of(config, alice, |_| {}), []);
 }
 
 #[test]
