@@ -206,9 +206,20 @@ fn an_eap_connection_whose_key_never_authenticates_the_gateway_gets_a_warning() 
     };
     let key = |key: &str| format!("local_auth = \"psk\"\npsk = \"{key}\"\n");
     let named = |key: String| key + "remote_id = \"ann\"";
+    let common = "common = \"198.51.100.100\"\n";
+    let only = |proposal: &str| format!("ike_proposals = [\"{proposal}\"]\n");
+    let (gcm, cbc) = (only("aes256gcm16-prfsha256-ecp256"), only("aes256-sha256-ecp256"));
     for (a, b, expected) in [
-        (key("one"), String::new(), Some(("\"a\"", "certificate of connection \"b\""))),
-        (String::new(), key("one"), Some(("\"b\"", "certificate of connection \"a\""))),
+        (
+            key("one"),
+            String::new(),
+            Some(("\"a\": from feature level 15 on", "certificate of connection \"b\"")),
+        ),
+        (String::new(), key("one"), Some(("\"b\": clients", "certificate of connection \"a\""))),
+        (common.to_owned(), key("one"), Some(("\"b\"", "the gateway at 198.51.100.100, because"))),
+        (String::new(), key("one") + common, Some(("\"b\"", "the gateway, because"))),
+        (gcm.clone(), key("one"), Some(("\"b\"", "algorithms that both connections allow"))),
+        (gcm, key("one") + &cbc, None),
         (key("one"), key("two"), Some(("\"b\"", "pre-shared key of connection \"a\""))),
         (key("one"), key("one"), None),
         (String::new(), String::new(), None),

@@ -147,23 +147,37 @@ fn gateway_proofs(connections: &[Connection], places: &[usize], problems: &Probl
         matches!(it.remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_))
             && !(has_key(it) && it.remote_identity.is_some())
     });
-    let mut first = BTreeMap::new();
-    for (connection, offset) in candidates.clone() {
-        first.entry((has_key(connection), connection.common)).or_insert((connection, offset));
-    }
-    for (connection, offset) in candidates.filter(|(it, _)| has_key(it)) {
-        let winner = [false, true].into_iter().find_map(|with_key| {
-            let at = |common| first.get(&(with_key, common)).copied();
-            at(None).into_iter().chain(at(connection.common)).min_by_key(|(_, offset)| **offset)
-        });
-        let Some((winner, _)) = winner else { continue };
-        let is_same = has_key(winner) && winner.psk == connection.psk;
-        if is_same || !connection.ike_proposals.iter().all(|it| winner.ike_proposals.contains(it)) {
+    let mut ranked: Vec<_> = candidates.collect();
+    ranked.sort_by_key(|(it, _)| has_key(it));
+    for (connection, offset) in ranked.iter().copied().filter(|(it, _)| has_key(it)) {
+        let is_same = |it: &Connection| has_key(it) && it.psk == connection.psk;
+        let is_at_all = |it: &Connection| it.common.is_none() || it.common == connection.common;
+        let allows_all = |it: &Connection| {
+            connection.ike_proposals.iter().all(|own| it.ike_proposals.contains(own))
+        };
+        let competes = |it: &Connection| {
+            let mut own = connection.ike_proposals.iter();
+            (connection.common.is_none() || is_at_all(it))
+                && own.any(|own| it.ike_proposals.iter().any(|other| other.intersects(own)))
+        };
+        // The search ends at the connection itself, or at one that shows the same key to all its clients.
+        let mut before =
+            ranked.iter().take_while(|(it, _)| !(is_same(it) && is_at_all(it) && allows_all(it)));
+        let Some((winner, place)) = before.find(|(it, _)| !is_same(it) && competes(it)) else {
             continue;
-        }
+        };
+        // Below level 15 the first connection in the file wins.
+        let level = if offset < *place { "from feature level 15 on, " } else { "" };
+        let address = winner.common.filter(|_| !is_at_all(winner));
+        let address = address.map(|it| format!(" at {it}")).unwrap_or_default();
+        let algorithms = if allows_all(winner) {
+            ""
+        } else {
+            " if they use IKE algorithms that both connections allow"
+        };
         let what = format!(
-            "connection {:?}: clients that expect its pre-shared key will reject the gateway, because the gateway \
-             authenticates itself before it knows the EAP user and uses the {} of connection {:?}",
+            "connection {:?}: {level}clients that expect its pre-shared key will reject the gateway{address}{algorithms}, \
+             because the gateway authenticates itself before it knows the EAP user and uses the {} of connection {:?}",
             connection.name,
             if has_key(winner) { "pre-shared key" } else { "certificate" },
             winner.name

@@ -187,6 +187,19 @@ impl IkeProposal {
         vec![gcm, cbc]
     }
 
+    /// Returns whether some suite is allowed by both proposals.
+    #[must_use]
+    pub fn intersects(&self, other: &Self) -> bool {
+        fn share<T: PartialEq>(own: &[T], other: &[T]) -> bool {
+            own.iter().any(|it| other.contains(it))
+        }
+        share(&self.encryption, &other.encryption)
+            && (self.integrity.is_empty() || share(&self.integrity, &other.integrity))
+            && share(&self.prf, &other.prf)
+            && share(&self.groups, &other.groups)
+            && share(&self.additional, &other.additional)
+    }
+
     /// What of it is weak, in the words of the configuration.
     #[must_use]
     pub fn weak(&self) -> Vec<&'static str> {
