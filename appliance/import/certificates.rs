@@ -228,8 +228,8 @@ impl Certificates {
                     self.own.push(own.clone());
                     return Ok(own);
                 }
-                // Certificates that the connection does not name may well be those of peers.
-                Err(fault) if !named.is_empty() => problem = fault,
+                // A certificate that is chosen by neither name nor identity may well be a peer's.
+                Err(fault) if !named.is_empty() || identity.is_some() => problem = fault,
                 Err(_) => {}
             }
         }

@@ -127,7 +127,9 @@ fn report(section: &Section, prefix: &str, all: &mut Source) {
         if options::program(Place::Daemon, name).is_some() {
             Setting { label: &label, ..Setting::new(Place::Daemon, name, value) }.report(all);
         }
-        if prefix == "start-scripts." && !value.contains("--load-") {
+        if prefix == "start-scripts."
+            && (!value.contains("--load-") || value.contains("--initiate"))
+        {
             all.remark(format!(
                 "{label}: Holdfast does not run this script; set start in each connection that the \
                  script initiated"

@@ -30,7 +30,10 @@ fn differences_in_all_connections_are_stated_once_and_only_where_they_apply() {
     expect(&site("ike=aes128-sha256-ecp256!; esp=aes128gcm16"), &[algorithms]);
     expect(&site("ike=aes128-sha256-ecp256!; esp=aes128gcm16!"), &[&not(algorithms)]);
     expect(&site("ikev2=insist"), &["# Differences from libreswan", &not(reauthentication)]);
-    expect(&swanctl_site("", ""), &[algorithms, &not(reauthentication), "# - Peers may always"]);
+    expect(
+        &swanctl_site("", ""),
+        &[algorithms, &not(reauthentication), "# - Peers that initiate may always"],
+    );
     expect(&ipsec(PEOPLE), &[certificates]);
     expect(&site("keyexchange=ikev1"), &["!# Differences"]);
 }
@@ -127,7 +130,7 @@ fn options_that_affect_peers_are_translated_or_reported() {
 #[test]
 fn attributes_and_scripts_of_strongswan_conf_are_reported() {
     let daemon = "charon { tls { version_min = 1.0 }\n\
-        start-scripts { all = swanctl --load-all\n up = swanctl --initiate --child a\n }\n\
+        start-scripts { all = swanctl --load-all\n up = swanctl --load-all && swanctl --initiate --child a\n }\n\
         plugins { attr { load = yes\n dns = 10.1.0.53\n 25 = example.org\n } } }";
     let files = [("ipsec.conf", &*conf(PEOPLE)), ("strongswan.conf", daemon)];
     expect(

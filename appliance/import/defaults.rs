@@ -16,7 +16,7 @@ const TIMERS: &str = "Unless a section sets them, IKE SAs last 4 h, Child SAs la
 const REAUTHENTICATION: &str = "Peers do not have to reauthenticate when the IKE SA is rekeyed, \
     although reauth=yes is strongSwan's default.";
 const NEGOTIATION: &str =
-    "Peers may always use MOBIKE, IKE fragmentation and narrower traffic selectors.";
+    "Peers that initiate may always use MOBIKE, IKE fragmentation and narrower traffic selectors.";
 const CERTIFICATES: &str = "Both sides must send the certificates with which they authenticate, \
     and Holdfast always does. Peer certificates with SHA-1 or RSA below 2048 bits are refused.";
 const ESP_SHA1: &str = "esp_proposals: strongSwan's defaults accepted SHA-1, but Holdfast's do \

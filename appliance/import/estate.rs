@@ -89,30 +89,24 @@ fn nss_export(nickname: &str) -> String {
 }
 
 impl Estate {
-    /// Adds a user for each owner of a secret, or returns why one is left out.
-    pub(super) fn add_users(&mut self, owners: &[Who], secret: &[u8]) -> Result<(), &'static str> {
+    /// Adds a user for each owner of a secret, or returns which of them are left out and why.
+    pub(super) fn add_users(&mut self, owners: &[Who], secret: &[u8]) -> Result<(), String> {
         let password =
             std::str::from_utf8(secret).map_err(|_| "the password is not valid UTF-8")?;
         let names: Vec<String> =
             owners.iter().filter_map(Who::exactly).filter_map(user_name).collect();
-        let mut result = if names.is_empty() {
-            Err("the password has no user name, or only a wildcard")
-        } else {
-            Ok(())
-        };
+        if names.is_empty() {
+            return Err("the password has no user name, or only a wildcard".to_owned());
+        }
+        let mut repeated = Vec::new();
         for name in names {
             match self.user_names.get(&normal_name(&name)).and_then(|at| self.users.get(*at)) {
                 Some(known) if known.name == name && *known.password == password => {}
-                Some(_) => {
-                    result = Err(
-                        "an earlier user has the same name, apart from case and domain; rename \
-                         one of the two",
-                    )
-                }
+                Some(_) => repeated.push(format!("user {name:?}")),
                 None if self.users.len() >= USERS_MAX => {
-                    return Err(
-                        "there are more users than a configuration can have; use a RADIUS server",
-                    );
+                    let why =
+                        "there are more users than a configuration can have; use a RADIUS server";
+                    return Err(why.to_owned());
                 }
                 None => {
                     self.user_names.insert(normal_name(&name), self.users.len());
@@ -120,7 +114,14 @@ impl Estate {
                 }
             }
         }
-        result
+        if repeated.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "{}: an earlier user has the same name, apart from case and domain; rename one of the \
+             two",
+            repeated.join(", ")
+        ))
     }
 
     /// Finds the credentials of both ends of a connection, and its pool.
@@ -131,8 +132,8 @@ impl Estate {
         if (source.local.way, source.remote.way) == (Way::EapTls, Way::EapTls) {
             source.local.way = Way::Certificate;
             source.remark(
-                "the gateway authenticated with EAP-TLS alone; clients need auth = pubkey for the \
-                 gateway if any connection has auth = \"eap\" or \"radius\"",
+                "the previous gateway authenticated itself with EAP-TLS only; if any Holdfast connection uses \
+                 eap or radius, set auth = pubkey in the remote section of each strongSwan client",
             );
         }
         let mut own = None;

@@ -271,6 +271,14 @@ impl Conn<'_> {
         if id == "%fromcert" && way.has_certificate() {
             return Who::Anybody;
         }
+        if id == "%fromcert" && self.is_libreswan() && way == Way::Key && side == self.sides.remote
+        {
+            source.remark(format!(
+                "{side}id = %fromcert: imported as any identity, which is what libreswan accepts \
+                 from a peer without a certificate"
+            ));
+            return Who::Anybody;
+        }
         if self.is_libreswan() && is_name(id) && !id.contains(['@', '=']) {
             source.remark(format!(
                 "{side}id = {id}: imported as a domain name; libreswan may have used that name's \

@@ -226,7 +226,7 @@ fn one_device_for_each_identity_is_reported_where_there_is_a_pool() {
 
 #[test]
 fn a_gateway_that_used_only_eap_tls_gets_a_remark() {
-    let remark = "# the gateway authenticated with EAP-TLS alone; clients need auth = pubkey";
+    let remark = "# the previous gateway authenticated itself with EAP-TLS only; if any Holdfast";
     expect(&ipsec(&format!("{PEOPLE}; leftauth=eap-tls; rightauth=eap-tls")), &[remark]);
     expect(&ipsec(&format!("{PEOPLE}; rightauth=eap-tls")), &[&format!("!{remark}")]);
 }
@@ -567,4 +567,84 @@ fn a_missing_libreswan_certificate_is_reported_with_its_export_command() {
         let has_command = import.text.contains(command);
         assert_eq!(has_command, dialect == Dialect::Libreswan, "{}", *import.text);
     }
+}
+
+#[test]
+fn a_passphrase_is_reported_for_a_certificate_that_is_chosen_by_identity() {
+    let text = "connections { a { local { id = gateway.example.org\n }\n remote { }\n \
+                children { a { } } } }";
+    let key = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
+    let files = [("swanctl.conf", text), ("private/gateway.pem", key)];
+    let import = try_import(&files, &Choices::default()).unwrap();
+    expect(&import, &["REFUSED the private key of the certificate ", "!REFUSED no gateway cert"]);
+    let fault = "x509/gateway.pem may be one that has a passphrase";
+    assert!(import.text.contains(fault), "{}", *import.text);
+}
+
+#[test]
+fn libreswan_accepts_any_identity_for_fromcert_with_a_pre_shared_key() {
+    let read = |id: &str, dialect| {
+        let text = conf(&format!("{SITE}; left=%defaultroute; right=%any; {id}=%fromcert"));
+        let choices = Choices { dialect: Some(dialect), ..Choices::default() };
+        try_import(&[("ipsec.conf", &text)], &choices).unwrap()
+    };
+    expect(
+        &read("rightid", Dialect::Libreswan),
+        &["# rightid = %fromcert: imported as any identity", "psk = ", "!remote_id", "!REFUSED "],
+    );
+    expect(&read("leftid", Dialect::Libreswan), &["REFUSED local identity: "]);
+    expect(&read("rightid", Dialect::StrongSwan), &["REFUSED remote identity: "]);
+}
+
+#[test]
+fn a_repeated_user_is_named_and_the_other_users_of_the_entry_are_imported() {
+    let text = conf(&format!("{PEOPLE}; rightauth=eap-mschapv2"));
+    let secrets = "username phone1 : EAP one\nusername phone2 : EAP two\n";
+    let files = [("ipsec.conf", &*text), ("ipsec.secrets", secrets)];
+    let import = try_import(&files, &Choices::default()).unwrap();
+    expect(&import, &["name = \"phone1\"", "name = \"phone2\""]);
+    let why = "ipsec.secrets:2: user \"username\": an earlier user has the same name";
+    assert!(matches!(&import.left_out[..], [only] if only.contains(why)), "{:?}", import.left_out);
+}
+
+/// Imports the connections `a` and `b` to two sites, each with further lines.
+fn two_sites(a: &str, b: &str) -> Import {
+    let common = "keyexchange=ikev2; authby=secret; auto=add; left=%defaultroute";
+    ipsec(&format!(
+        "conn a; {common}; right=203.0.113.1; {a}; conn b; {common}; right=203.0.113.2; {b}"
+    ))
+}
+
+#[test]
+fn a_second_tunnel_to_the_same_network_gets_a_remark_about_metric() {
+    let remark =
+        "# the connection a has the same remote_ts; if this tunnel is its backup, set metric = 1";
+    let to = |network: &str| format!("leftsubnet=10.1.0.0/16; rightsubnet={network}");
+    for network in ["10.2.0.0/16", "0.0.0.0/0"] {
+        let import = two_sites(&to(network), &to(network));
+        expect(&import, &[remark, "!# the connection b has the same"]);
+        assert_eq!(import.text.matches(remark).count(), 1);
+    }
+    expect(&two_sites(&to("10.2.0.0/16"), &to("10.3.0.0/16")), &[&format!("!{remark}")]);
+}
+
+#[test]
+fn traffic_between_peers_is_reported_where_local_ts_names_their_addresses() {
+    let hub = |local: &str| {
+        two_sites(
+            &format!("leftsubnet={local}; rightsubnet=10.2.0.0/16"),
+            "leftsubnet=10.1.0.0/16; rightsubnet=10.3.0.0/16",
+        )
+    };
+    let remark = "# local_ts covers 10.3.0.0/16 (remote_ts of the connection b), but Holdfast does \
+                  not forward directly between tunnels; set inside_gateway";
+    for local in ["10.3.0.0/16", "10.0.0.0/8"] {
+        expect(&hub(local), &[remark, "!# local_ts covers 10.2."]);
+    }
+    for local in ["10.1.0.0/16", "0.0.0.0/0"] {
+        expect(&hub(local), &["!# local_ts covers"]);
+    }
+    let clients = ipsec(&PEOPLE.replace("10.1.0.0/16", "10.0.0.0/8"));
+    expect(&clients, &["# local_ts covers 10.9.0.0/24 (addresses from a [[pool]])"]);
+    expect(&ipsec(PEOPLE), &["!# local_ts covers"]);
 }

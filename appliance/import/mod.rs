@@ -27,6 +27,7 @@ mod options;
 mod plan;
 mod proposals;
 mod ranges;
+mod routing;
 mod scanner;
 mod secrets;
 mod sections;
@@ -238,6 +239,7 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
         all.wider.into_iter().skip(REPEATED_MAX).map(|it| format!("allows more than before: {it}")),
     );
     notes.extend(verify::verify(&mut sections, &mut estate, &mut files.left_out));
+    routing::report(&mut sections, &estate);
     if !choices.from_peer {
         notes.extend(defaults::paragraph(&sources, all.dialect));
     }

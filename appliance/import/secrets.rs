@@ -76,7 +76,7 @@ pub(super) fn read(
             }
             continue;
         }
-        let added = entry(words).and_then(|secret| {
+        let added = entry(words).map_err(str::to_owned).and_then(|secret| {
             match secret {
                 Secret::Key(key) => estate.keys.push(key),
                 Secret::Password(key) => estate.add_users(&key.owners, key.psk.as_bytes())?,

@@ -43,7 +43,7 @@ pub(super) fn read(
         // strongSwan uses XAuth secrets for EAP too.
         let added = if is(&["ike", "eap", "xauth"]) {
             match secret.get("secret").and_then(keys::of_word) {
-                None => Err(keys::BROKEN),
+                None => Err(keys::BROKEN.to_owned()),
                 Some(psk) if is(&["ike"]) => {
                     estate.keys.push(Key { owners, psk });
                     Ok(())
@@ -53,7 +53,7 @@ pub(super) fn read(
         } else if is(&["private", "rsa", "ecdsa", "pkcs8", "pkcs12"]) {
             Ok(())
         } else {
-            Err(keys::OTHER_KIND)
+            Err(keys::OTHER_KIND.to_owned())
         };
         left_out.extend(added.err().map(|why| format!("secrets.{name}: {why}")));
     }

@@ -476,7 +476,7 @@ fn what_cannot_work_in_an_ipsec_conf_is_a_comment_with_its_reason() {
         ("type=passthrough", Obstacle::Kind, "type = passthrough"),
         ("ah=sha256", Obstacle::Kind, "ah = sha256"),
         ("ike=3des-sha1-modp1024!", Obstacle::Algorithms, "ike = 3des"),
-        ("rightid=%fromcert", Obstacle::Identity, "an identity that comes from a certificate"),
+        ("leftid=%fromcert", Obstacle::Identity, "an identity that comes from a certificate"),
         ("rightid=@mars", Obstacle::NoKey, "no pre-shared key for mars"),
         (
             "leftsubnet=web.example.org",
