@@ -48,7 +48,7 @@ install_packages() {
   done
   [ ${#missing[@]} -eq 0 ] && return 0
   [ "$(id -u)" = 0 ] || die "missing packages, and only root can install them: ${missing[*]}"
-  command -v apt-get >/dev/null || die "missing packages, and this is no Debian: ${missing[*]}"
+  command -v apt-get >/dev/null || die "missing packages, and this system has no apt-get: ${missing[*]}"
   say "installing ${missing[*]}"
   # Packages start their services unless policy forbids it; the bed runs its own instances.
   local policy=/usr/sbin/policy-rc.d status=0 made=
@@ -102,7 +102,7 @@ need_tools() {
     { python3 -m venv "$tools" &&
       "$tools/bin/pip" install --quiet --disable-pip-version-check --require-hashes -r scripts/lib/tools.txt; } ||
       cargo install --locked --quiet --root "$tools" "cargo-$name" ||
-      die "cargo-$name could not be installed, and without it nothing is checked"
+      die "cargo-$name could not be installed, and the checks need it"
   done
 }
 
@@ -117,7 +117,7 @@ use_toolchain() {
       rustup toolchain install "$wanted" --profile minimal --component rustfmt,clippy
     return
   fi
-  command -v cargo >/dev/null || die "there is no cargo: install Rust $wanted (https://rustup.rs)"
+  command -v cargo >/dev/null || die "cargo was not found: install Rust $wanted (https://rustup.rs)"
   found=$(cargo --version | cut -d' ' -f2)
   [ "$(printf '%s\n' "$wanted" "$found" | sort -V | head -1)" = "$wanted" ] ||
     die "cargo is $found, but Rust $wanted or newer is needed"

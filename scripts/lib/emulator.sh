@@ -29,7 +29,7 @@ is_new_emulator() { [ -n "$1" ] && dpkg --compare-versions "$1" ge "$EMULATOR_OL
 add_source() {
   local release=$1 mirror
   mirror=$(apt-get indextargets --format '$(SITE)' "Codename: ${release%-backports}" | head -1)
-  [ -n "$mirror" ] || die "apt knows no mirror of Debian ${release%-backports}"
+  [ -n "$mirror" ] || die "apt has no mirror for Debian ${release%-backports}"
   echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $release main" \
     >"/etc/apt/sources.list.d/$release.list"
   apt-get -q update

@@ -22,7 +22,7 @@ try_packages() {
   if [ "$status" != 0 ] || [ "$(cat "$work/out/verdict" 2>/dev/null)" != well ]; then
     tail -n 60 "$work/log" >&2
     tail -n 60 "$work/out/log" >&2
-    die "the packages did not pass; $work/out/log has it all"
+    die "the package test failed; see $work/out/log"
   fi
   grep '^--' "$work/out/log"
 }
