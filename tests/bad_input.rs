@@ -333,7 +333,7 @@ impl Siege {
         }
         back.expect("it is one of three again");
         let log = fs::read_to_string(self.scene.cluster.log(member)).expect("its log");
-        assert!(log.contains("the log's last write was torn and is dropped"), "{log}");
+        assert!(log.contains("discarded an incomplete last write to the replicated log"), "{log}");
         self.scene.expect_traffic();
     }
 

@@ -106,7 +106,7 @@ impl Recording {
     fn finish(mut self, preferences: &[String]) -> Vec<Frame> {
         self.tool.stop(Signal::INT);
         let said = self.tool.last_words(5);
-        assert!(said.contains("in ") && !said.contains("missing"), "all that came: {said}");
+        assert!(said.contains("Wrote ") && !said.contains("missed"), "all that came: {said}");
         let file = self.file.display().to_string();
         let mut arguments = vec!["-n", "-r", &file, "-T", "json"];
         arguments.extend(FIELDS.iter().flat_map(|field| ["-e", field]));

@@ -343,10 +343,13 @@ fn the_owner_explains_a_flow_and_the_others_say_whom_to_ask() {
     let words = ["explain", "tcp", "10.77.0.5:40000", "198.51.100.100:443"];
     let (code, said) = cluster.tool(owner, &words);
     assert_eq!(code, Some(3), "no peer is connected: {said}");
-    assert!(said.contains("Dropped as no_policy") && said.contains("NEXT ACTION"), "{said}");
+    assert!(
+        said.contains("Dropped with reason no_policy") && said.contains("NEXT ACTION"),
+        "{said}"
+    );
     let (code, said) = cluster.tool(others(owner)[0], &words);
     assert_eq!(code, Some(4), "{said}");
-    assert!(said.contains(&format!("ask member {owner}")), "{said}");
+    assert!(said.contains(&format!("run the command on member {owner}")), "{said}");
 }
 
 /// The interfaces, how many packets and how many statistics a capture has.
@@ -395,7 +398,7 @@ fn a_capture_goes_on_when_the_owner_changes_and_ends_well_however_it_ends() {
     cluster.wait("a handover", || (cluster.tool(owner, &["handover"]).0 == Some(0)).then_some(()));
     cluster.wait("word of it", || {
         let said = fs::read_to_string(&complaints).unwrap();
-        said.contains("not the owner any more").then_some(())
+        said.contains("no longer the owner").then_some(())
     });
     kill_process(Pid::from_child(&capture), Signal::INT).unwrap();
     assert_eq!(capture.wait().unwrap().code(), Some(0));
@@ -666,7 +669,7 @@ fn a_wrong_configuration_is_refused_with_its_place() {
     assert_eq!(code, Some(2));
     let line = 1 + text.lines().position(|line| line.starts_with("timin")).unwrap();
     let expected =
-        format!(":{line}:1: unknown key \"timin\" in [cluster]; did you mean \"timing\"?");
+        format!(":{line}:1: unknown option \"timin\" in [cluster]; did you mean \"timing\"?");
     assert!(complaint.contains(&expected), "{complaint}");
 }
 
@@ -701,7 +704,7 @@ fn a_member_that_lost_its_machine_is_replaced_under_a_new_id() {
     cluster.start(lost);
     cluster.wait("the refusal", || {
         let log = cluster.log(left) + &cluster.log(4);
-        log.contains("it was removed from the cluster and is refused").then_some(())
+        log.contains("which was removed from the cluster; to use that machine again").then_some(())
     });
     let (code, said) = cluster.tool(next, &["cluster", "add", &format!("{lost}=127.0.0.1:1")]);
     assert_eq!(code, Some(2), "{said}");
@@ -719,7 +722,7 @@ fn a_survivor_is_made_the_whole_cluster_by_its_operator_only() {
     let sure = [&force[..], &["--i-know-the-others-are-dead"]].concat();
     let (code, said) = cluster.tool(2, &sure);
     assert_eq!(code, Some(1), "it runs: {said}");
-    assert!(said.contains("in use by another daemon"), "{said}");
+    assert!(said.contains("is in use by another process"), "{said}");
     for member in 1..=3 {
         cluster.kill(member);
     }
@@ -737,7 +740,10 @@ fn a_survivor_is_made_the_whole_cluster_by_its_operator_only() {
     // One of the others comes back: it is refused by name and gets nowhere.
     cluster.start(1);
     cluster.wait("the refusal", || {
-        cluster.log(2).contains("it was removed from the cluster and is refused").then_some(())
+        cluster
+            .log(2)
+            .contains("which was removed from the cluster; to use that machine again")
+            .then_some(())
     });
     assert_eq!(cluster.wait_for_owner(&[2]), 2);
 }

@@ -59,7 +59,7 @@ fn a_machine_started_from_the_image_serves_as_owner_and_its_loss_is_survived() {
     machine.rewind(&scene.bed).expect("it goes on with the memory it had");
     scene.wait_for("a successor", |scene| matches!(owner_by(scene, 1), Some(1 | 2)));
     scene.expect_traffic();
-    let told = "journalctl --no-pager -b -u holdfastd | grep 'put back to an earlier moment'";
+    let told = "journalctl --no-pager -b -u holdfastd | grep 'rolled back to a snapshot'";
     wait_until("the machine to say what befell it", STARTING, || {
         Ok(machine.run(&scene.bed, told).ok())
     })
@@ -81,7 +81,7 @@ fn a_machine_started_from_the_image_serves_as_owner_and_its_loss_is_survived() {
         status.is_ok_and(|status| status["members"][2]["guardian_connected"] == true)
     });
     machine.run(&scene.bed, "systemctl kill -s KILL holdfastd").expect("the daemon runs");
-    let proof = "journalctl --no-pager -b -u holdfast-guardian | grep 'the daemon has ended'";
+    let proof = "journalctl --no-pager -b -u holdfast-guardian | grep 'holdfastd has exited'";
     wait_until("the guardian's report", STARTING, || Ok(machine.run(&scene.bed, proof).ok()))
         .expect("the guardian reports the crash");
     wait_until_fit(&scene, &machine);
@@ -195,8 +195,11 @@ fn a_cluster_is_upgraded_member_by_member_until_one_does_not_come_back() {
     let refusal = told.expect("an answer").expect_err("the machine went back");
     println!("{refusal}");
     let refusal = refusal.to_string();
-    assert!(refusal.contains("member 3: it is not ready with the new release"), "{refusal}");
-    assert!(refusal.contains("upgraded before it: 1"), "{refusal}");
+    assert!(
+        refusal.contains("member 3: the member did not become ready with the new release"),
+        "{refusal}"
+    );
+    assert!(refusal.contains("members upgraded so far: 1"), "{refusal}");
     assert_eq!(state_of(&scene, &machine, 3).as_deref(), Some("given_up"));
     let third = [1, 2].map(|member| started(&scene, member));
     assert!(third[0] != second[0] && third[1] == second[1], "{second:?} {third:?}");

@@ -174,9 +174,13 @@ fn either_network_between_members_may_fail_without_a_lost_lease() {
     });
     let mut scene = scene.expect("the members start");
     scene.connect_all().expect("the tunnel comes up");
-    for (bridge, failed) in [("management", "the first way"), ("second", "the second way")] {
+    for (bridge, failed) in
+        [("management", "the first management link"), ("second", "the second management link")]
+    {
         let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-        scene.wait_for("both ways", |scene| !problems(scene, before).contains("way to member"));
+        scene.wait_for("both ways", |scene| {
+            !problems(scene, before).contains("management link to member")
+        });
         let epoch = scene.owner().1;
         let wires = &scene.bed.topology.wires;
         wires.links(&format!("link set {bridge} down\n")).expect("the switch fails");
@@ -317,7 +321,7 @@ fn a_target_whose_service_is_dead_gets_nothing_new_until_it_serves_again() {
         scene.wait_for("every member to see it", |scene| healthy(scene, member) == false);
     }
     let told = problems(&scene, owner);
-    assert!(told.contains("target target1 does not pass its check"), "{told}");
+    assert!(told.contains("target target1 fails its health check"), "{told}");
     let made = short_connections(&scene.bed.topology.client, 60).expect("threads start");
     assert_eq!(made.failures, Vec::<String>::new());
     assert_eq!(made.per_target.keys().collect::<Vec<_>>(), ["target2", "target3"]);

@@ -282,7 +282,7 @@ fn a_target_takes_a_new_certificate_while_it_runs_and_follows_the_next_owner() {
     assert!(read(&old).starts_with(&read(&new)), "the program's own files");
     let log = scene.followers().log(1);
     wait_for("the target to use it", || {
-        fs::read_to_string(&log).is_ok_and(|log| log.contains("certificates were read again"))
+        fs::read_to_string(&log).is_ok_and(|log| log.contains("reloaded the certificates"))
     });
     let members = scene.cluster.numbers().len();
     wait_for("every member to be connected", || {

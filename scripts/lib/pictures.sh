@@ -9,14 +9,14 @@ trap 'rm -rf "$work"' EXIT
 is_well() {
   local page=PAGE_$1 socket=SOCKET_$1
   curl --silent --fail "${!page}" >"$work/page.html" && grep -q '"health":"ok".*"is_owner":true' "$work/page.html" &&
-    "$HOLDFAST" --socket "${!socket}" top --once >"$work/top" && grep -q '^OK .*this member is owner' "$work/top"
+    "$HOLDFAST" --socket "${!socket}" top --once >"$work/top" && grep -q '^OK .*this member: owner' "$work/top"
 }
 # What is left of the last takeover ends by itself.
 for _ in $(seq 60); do
   for number in 1 2 3; do ! is_well "$number" || break 2; done
   sleep 1
 done
-grep -q '^OK .*this member is owner' "$work/top" || { echo "no member is well and owns" >&2; exit 1; }
+grep -q '^OK .*this member: owner' "$work/top" || { echo "the cluster has no healthy owner" >&2; exit 1; }
 
 chromium --headless --no-sandbox --disable-gpu --disable-background-networking --hide-scrollbars \
   --user-data-dir="$work/profile" --virtual-time-budget=3000 --run-all-compositor-stages-before-draw --window-size=1200,912 \

@@ -12,7 +12,7 @@ look() { holdfast doctor --config "$file" || [ $? = 3 ]; }
 mend() {
   local found remedy
   found=$(look | grep -m 1 -E "^(fault|advice) +$1: ")
-  remedy=$(look | grep -F -A 1 -- "$found" | sed -n '2s/^ *//p')
+  remedy=$(look | grep -F -A 1 -- "$found" | sed -n '2s/^ *Fix: //p')
   bash -ec "$remedy"
   for _ in $(seq 100); do
     look | grep -qxF -- "$found" || { told "doctor: $found: $remedy"; return 0; }
@@ -29,7 +29,7 @@ cp ~/.ssh/id_ed25519.pub ~/.ssh/authorized_keys
 systemctl start ssh
 ssh-keyscan 127.0.0.1 >~/.ssh/known_hosts
 
-mend start
+mend autostart
 rm /etc/holdfast/member-1.pem
 mend certificates
 mend clock
@@ -65,13 +65,13 @@ file=/etc/holdfast/cards.toml
 sed "s/net_af_packet0,iface=outside/${cards[0]}/; s/net_af_packet1,iface=inside/${cards[1]}/" /etc/holdfast/holdfast.toml >$file
 printf '\n[dpdk]\ncpus = [7]\n' >>$file
 mend firmware
-mend processors     # there is no such one
-mend processors     # others use it
+mend CPUs           # there is no such one
+mend CPUs           # others use it
 for card in "${cards[@]}"; do echo 0 >"$sys/pci/devices/$card/numa_node"; done
-mend 'memory nodes'
-mend memory         # takes the cards as well
+mend NUMA
+mend hugepages      # takes the cards as well
 for card in "${cards[@]}"; do ln -sfn ../../drivers/ice "$sys/pci/devices/$card/driver"; done
-mend cards
+mend NICs
 rm -r $sys/pci/devices/*/iommu_group
 mend iommu
 kill "$kernel"

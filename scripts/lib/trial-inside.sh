@@ -72,7 +72,7 @@ until_told() {
 }
 # until_guardian PATTERN: waits for the guardian's state in the cluster status.
 until_guardian() {
-  for _ in $(seq 100); do holdfast cluster status | grep -E "^Guardians 1 ($1)" && return; sleep 0.2; done
+  for _ in $(seq 100); do holdfast cluster status | grep -E "^Guardians +member 1: ($1)" && return; sleep 0.2; done
   return 1
 }
 [ "$(systemctl is-active holdfast-guardian)" = active ]
@@ -88,7 +88,7 @@ until_guardian connected
 told "a guardian that was switched on under an earlier release still reports crashes"
 guardian=$(pid_of holdfast-guardian)
 systemctl kill -s KILL holdfastd
-until_told holdfast-guardian 'the daemon has ended'
+until_told holdfast-guardian 'holdfastd has exited'
 [ "$guardian" = "$(pid_of holdfast-guardian)" ]
 for _ in $(seq 100); do holdfast status | grep -q 'owned by member 1' && break; sleep 0.2; done
 systemctl start holdfastd

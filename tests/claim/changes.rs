@@ -18,7 +18,7 @@ fn changes() -> u32 {
 
 /// Connections that are changed again and again.
 const OTHERS: u32 = 100;
-/// The member that cannot use a target whose packets are marked: nobody listens to targets there.
+/// The member that cannot use a target whose packets are marked: does not listen for that agent to targets there.
 const REFUSING: u8 = 3;
 
 /// The change with this number; every tenth is one that a member refuses.
@@ -49,9 +49,9 @@ fn make(scene: &Scene, member: u8, number: u32, key: &Path) {
                 assert!(!is_refused, "member {REFUSING} cannot use change {number}");
                 Some(())
             }
-            Err(error) => {
-                (is_refused && error.to_string().contains("nobody listens")).then_some(())
-            }
+            Err(error) => (is_refused
+                && error.to_string().contains("does not listen for that agent"))
+            .then_some(()),
         })
     });
     done.inspect_err(|_| scene.explain()).expect("in time");

@@ -64,7 +64,12 @@ fn an_authority_is_exchanged_without_a_restart_and_no_connection_is_missed() {
     assert_eq!(cluster.cluster_status(owner).unwrap().owner.unwrap().epoch, before.epoch);
     for member in 1..=3 {
         let log = cluster.log(member);
-        assert!(!log.contains("connection lost") && !log.contains("refused"), "{log}");
+        assert!(
+            !log.contains("lost a cluster connection")
+                && !log.contains("cannot use the TLS connection")
+                && !log.contains("refused"),
+            "{log}"
+        );
     }
     // What is in the files now is what the next process goes by; the former certificates let nobody in.
     cluster.stop(third);

@@ -35,8 +35,8 @@ fn a_report_has_all_members_and_no_key() {
     let (code, said) = cluster.tool(1, &["report", file, "--also", second.to_str().unwrap()]);
     assert_eq!(code, Some(0), "{said}");
     let run = "ssh root@127.78.7.3 holdfast report - > report-3.json";
-    assert!(said.contains("2 members in") && said.contains(run), "{said}");
-    assert!(!said.contains("member 2 was not asked"), "{said}");
+    assert!(said.contains("Wrote a report on 2 members to") && said.contains(run), "{said}");
+    assert!(!said.contains("member 2 is not included"), "{said}");
 
     let text = fs::read_to_string(file).unwrap();
     let report: serde_json::Value = serde_json::from_str(&text).unwrap();

@@ -10,7 +10,7 @@ fn who_closes_sas_is_told_whom_to_ask_and_what_there_is() {
     let words = ["sa", "close", "--connection", "road"];
     let (code, said) = cluster.tool(others(owner)[0], &words);
     assert_eq!(code, Some(4), "{said}");
-    assert!(said.contains(&format!("ask member {owner}")), "{said}");
+    assert!(said.contains(&format!("run the command on member {owner}")), "{said}");
     let (code, said) = cluster.wait("an answer of the owner", || {
         // 3: it has just taken the address.
         Some(cluster.tool(owner, &words)).filter(|(code, _)| *code != Some(3))
