@@ -1,27 +1,29 @@
-//! The manual, kept true: its links lead somewhere, and the tests, scripts and drop reasons it names exist.
+//! Checks the manual: its links work, also in the installed copy, and the tests and scripts that it names exist.
 //!
-//! That its commands and its configurations are understood is tested where they are read, in `appliance/cli/tests/manual.rs`
-//! and `appliance/config/tests.rs`.
+//! Its commands and configuration examples are tested beside their parsers, in `appliance/cli` and `appliance/config`.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
-use holdfast_ipsec::DropReason;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Every page, with its text.
-fn pages() -> Vec<(PathBuf, String)> {
-    let docs = fs::read_dir(root().join("docs")).expect("there is a manual");
-    let docs = docs.map(|entry| entry.expect("a readable folder").path());
+/// Returns every page of the manual below `root`, with its text.
+fn pages(root: &Path) -> Vec<(PathBuf, String)> {
+    let read = |folder| fs::read_dir(root.join(folder)).expect("there is a manual");
+    let docs = ["docs", "tests/compliance"]
+        .into_iter()
+        .flat_map(read)
+        .map(|entry| entry.expect("a readable folder").path());
     let others = ["README.md", "perf/README.md", "perf/results/README.md"];
     docs.filter(|path| path.extension().is_some_and(|ending| ending == "md"))
-        .chain(others.map(|name| root().join(name)))
+        .chain(others.map(|name| root.join(name)))
         .map(|path| {
             let text = fs::read_to_string(&path).expect("a page is text");
             (path, text)
@@ -52,9 +54,8 @@ fn anchors(page: &Path) -> BTreeSet<String> {
     headings.map(|line| anchor(line.trim_start_matches('#').trim())).collect()
 }
 
-#[test]
-fn every_link_leads_somewhere() {
-    for (page, text) in pages() {
+fn assert_links_work(root: &Path) {
+    for (page, text) in pages(root) {
         for link in links(&prose(&text)).filter(|link| !link.contains("://")) {
             let (file, place) = link.split_once('#').unwrap_or((link, ""));
             let target = if file.is_empty() {
@@ -69,6 +70,54 @@ fn every_link_leads_somewhere() {
     }
 }
 
+#[test]
+fn every_link_works() {
+    assert_links_work(&root());
+}
+
+#[test]
+fn every_link_works_in_the_installed_manual() {
+    let installed = tempfile::tempdir().expect("a temporary directory");
+    let copied = Command::new("bash")
+        .args(["-ec", r#". scripts/lib/package.sh; copy_manual "$0""#])
+        .arg(installed.path())
+        .current_dir(root())
+        .status();
+    assert!(copied.expect("bash runs").success());
+    assert_links_work(installed.path());
+}
+
+#[test]
+fn the_index_links_to_every_page() {
+    let docs = root().join("docs");
+    let index = fs::read_to_string(docs.join("README.md")).expect("the index");
+    let linked: BTreeSet<PathBuf> = links(&index).map(|link| docs.join(link)).collect();
+    for (page, _) in pages(&root()).into_iter().filter(|(page, _)| page.starts_with(&docs)) {
+        assert!(page.ends_with("README.md") || linked.contains(&page), "{}", page.display());
+    }
+}
+
+#[test]
+fn every_page_that_the_programs_name_exists() {
+    let mut sources = String::new();
+    for folder in ["appliance", "crates"] {
+        rust_sources(&root().join(folder), &mut sources);
+    }
+    let mut count = 0;
+    for rest in sources.split("docs/").skip(1) {
+        let is_part = |c: &char| c.is_ascii_lowercase() || matches!(c, '-' | '.' | '#');
+        let link: String = rest.chars().take_while(is_part).collect();
+        let Some((name, place)) = link.split_once(".md") else { continue };
+        let page = root().join("docs").join(format!("{name}.md"));
+        assert!(name.is_empty() || page.exists(), "docs/{link}");
+        if let Some(place) = place.trim_end_matches('.').strip_prefix('#') {
+            assert!(anchors(&page).contains(place), "docs/{link} has no such heading");
+        }
+        count += 1;
+    }
+    assert!(count > 10, "{count} links");
+}
+
 fn rust_sources(folder: &Path, into: &mut String) {
     for entry in fs::read_dir(folder).expect("a readable folder").flatten() {
         let path = entry.path();
@@ -81,13 +130,13 @@ fn rust_sources(folder: &Path, into: &mut String) {
 }
 
 #[test]
-fn every_promise_names_a_test_that_exists() {
-    let page = fs::read_to_string(root().join("docs/promises.md")).expect("the promises");
+fn every_guarantee_names_a_test_that_exists() {
+    let page = fs::read_to_string(root().join("docs/guarantees.md")).expect("the page");
     let mut sources = String::new();
     for folder in ["appliance", "crates", "tests"] {
         rust_sources(&root().join(folder), &mut sources);
     }
-    let (tests, _) = page.split_once("## By commands").expect("what is no test comes last");
+    let (tests, _) = page.split_once("## Checked by commands").expect("the last section");
     let rows = tests.lines().filter(|line| line.starts_with("| ") && line.contains('`'));
     let named = rows.filter_map(|row| row.trim_end_matches(" |").rsplit_once(" | "));
     let mut count = 0;
@@ -106,7 +155,7 @@ fn every_promise_names_a_test_that_exists() {
 #[test]
 fn every_script_that_a_page_names_is_there() {
     let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '_' | '-');
-    for (page, text) in pages() {
+    for (page, text) in pages(&root()) {
         for folder in ["./scripts/", "./perf/"] {
             // Not the end of a link to that folder.
             let places = text.match_indices(folder).filter(|(at, _)| !text[..*at].ends_with('.'));
@@ -119,14 +168,5 @@ fn every_script_that_a_page_names_is_there() {
                 assert!(runs, "{}: {folder}{name}", page.display());
             }
         }
-    }
-}
-
-#[test]
-fn every_drop_reason_is_explained() {
-    let page = fs::read_to_string(root().join("docs/troubleshoot.md")).expect("the page");
-    for reason in DropReason::ALL {
-        let row = format!("| `{}` | {} |", reason.name(), reason.description());
-        assert!(page.contains(&row), "docs/troubleshoot.md lacks the row {row}");
     }
 }

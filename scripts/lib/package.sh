@@ -12,20 +12,26 @@ package_version() {
   echo "$number+$commits.$commit"
 }
 
+# copy_manual DIRECTORY: copies the manual with the repository's layout, so that its links and pictures keep working.
+copy_manual() {
+  mkdir -p "$1"
+  cp --parents README.md LICENSE docs/* perf/README.md perf/results/* tests/compliance/* "$1"
+}
+
 # make_packages PROGRAMS OUTPUT: prints what it made.
 make_packages() {
   local programs=$1 output=$2 work version
   version=$(package_version)
-  say "packages of version $version"
+  say "building packages of version $version"
   mkdir -p "$output"
   work=$(mktemp -d "$output/build.XXXXXX")
   cp -r appliance/package "$work/holdfast"
   (
     cd "$work/holdfast"
-    mkdir programs docs man
+    mkdir programs man
     install -t programs "$programs"/{holdfastd,holdfast,holdfast-target}
   )
-  cp README.md docs/*.md "$work/holdfast/docs/"
+  copy_manual "$work/holdfast/manual"
   cp appliance/config/example.toml "$work/holdfast/examples/holdfast.toml"
   cp appliance/config/target-example.toml "$work/holdfast/examples/target.toml"
   "$programs/holdfast" manual "$work/holdfast/man" >/dev/null

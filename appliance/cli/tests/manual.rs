@@ -23,7 +23,7 @@ fn every_command_of_the_manual_is_understood() {
         for (number, piece) in text.split("```").enumerate() {
             let is_block = number % 2 == 1;
             let commands: Vec<&str> = match is_block {
-                true => piece.lines().collect(),
+                true => piece.lines().map(|line| line.trim_start_matches([' ', '$'])).collect(),
                 false => piece.split('`').skip(1).step_by(2).collect(),
             };
             for command in commands.into_iter().filter(|line| line.starts_with("holdfast ")) {
