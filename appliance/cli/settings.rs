@@ -35,8 +35,13 @@ pub(super) enum SharedCommand {
     /// Print the cluster-wide configuration as TOML.
     ///
     /// Keys and passwords are replaced by digests. You can edit the output and pass it to `holdfast config apply`.
+    /// In a pipe or a file, renamed options keep their released names, so that existing scripts keep working.
     #[command(after_help = examples!["holdfast config show > new.toml"])]
-    Show,
+    Show {
+        /// Print renamed options under their new names, as on a terminal.
+        #[arg(long)]
+        new_names: bool,
+    },
     /// Show what applying a file would change, and which SAs it would close.
     ///
     /// The exit code is 5 if the file differs from the running configuration.
@@ -79,10 +84,14 @@ pub(super) enum SharedCommand {
     /// Back up the cluster-wide configuration to a file, including all keys and passwords.
     ///
     /// Restore the backup with `holdfast config apply`, or with the --from option of `holdfast cluster new`.
+    /// Renamed options keep their released names, so that an older release can restore the backup too.
     #[command(after_help = examples!["holdfast config export backup.toml"])]
     Export {
         /// The file to create. Only you can read it, and an existing file is not overwritten.
         file: PathBuf,
+        /// Write renamed options under their new names, which older releases cannot read.
+        #[arg(long)]
+        new_names: bool,
     },
 }
 
@@ -196,9 +205,9 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
 /// Carries a command about the whole configuration out.
 pub(super) fn run(socket: &Path, command: SharedCommand, width: Width) -> Result<Answer, Fault> {
     match command {
-        SharedCommand::Show => show(socket),
+        SharedCommand::Show { new_names } => show(socket, new_names || width != Width::Any),
         SharedCommand::Log => log(socket, width),
-        SharedCommand::Export { file } => export(socket, &file),
+        SharedCommand::Export { file, new_names } => export(socket, &file, new_names),
         SharedCommand::Diff { file } => {
             let wished = read_wish(&file)?;
             let plan = planned(socket, whole(&wished))?;
@@ -550,9 +559,9 @@ fn told(plan: &SettingsPlan) -> String {
     text.trim_end().to_owned()
 }
 
-fn show(socket: &Path) -> Result<Answer, Fault> {
+fn show(socket: &Path, new_names: bool) -> Result<Answer, Fault> {
     let settings = fetch(socket, false)?;
-    let mut answer = Answer::new(as_file(&settings).to_string(), &settings)?;
+    let mut answer = Answer::new(as_file(&settings, new_names).to_string(), &settings)?;
     answer.notes.push(if settings.revision == 0 {
         "there is no cluster-wide configuration yet; showing this member's local file".to_owned()
     } else {
@@ -570,8 +579,9 @@ fn show(socket: &Path) -> Result<Answer, Fault> {
     Ok(answer)
 }
 
-fn as_file(settings: &Settings) -> Zeroizing<String> {
-    shared::render(&as_map(settings))
+fn as_file(settings: &Settings, new_names: bool) -> Zeroizing<String> {
+    let render = if new_names { shared::render } else { shared::render_as_stored };
+    render(&as_map(settings))
 }
 
 /// What a member said, by the names of the settings.
@@ -588,9 +598,9 @@ fn log(socket: &Path, width: Width) -> Result<Answer, Fault> {
     Answer::new(render::revisions(&settings, width), &settings.revisions)
 }
 
-fn export(socket: &Path, file: &Path) -> Result<Answer, Fault> {
+fn export(socket: &Path, file: &Path, new_names: bool) -> Result<Answer, Fault> {
     let settings = fetch(socket, true)?;
-    let text = as_file(&settings);
+    let text = as_file(&settings, new_names);
     write_private(file, text.as_bytes()).map_err(|error| {
         Fault::failure(
             error,

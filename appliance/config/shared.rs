@@ -142,6 +142,10 @@ impl Document {
         let document = Self::parse(text, folder);
         let rest = match &document {
             Ok(document) if document.own.is_empty() => anybody(&document.shared),
+            // Otherwise the missing local sections would be reported before the real problem.
+            Err(_) if !text.lines().any(|line| line.trim_start().starts_with("[member]")) => {
+                anybody(&SettingMap::new())
+            }
             _ => String::new(),
         };
         // Behind the text, so that places in it stay.
@@ -255,6 +259,12 @@ fn anybody(settings: &SettingMap) -> String {
 #[must_use]
 pub fn render(settings: &SettingMap) -> Zeroizing<String> {
     render_in(settings, Spelling::Documented)
+}
+
+/// Returns settings as the text of a file, in the spelling that the log stores and that every release reads.
+#[must_use]
+pub fn render_as_stored(settings: &SettingMap) -> Zeroizing<String> {
+    render_in(settings, Spelling::Released)
 }
 
 fn render_in(settings: &SettingMap, spelling: Spelling) -> Zeroizing<String> {
@@ -460,6 +470,23 @@ mod tests {
         let document = Document::parse(&text, folder.path()).unwrap();
         assert_eq!(text_of(&document.settings()["pool.p"]).lines().count(), 3);
         assert_eq!(document.config(document.settings()).err(), None);
+    }
+
+    #[test]
+    fn missing_local_sections_are_not_blamed_on_the_cluster_wide_ones() {
+        let text = "[addresses]\ncommon = '198.51.100.100'\ninside = '192.0.2.100'\n\
+            outside_prefix = '198.51.100.0/24'\ninside_prefix = '192.0.2.0/24'\n\
+            [[connection]]\nname = 'a'\npsk = 'a key of some length'\nremote_ts = ['10.77.0.0/16']\n\
+            [[target]]\nname = 'web1'\naddress = '192.0.2.11'\ncheck = 'tcp:80'\n";
+        let settings = Document::parse_wish(text, Path::new("/")).unwrap();
+        assert!(config_of(&settings).is_ok());
+
+        let both = text.replace("name = 'a'", "name = 'a'\nliveness_s = 3\ndpd_interval_s = 4");
+        let problems = Document::parse_wish(&both, Path::new("/")).unwrap_err();
+        assert!(
+            matches!(&problems[..], [only] if only.what.contains("liveness_s")),
+            "{problems:?}"
+        );
     }
 
     #[test]

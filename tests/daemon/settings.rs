@@ -84,7 +84,7 @@ fn one_configuration_is_changed_for_all_by_commands_and_by_any_members_file() {
     let file = cluster.config(third).display().to_string();
     let (code, said) = cluster.tool(third, &["config", "diff", &file]);
     assert_eq!(code, Some(5), "{said}");
-    assert!(said.contains("~ target.web1: now"), "{said}");
+    assert!(said.contains("~ target.web1: takes effect now"), "{said}");
     let lease = "[[connection]]\nname = \"new \\\"office\\\"\"\npsk = \"hush-hush-hush\"\n\
                  remote_ts = [\"10.78.0.0/16\"]\n[[target]]";
     cluster.edit(third, "[[target]]", lease);
@@ -159,7 +159,7 @@ fn edits_of_own_sections_wait_for_a_restart(cluster: &Cluster, member: u8) {
     assert_eq!(shown["at_next_start"], serde_json::json!(["[targets]"]));
     let add = ["target", "add", "web2", "192.0.2.12", "--set", "delivery=marked"];
     let (code, said) = cluster.tool(member, &add);
-    assert!(code == Some(2) && said.contains("nobody listens"), "{code:?} {said}");
+    assert!(code == Some(2) && said.contains("does not listen for that agent"), "{code:?} {said}");
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn a_change_that_nobody_confirms_goes_back_by_itself() {
         || cluster.tool(owner, &["status", "--json"]).1.contains("remote_ts 192.0.2.0/24");
     let words = ["config", "apply", file.to_str().unwrap(), "--confirm-within", "1s"];
     let (code, said) = cluster.tool(others(owner)[0], &words);
-    assert!(code == Some(0) && said.contains("unless `holdfast config confirm`"), "{said}");
+    assert!(code == Some(0) && said.contains("unless you run `holdfast config confirm`"), "{said}");
     cluster.wait_for_revision(3);
     let (_, shown) = cluster.tool(owner, &["config", "show"]);
     assert!(shown.contains("10.77.0.0/16"), "{shown}");
@@ -207,14 +207,18 @@ fn what_only_one_file_has_is_served_by_all_until_a_person_decides() {
     cluster.wait_for_revision(1);
     let (code, said) = cluster.tool(1, &["status"]);
     assert_eq!(code, Some(3), "{said}");
-    assert!(said.contains("member 2 does not know connection office"), "{said}");
+    assert!(
+        said.contains("connection office is missing from the configuration of member 2"),
+        "{said}"
+    );
     for member in [2, 3] {
         assert!(cluster.tool(member, &["config", "show"]).1.contains("\"office\""));
     }
     let (code, said) = cluster.tool(2, &["config", "confirm"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.wait("no more question", || {
-        (!cluster.tool(1, &["status"]).1.contains("does not know")).then_some(())
+        (!cluster.tool(1, &["status"]).1.contains("is missing from the configuration"))
+            .then_some(())
     });
 }
 
@@ -228,18 +232,26 @@ fn a_new_key_is_valid_beside_the_one_before_until_that_is_forgotten() {
     fs::write(&file, "marlin-marlin\n").unwrap();
     let change = ["connection", "key", "road", "--psk-file", file.to_str().unwrap()];
     let (code, said) = cluster.tool(other, &change);
-    assert!(code == Some(0) && said.contains("--forget-former"), "{said}");
+    assert!(code == Some(0) && said.contains("--forget-previous"), "{said}");
     cluster.wait_for_revision(2);
     let both = cluster.export(owner, "both");
     assert!(both.contains(&format!("\nformer_psk = \"{KEY}\"\n")), "{both}");
+    // Scripts and older releases read the released names, and people ask for the new ones.
+    let (_, piped) = cluster.tool(owner, &["config", "show"]);
+    assert!(piped.contains("\nformer_psk_digest = "), "{piped}");
+    let (_, renamed) = cluster.tool(owner, &["config", "show", "--new-names"]);
+    assert!(
+        renamed.contains("\nprevious_psk_digest = ") && !renamed.contains("former"),
+        "{renamed}"
+    );
 
     // Who asks again loses nothing, and neither does who asks for a third key.
     assert_eq!(cluster.told(other, &change).unwrap()["changed"], false);
     fs::write(&file, "a third one").unwrap();
     let (code, said) = cluster.tool(other, &change);
-    assert!(code == Some(2) && said.contains("a former key is still valid"), "{said}");
+    assert!(code == Some(2) && said.contains("still has a previous key"), "{said}");
     let (_, list) = cluster.tool(owner, &["connection", "list"]);
-    assert!(list.contains("former key is still valid for: road"), "{list}");
+    assert!(list.contains("previous pre-shared key is still valid for: road"), "{list}");
 
     // What `show` writes has neither key, and means both.
     let shown = cluster.told(owner, &["config", "show"]).unwrap().to_string();
