@@ -119,7 +119,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "key_read",
-                "The pre-shared key of a connection can be interpreted in several ways, and a peer authenticated with the interpretation in `reading`.",
+                "A connection has a previous pre-shared key, or its key can be interpreted in several ways, and a peer authenticated with the interpretation in `reading`.",
             ),
             (
                 "eap_tls",

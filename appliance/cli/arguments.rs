@@ -71,7 +71,7 @@ pub(super) enum Command {
     /// leader and the term are those of Raft, the protocol that replicates the cluster's state.
     #[command(after_help = examples!["holdfast status", "holdfast status --json"])]
     Status,
-    /// List, close or rekey security associations (IKE SAs and Child SAs).
+    /// List, close or rekey security associations (IKE and Child SAs).
     #[command(subcommand)]
     Sa(SaCommand),
     /// List the pool addresses (virtual IPs) that are leased to clients.
@@ -90,7 +90,7 @@ pub(super) enum Command {
         "holdfast explain icmp 10.77.0.5",
     ])]
     Explain(ExplainArguments),
-    /// Manage IKEv2 connections, which define the peers that may connect.
+    /// Manage IKEv2 connections, which define who may connect.
     #[command(subcommand)]
     Connection(ConnectionCommand),
     /// Manage the users who log in with a name and password (EAP).
@@ -108,8 +108,8 @@ pub(super) enum Command {
     /// Move the common address and all tunnels to another member.
     ///
     /// A switchover is a planned change of owner, for example before maintenance. Tunnels stay up. Run this command on
-    /// the current owner.
-    #[command(name = "switchover", visible_alias = "handover")]
+    /// the current owner. The earlier name of this command, `handover`, also works.
+    #[command(name = "switchover", alias = "handover")]
     #[command(after_help = examples!["holdfast switchover", "holdfast switchover --to 2"])]
     Handover(HandoverArguments),
     /// Capture this member's packets as pcapng, with their drop reasons.
@@ -523,7 +523,7 @@ impl std::str::FromStr for NamedMember {
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct HandoverArguments {
-    /// The ID of the new owner. By default, the most up-to-date member is chosen.
+    /// The ID of the new owner. By default, the ready standby with the highest `preference` is chosen.
     #[arg(long, value_name = "ID")]
     to: Option<u64>,
 }

@@ -272,7 +272,7 @@ pub(super) fn init_cluster(arguments: &InitArguments) -> Result<Answer, Fault> {
          Keep ca.key off the members, because anyone who has it can add members.\n",
     );
     if !arguments.named.is_empty() {
-        text.push_str("\nAdd these sections to the configuration file of every member:\n");
+        text.push_str("\nThe configuration file of every member needs these sections:\n");
     }
     for member in &arguments.named {
         let (id, address) = (member.id, member.address);

@@ -46,10 +46,13 @@ fn pages_of(command: &Command, section: &str, folder: &Path) -> io::Result<()> {
         pages_of(part, section, folder)?;
     }
     // clap_mangen would put all the text that follows the options under the heading EXTRA.
-    let man =
-        Man::new(command.clone().after_help(None::<&str>)).section(section).manual("Holdfast");
-    let mut page = Vec::new();
-    man.render(&mut page)?;
+    let man = Man::new(command.clone().after_help(None::<&str>));
+    let man = man.section(section).source("Holdfast").manual("Holdfast");
+    let mut rendered = Vec::new();
+    man.render(&mut rendered)?;
+    // An option that is hyphenated at the end of a line can be neither searched for nor copied.
+    let rendered = String::from_utf8_lossy(&rendered);
+    let mut page = rendered.replacen(".SH NAME", ".nr HY 0\n.nh\n.SH NAME", 1).into_bytes();
     for (title, lines) in sections(command) {
         writeln!(page, ".SH \"{}\"\n.nf", title.to_uppercase())?;
         for line in lines {
@@ -58,7 +61,12 @@ fn pages_of(command: &Command, section: &str, folder: &Path) -> io::Result<()> {
         }
         writeln!(page, ".fi")?;
     }
-    fs::write(folder.join(man.get_filename()), page)
+    let file = man.get_filename();
+    for alias in command.get_all_aliases() {
+        let link = folder.join(file.replace(command.get_name(), alias));
+        fs::write(link, format!(".so man{section}/{file}\n"))?;
+    }
+    fs::write(folder.join(file), page)
 }
 
 #[cfg(test)]
@@ -74,6 +82,8 @@ mod tests {
             ("holdfast-sa-list.1", "\\-\\-watch"),
             ("holdfast.1", ".SH \"EXIT CODES\""),
             ("holdfast-switchover.1", ".SH \"EXAMPLES\"\n.nf\n\\&holdfast switchover\n"),
+            ("holdfast-handover.1", ".so man1/holdfast-switchover.1"),
+            ("holdfast-connection-key.1", "\n.nh\n"),
             ("holdfastd.8", "\\-\\-config"),
             ("holdfast-target-restore.8", "crashed"),
         ] {

@@ -18,7 +18,8 @@ pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Result<Answ
     let files = pki::issue(&arguments.dir, id).map_err(|error| {
         let next_action = match &error {
             PkiError::File { source, .. } if source.kind() == ErrorKind::AlreadyExists => {
-                "choose a new member ID; this ID already has a certificate, and IDs cannot be reused"
+                "this ID already has a certificate; for a new member choose an unused ID, and to renew the certificate \
+                 move the old files out of the directory first"
             }
             _ => {
                 "set --dir to the directory with the cluster's ca.pem and ca.key"

@@ -578,7 +578,7 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
                 )
             }
             Self::KeyRead { connection, reading } => {
-                write!(f, "a peer of connection {connection} authenticated with this form of the pre-shared key: {reading}")
+                write!(f, "connection {connection} accepts more than one pre-shared key (a previous key, or an ambiguous key file); a peer used the key {reading}")
             }
             Self::SequenceEnd { spi } => write!(f, "Child SA {spi} has used up its sequence numbers and must be rekeyed"),
             Self::VolumeSpent { spi } => {

@@ -534,7 +534,7 @@ fn too_large(refusal: &Refusal) -> RefusedReply {
     RefusedReply {
         kind: RefusedKind::Usage,
         message: format!("nothing has changed: {refusal}"),
-        next_action: "reduce the size; docs/limits.md lists the limits".to_owned(),
+        next_action: "reduce the size; docs/requirements.md lists the limits".to_owned(),
     }
 }
 

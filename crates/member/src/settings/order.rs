@@ -211,7 +211,7 @@ impl Member {
                 operator,
                 RefusedKind::Usage,
                 message,
-                "reduce the size; docs/limits.md lists the limits",
+                "reduce the size; docs/requirements.md lists the limits",
             );
         };
         let orders = &mut self.settings.orders;
@@ -280,7 +280,7 @@ impl Member {
         if place as usize >= limits::SETTINGS_PARTS_MAX {
             return self.answer_requester(
                 requester,
-                Err(not_now("the forwarded configuration change has too many parts")),
+                Err(not_now("the configuration change is too large to forward to the owner")),
             );
         }
         let partial = &mut self.settings.orders.partial;
