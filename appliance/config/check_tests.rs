@@ -265,7 +265,7 @@ fn a_remote_id_that_admits_every_peer_gets_a_warning() {
         assert_found(&findings(&more), "warning", "in earlier releases it admitted nobody");
         let config = Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap();
         let previous = &config.carrying().connections[0].previous_remote_id;
-        assert_eq!(*previous, Some(holdfast_ike::Identity::Fqdn(id.to_owned())));
+        assert_eq!(*previous, Some(Identity::Fqdn(id.to_owned())));
     }
 }
 
