@@ -1,10 +1,12 @@
 //! The warnings about a configuration change that takes back revocations.
 
+use super::answer::Fault;
 use super::render::clean;
 use super::settings::{as_map, fetch};
 use crate::config::shared::text_of;
 use holdfast_cluster::SettingMap;
-use holdfast_pki::{CrlLoss, NewCrls};
+use holdfast_pki::{CrlLoss, NewCrls, Trust, Wanted, plain_pem};
+use std::collections::BTreeSet;
 use std::path::Path;
 use toml::Table;
 
@@ -27,25 +29,26 @@ pub(super) fn warnings_for(socket: &Path, wished: &SettingMap) -> Vec<String> {
 fn compare(socket: &Path, with: impl FnOnce(&SettingMap) -> Vec<String>) -> Vec<String> {
     match fetch(socket, false) {
         Ok(in_force) => with(&as_map(&in_force)),
-        Err(fault) => {
-            vec![format!(
-                "warning: cannot compare the new CRLs with the previous CRLs: {}",
-                fault.message
-            )]
-        }
+        Err(fault) => cannot_compare(&fault),
     }
+}
+
+/// Returns the warning for a configuration that could not be fetched.
+pub(super) fn cannot_compare(fault: &Fault) -> Vec<String> {
+    vec![format!("warning: cannot compare the new CRLs with the previous CRLs: {}", fault.message)]
 }
 
 /// Returns a warning for each `[[authority]]` whose CRL `wished` removes or replaces by an older one.
 fn warnings(in_force: &SettingMap, wished: &SettingMap) -> Vec<String> {
-    let texts: Vec<String> = crls(wished).map(|(_, text)| text).collect();
+    let texts: Vec<String> = crls(wished).map(|(_, _, text)| text).collect();
     let new = NewCrls::new(&texts);
-    let found = crls(in_force).filter_map(|(name, text)| {
+    let kept: BTreeSet<_> = entries(wished).flat_map(|(_, entry)| ca_keys(&entry)).collect();
+    let found = crls(in_force).filter_map(|(name, entry, text)| {
         let what = match new.loss(&text)? {
             CrlLoss::Older => {
                 "the new CRL is older than the CRL that it replaces, so later revocations no longer apply"
             }
-            CrlLoss::Removed if wished.contains_key(&format!("authority.{name}")) => {
+            CrlLoss::Removed if ca_keys(&entry).iter().any(|key| kept.contains(key)) => {
                 "the CRL is removed, so its revocations no longer apply"
             }
             // The CA is removed together with its CRL.
@@ -56,19 +59,34 @@ fn warnings(in_force: &SettingMap, wished: &SettingMap) -> Vec<String> {
     found.collect()
 }
 
-/// Returns the name and the `crl` text of each `[[authority]]` that has one.
-fn crls(settings: &SettingMap) -> impl Iterator<Item = (&str, String)> {
+/// Returns the name and the options of each `[[authority]]`.
+fn entries(settings: &SettingMap) -> impl Iterator<Item = (&str, Table)> {
     settings.iter().filter_map(|(name, setting)| {
-        let name = name.strip_prefix("authority.")?;
-        let entry: Table = toml::from_str(text_of(setting)).ok()?;
-        Some((name, entry.get("crl")?.as_str()?.to_owned()))
+        Some((name.strip_prefix("authority.")?, toml::from_str(text_of(setting)).ok()?))
     })
+}
+
+/// Returns the name, the options and the `crl` text of each `[[authority]]` that has a CRL.
+fn crls(settings: &SettingMap) -> impl Iterator<Item = (&str, Table, String)> {
+    entries(settings).filter_map(|(name, entry)| {
+        let text = entry.get("crl")?.as_str()?.to_owned();
+        Some((name, entry, text))
+    })
+}
+
+/// Returns the hashes of the public keys in an entry's certificates, which identify its CAs under any name.
+fn ca_keys(entry: &Table) -> Vec<[u8; 20]> {
+    let text = entry.get("certificate").and_then(toml::Value::as_str).unwrap_or_default();
+    let pem = plain_pem(text.as_bytes(), Wanted::Certificates, None);
+    let trust = pem.and_then(|pem| Trust::new(&[pem.as_bytes()], &[]));
+    trust.map(|trust| trust.key_hashes()).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::shared::Document;
+    use holdfast_ike::testing::certificates::{AUTHORITY, OTHER_AUTHORITY};
     use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
 
     #[test]
@@ -85,17 +103,22 @@ mod tests {
             };
             crl.signed_by(&issuer).unwrap().pem().unwrap()
         });
-        let settings = |line: &str| {
-            let text = format!("[[authority]]\nname = \"company\"\n{line}\n");
+        let entry = |name: &str, ca: &str, line: &str| {
+            let text = format!("[[authority]]\nname = {name:?}\ncertificate = {ca:?}\n{line}\n");
             Document::parse(&text, Path::new("/")).unwrap().settings().clone()
         };
+        let settings = |line: &str| entry("company", AUTHORITY, line);
+        let (renamed, replaced) =
+            (entry("office", AUTHORITY, ""), entry("company", OTHER_AUTHORITY, ""));
         let both = format!("{first}{fourth}");
         let [first, fourth, both] =
             [first, fourth, both].map(|pem| settings(&format!("crl = {pem:?}")));
         let (without_crl, without_ca) = (settings(""), SettingMap::new());
-        for (wished, expected) in
-            [(&first, "the new CRL is older"), (&without_crl, "the CRL is removed")]
-        {
+        for (wished, expected) in [
+            (&first, "the new CRL is older"),
+            (&without_crl, "the CRL is removed"),
+            (&renamed, "the CRL is removed"),
+        ] {
             let said = warnings(&fourth, wished).join("\n");
             let expected = format!("warning: CA \"company\": {expected}");
             assert!(said.starts_with(&expected), "{said}");
@@ -106,6 +129,7 @@ mod tests {
             (&fourth, &both),
             (&without_crl, &first),
             (&fourth, &without_ca),
+            (&fourth, &replaced),
         ] {
             assert_eq!(warnings(in_force, wished).join("\n"), "");
         }

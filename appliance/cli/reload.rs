@@ -16,14 +16,17 @@ const UNIT_CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
 pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
     let socket = &unit_socket(socket).unwrap_or_else(|| socket.to_owned());
     // A member that cannot show its configuration can still be reloaded.
-    let before = fetch(socket, false).map(|settings| as_map(&settings)).unwrap_or_default();
+    let before = fetch(socket, false);
     let certificates = order(socket, RequestKind::TakeCertificates(TakeCertificates {}));
     let file = match order(socket, RequestKind::ReloadSettings(ReloadSettings {})) {
         // Only a daemon that does not know the request answers with a usage error.
         Err(fault) if fault.exit == Exit::Usage => return signal_earlier_release(fault),
         outcome => outcome?,
     };
-    let notes = super::crls::warnings_since(socket, &before);
+    let notes = match before {
+        Ok(before) => super::crls::warnings_since(socket, &as_map(&before)),
+        Err(fault) => super::crls::cannot_compare(&fault),
+    };
     let certificates = certificates.map_err(|fault| {
         let warnings: String = notes.iter().map(|note| format!("; {note}")).collect();
         let (file, reason) = (clean(&file.text), &fault.message);
