@@ -476,7 +476,9 @@ fn a_login_that_ends_while_it_waits_for_an_address_leaves_one_row() {
             ClientConfig { eap, identity: Identity::Fqdn("holder".into()), ..client.clone() };
         let mut scene = Scene::new(config, holder, Directory::IsSilent);
         assert!(scene.log_in(1_000).is_some());
-        // The holder vanishes, and another client asks for its inner address.
+        // The holder uses its tunnel and vanishes, and another client asks for its inner address.
+        let child = scene.pair.gateway.sas().next().unwrap().children[0];
+        scene.pair.gateway.alive_since(scene.pair.now, child, scene.pair.now);
         scene.pair.run_ms(10_000);
         scene.pair.translate([203, 0, 113, 9]);
         scene.pair.client = Client::new(client, [7; 32]);
