@@ -229,7 +229,7 @@ fn assemble(
     let socket = &config.member.socket;
     let server = foundation
         .server(&config)
-        .map_err(io(format!("cannot create the operator socket {}", socket.display())))?;
+        .map_err(io(format!("cannot create the control socket {}", socket.display())))?;
     let statistics = statistics(&config, &workers)?;
     let origin = Origin {
         path: shared.path,

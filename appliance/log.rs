@@ -81,7 +81,7 @@ impl Log {
             tracing::warn!(
                 event = "log_lines_left_out",
                 lines,
-                "log output was not read fast enough; lines dropped: {lines}"
+                "the journal or other reader of holdfastd's log output did not keep up; lines dropped: {lines}"
             )
         };
         let outlet = Outlet::new(errors_unlocked(), is_journal(), report);

@@ -68,7 +68,7 @@ fn renew(arguments: &TargetRenewArguments, config: &TargetProgram) -> ExitCode {
             let what = if is_new { "were updated" } else { "are already up to date" };
             let _closed = writeln!(
                 io::stdout(),
-                "The certificate files {what}. Send SIGHUP to the agent to load them."
+                "The certificate files {what}. Send SIGHUP to the running holdfast-target agent to make it load them."
             );
             ExitCode::SUCCESS
         }

@@ -193,7 +193,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "socket_group",
-                "The system group `group` could not be given access to the operator socket.",
+                "The system group `group` could not be given access to the control socket.",
             ),
             ("log_level", "The log level was set to `filter` for `seconds` seconds."),
             (
@@ -267,7 +267,7 @@ A hook receives the event as one line of JSON on its standard input.
 | `level` | | The log level: `error`, `warn` or `info`. |
 | `message` | | A description for people to read. |
 | `fields` | | The fields listed below, all as strings. A field is absent where it does not apply. |
-| | `HOLDFAST_SOCKET` | The path of the daemon's operator socket. |
+| | `HOLDFAST_SOCKET` | The path of the daemon's control socket. |
 
 Hooks also receive the event `state` after the hook runner or the daemon has started, and when a change of role was
 missed. Its fields are `role`, `member`, `owner`, `common_address` and `further_common_addresses`.

@@ -33,7 +33,7 @@ Exit codes:
   2  The command line is invalid, or names something that does not exist.
   3  The cluster or host is degraded, or the request was refused for that reason.
   4  The command must be run on the owner.
-  5  The command config diff found differences.";
+  5  `holdfast config diff` found differences.";
 
 /// Where a member's configuration is unless told.
 const CONFIG_DEFAULT: &str = "/etc/holdfast/holdfast.toml";
@@ -490,7 +490,7 @@ pub(super) struct InitArguments {
     /// The cluster name to put in the certificates.
     #[arg(long, default_value = "holdfast")]
     pub(super) name: String,
-    /// The directory of the CA that the new CA replaces in a running cluster.
+    /// To replace the CA of a running cluster, give the directory of its current CA here.
     #[arg(long, value_name = "DIR")]
     pub(super) after: Option<PathBuf>,
 }

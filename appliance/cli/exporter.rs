@@ -17,10 +17,12 @@ pub(super) struct ExporterArguments {
     /// The private key of the TLS certificate (PEM).
     #[arg(long, value_name = "FILE", requires = "certificate")]
     key: Option<PathBuf>,
-    /// Require the token in this file (`Authorization: Bearer ...`), except for the status codes of /owner, /ready and /live.
+    /// Require clients to send the token in this file (`Authorization: Bearer ...`). Without the token, /owner, /ready
+    /// and /live still return their HTTP status codes.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Also answer /owner, /ready and /live here for load balancers: plain HTTP, no token, status codes only.
+    /// Also listen on this address for health checks from load balancers. It serves only the status codes of /owner,
+    /// /ready and /live, over plain HTTP and without a token.
     #[arg(long, value_name = "ADDRESS:PORT")]
     probe_listen: Option<SocketAddr>,
     /// Accept this name in the Host header, besides localhost and IP addresses, when there is neither TLS nor a token.

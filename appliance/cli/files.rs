@@ -105,7 +105,7 @@ fn from_segment(path: &Path) -> Result<Counts, StatsError> {
 fn origin(path: &Path, segment: &Segment) -> String {
     let age_ms = clock::unix_ms().saturating_sub(segment.updated_unix_ms);
     format!(
-        "read from {}, last updated {} ago by process {}",
+        "read from the statistics file {}, last updated {} ago by process {}",
         path.display(),
         render::duration(age_ms),
         segment.process
@@ -203,7 +203,7 @@ fn problem_json(problem: &Problem) -> serde_json::Value {
 pub(super) fn unsound(error: &ConfigError) -> Fault {
     let next_action = match error {
         ConfigError::Unreadable { source, .. } if source.kind() == ErrorKind::FileTooLarge => {
-            "check that this is the configuration file"
+            "check that the path names a Holdfast configuration file"
         }
         ConfigError::Unreadable { .. } => "check the path and its permissions",
         ConfigError::Invalid { .. } => "fix the file, then verify it with `holdfast config check`",
@@ -224,7 +224,7 @@ pub(super) fn check_store(folder: &Path) -> Result<Answer, Fault> {
         )
     } else {
         format!(
-            "{}: the Raft log is intact. Incarnation {}, {}, snapshot up to entry {}, {} after the snapshot.",
+            "{}: the Raft log is intact. The daemon last ran as incarnation {}. The log has {}, with a snapshot up to entry {} and {} after the snapshot.",
             folder.display(),
             checked.incarnation,
             counted(checked.files, "file"),

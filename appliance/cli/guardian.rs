@@ -9,7 +9,8 @@ use std::path::Path;
 
 #[derive(Debug, Args)]
 pub(super) struct GuardianArguments {
-    /// Choose what to do on a virtual machine where a clone could not be detected. The packaged unit uses "silent".
+    /// Choose whether to report crashes on a virtual machine where the guardian cannot detect that the machine was
+    /// cloned. The packaged systemd unit uses "silent".
     #[arg(long, value_name = "ACTION", default_value = "report")]
     without_clone_detection: WithoutCloneDetection,
 }

@@ -76,12 +76,12 @@ fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
     if import.wider > 0 {
         let sections = counted(import.wider, "section");
         notes.push(format!(
-            "{sections} would allow more than before the import; see the comments in the output"
+            "{sections} would give peers more access than the original configuration did; see the comments in the output"
         ));
     }
     if import.guessed > 0 {
         let connections = counted(import.guessed, "connection");
-        notes.push(format!("for {connections} the file does not say which side is this gateway; see the comments in the output, and use --local"));
+        notes.push(format!("for {connections} the file does not say whether this gateway is the left or the right side; see the comments in the output, and use --local"));
     }
     notes.push(import.summary());
     notes
@@ -100,7 +100,9 @@ fn unread(error: &ImportError) -> Fault {
         ImportError::Syntax { .. } => {
             "give a swanctl.conf or ipsec.conf that strongSwan or libreswan accepts"
         }
-        ImportError::TooLarge { .. } => "check that this is the right file, or import it in parts",
+        ImportError::TooLarge { .. } => {
+            "check that this is the right file, or split it into smaller files and import each"
+        }
         ImportError::Empty(_) => "give the file that defines the connections",
     };
     Fault::failure(error, next_action)

@@ -33,14 +33,14 @@ const COLUMN_ALIASES: [(&str, &str); 4] = [
 /// How a list is shown.
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct View {
-    /// Show only rows with this value in a column. Columns have the field names of --json, and `*` is a wildcard. May
+    /// Show only rows with this value in a column. COLUMN is a field name from the --json output, and `*` in VALUE is a wildcard. May
     /// be repeated.
     #[arg(long = "where", value_name = "COLUMN=VALUE")]
     conditions: Vec<Condition>,
     /// Sort by this column. Put `-` before the name for descending order.
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     sort: Option<String>,
-    /// Show at most this many rows of each kind. By default, all rows are shown.
+    /// Show at most this many rows in each table. By default, all rows are shown.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
     /// Refresh the output until interrupted, at this interval (2 seconds if no value is given).

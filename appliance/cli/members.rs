@@ -128,7 +128,7 @@ pub(super) fn force_quorum(arguments: &ForceArguments) -> Result<Answer, Fault> 
             Fault::failure(error, "make sure that holdfastd is stopped, and check the Raft log with `holdfast store check`")
         })?;
     let text = format!(
-        "Member {} is now the only member of the cluster (log entry {}, generation {}). Retired member IDs: {:?}. \
+        "Member {} is now the only member of the cluster (Raft log entry {}; forced quorums so far: {}). These member IDs can never be used again: {:?}. \
          All SAs were deleted.\nStart holdfastd on this member, then add members under new IDs.",
         arguments.survivor, forced.index, forced.generation, forced.retired
     );

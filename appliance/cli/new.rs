@@ -225,14 +225,14 @@ impl<'a> Reading<'a> {
             let has = |key: &str| text_of(setting).lines().any(|line| line.starts_with(key));
             if has("psk_digest") || has("former_psk_digest") {
                 let what = format!(
-                    "--from {}: {name} contains a digest instead of its key",
+                    "--from {}: {name} contains only a digest (hash) of its pre-shared key, not the key itself",
                     file.display()
                 );
                 self.problem(what, "use a file written by `holdfast config export`");
             }
             if name.starts_with("target.") && has("member = ") {
                 let what = format!(
-                    "--from {}: {name} ran on the host of a previous member",
+                    "--from {}: {name} runs on a member of the old cluster (its option `member` is set), so it cannot be restored",
                     file.display()
                 );
                 let remedy = "remove this target from the file; docs/targets.md explains how to add it to a new member";
@@ -381,7 +381,7 @@ impl<'a> Reading<'a> {
             }
             if all.iter().any(|(other, _)| *other == member) {
                 self.problem(
-                    format_args!("--ports {word}: the ports are given twice"),
+                    format_args!("--ports {word}: an earlier --ports already names the NICs for the same members"),
                     "remove the duplicate --ports",
                 );
             }
@@ -455,7 +455,7 @@ impl<'a> Reading<'a> {
         {
             let remedy = format!("use an address in {network} other than the common address");
             self.problem(
-                format_args!("--gateway {gateway}: not reachable from the common address"),
+                format_args!("--gateway {gateway}: the gateway is not reachable, because it is not another host on the network of --common"),
                 remedy,
             );
         }
@@ -506,7 +506,7 @@ impl<'a> Reading<'a> {
                     Ok(prefix) => inner.push(prefix),
                     Err(_) if prefix.contains(':') => self.problem(
                         format_args!("--connection {name}: {prefix} is an IPv6 prefix, which this command does not support"),
-                        "add it to the generated files instead, as described in docs/targets.md",
+                        "omit the prefix here and add it to the generated configuration files, as described in docs/targets.md",
                     ),
                     Err(what) => self.problem(
                         format_args!("--connection {name}: {what}"),

@@ -57,6 +57,6 @@ fn signal_earlier_release(fault: Fault) -> Result<Answer, Fault> {
     kill_process(daemon, Signal::HUP).map_err(|error| {
         Fault::failure(format_args!("cannot signal holdfastd: {error}"), next_action)
     })?;
-    let text = "The daemon runs an earlier release and was sent SIGHUP; its log has the result.";
+    let text = "Sent SIGHUP to holdfastd to reload its configuration, because it runs an earlier release that cannot report the result. See `journalctl -u holdfastd` for the result.";
     Answer::new(text.to_owned(), &json!({ "signalled": true }))
 }

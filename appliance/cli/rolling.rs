@@ -276,7 +276,7 @@ fn refuse_trial(status: &Value) -> Result<(), Fault> {
     let mut systems = status["systems"].as_array().into_iter().flatten();
     if systems.any(|system| system["state"] == "trial") {
         return Err(Fault::failure(
-            "the running system image is still on trial after an earlier upgrade",
+            "the running system image is still on trial after an earlier upgrade; wait until `holdfast system status` shows it as kept",
             "",
         ));
     }

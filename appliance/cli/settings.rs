@@ -513,7 +513,7 @@ pub(super) fn change(
         // Otherwise an operator who repeats a change would believe that it stays.
         let _infallible = write!(
             text,
-            "\nRevision {revision} is still on trial, and this command has neither confirmed it nor extended its time. Run `holdfast config confirm` to keep it."
+            "\nRevision {revision} is still on trial and will be rolled back automatically; this command has neither confirmed it nor extended its deadline. Run `holdfast config confirm` to keep it."
         );
     }
     let value =
@@ -538,7 +538,7 @@ fn told(plan: &SettingsPlan) -> String {
         let when = match (later, section) {
             (true, _) => "takes effect when each member restarts",
             (_, "connection") if sign == '~' => {
-                "takes effect now, and for connected peers at their next negotiation"
+                "takes effect now, and for connected peers when they next rekey or reconnect"
             }
             _ => "takes effect now",
         };
@@ -566,7 +566,7 @@ fn show(socket: &Path, new_names: bool) -> Result<Answer, Fault> {
         "there is no cluster-wide configuration yet; showing this member's local file".to_owned()
     } else {
         format!(
-            "showing revision {}; this member is using revision {}",
+            "showing revision {} of the cluster-wide configuration; this member is using revision {}",
             settings.revision, settings.used_revision
         )
     });

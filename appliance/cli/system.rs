@@ -160,7 +160,7 @@ fn this_member_may_stop(status: &Status) -> Result<(), Fault> {
 /// owner less time for packets.
 fn may_restart(status: &Status) -> Result<bool, Fault> {
     if !serves(status) {
-        let what = "this member is not ready to take over, so a new release could not pass its health check";
+        let what = "this member is not ready to take over, so an upgrade would fail its trial boot and be rolled back";
         return Err(unless_forced(Fault::failure(what, "see `holdfast status` for the reason")));
     }
     this_member_may_stop(status).map_err(unless_forced)?;
@@ -221,11 +221,13 @@ fn trial(socket: &Path, within: Duration) -> Result<Answer, Fault> {
             Verdict::GoBack => {
                 // A loader that could not count would start it for ever.
                 boot.set_tries(Some((0, 1))).map_err(refused)?;
-                let what =
-                    format!("the member did not become ready in time with {}", release(&entry));
+                let what = format!(
+                    "this member did not become ready in time after booting into {}",
+                    release(&entry)
+                );
                 return Err(Fault::failure(
                     what,
-                    "none; the machine returns to the previous release automatically",
+                    "no action is needed; the machine returns to the previous release automatically",
                 ));
             }
         }
@@ -258,7 +260,7 @@ fn status(current: &Entry, entries: &[Entry]) -> Result<Answer, Fault> {
         let standing = standing(entry, runs);
         let meaning = match standing {
             "kept" => "",
-            "trial" => ", on trial (kept once the member is ready to take over)",
+            "trial" => ", on trial (becomes permanent once the member is ready to take over)",
             "given_up" => ", rolled back (manually, or because the member did not become ready)",
             _ => ", not booted yet",
         };

@@ -50,7 +50,7 @@ impl Controller {
         } else {
             self.tell_of_certificates(
                 question,
-                Err("too many certificate reloads are in progress, or no thread can be created"
+                Err("too many certificate reloads are in progress, or holdfastd cannot start a thread to read the certificate files"
                     .to_owned()),
             );
         }

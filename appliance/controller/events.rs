@@ -60,7 +60,7 @@ impl EventLog {
             tracing::info!(
                 event = "more_of_a_kind",
                 left_out,
-                "omitted {} from the log; the last was: {last}",
+                "omitted {} from the log to limit its rate; the last was: {last}",
                 counted(left_out, "similar event")
             );
         }
@@ -346,7 +346,8 @@ mod tests {
         log.targets.set(["web1"]);
         let down = MemberEvent::TargetDown { target: TargetId(target_id("web1")), name: unknown() };
         let summary = logged(&mut log, vec![down; 21]).pop().unwrap().message;
-        let start = "omitted 1 similar event from the log; the last was: target web1 ";
+        let start =
+            "omitted 1 similar event from the log to limit its rate; the last was: target web1 ";
         assert!(summary.starts_with(start), "{summary}");
     }
 

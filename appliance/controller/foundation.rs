@@ -57,7 +57,7 @@ impl Foundation {
                 Err(error) if !is_wished && error.kind() == io::ErrorKind::NotFound => {}
                 // Root can still ask, and a member is worth more than its monitoring.
                 Err(error) => {
-                    tracing::warn!(event = "socket_group", group, %error, "cannot give group {group} access to the operator socket, so its users cannot run `holdfast` commands");
+                    tracing::warn!(event = "socket_group", group, %error, "cannot give group {group} access to the control socket, so its users cannot run `holdfast` commands");
                 }
                 Ok(()) => {}
             }

@@ -312,7 +312,7 @@ fn held_removals(held: &Names) -> Problem {
             in_one_line(held.iter().map(String::as_str))
         ),
         next_action: "if the file is incomplete, restore it first; then run `holdfast config reload` (or \
-                      `holdfast config apply FILE`), which removes whatever the file still lacks for all members"
+                      `holdfast config apply FILE`), which deletes the settings that are still missing from the file on all members"
             .to_owned(),
     }
 }

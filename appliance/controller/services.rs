@@ -18,10 +18,11 @@ impl ServiceReports {
     /// Stores a report and returns the answer to it.
     pub(super) fn take(&mut self, now: Nanos, mut report: ServiceReport) -> ResponseKind {
         let Ok(service) = Service::try_from(report.service) else {
-            let next_action = "restart holdfastd, so that it runs the same release as the service";
+            let next_action =
+                "restart holdfastd, so that it runs the same release as the helper service";
             return refusal(
                 FailureKind::Usage,
-                "holdfastd does not recognize the service that sent this status report",
+                "holdfastd received a status report from a Holdfast helper service that this release does not know",
                 next_action,
             );
         };

@@ -29,7 +29,7 @@ impl Stopwatch {
                 event = "long_turn",
                 took_us,
                 worked_us,
-                "one iteration of the controller thread took {took_us} us, of which {worked_us} us were CPU time; longer delays can cause a failover"
+                "one iteration of the controller thread's event loop took {took_us} us, of which {worked_us} us were CPU time; longer delays can cause a failover"
             );
         }
     }

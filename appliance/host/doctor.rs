@@ -98,7 +98,7 @@ fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
         Err(error) => {
             let what = format!(
                 "{error}; copy this member's certificates and key again from the machine on which \
-                 you ran `holdfast cluster new` (the command below assumes the directory lab)"
+                 you ran `holdfast cluster new` (in the command below, replace lab with the directory that `cluster new` wrote)"
             );
             finding(CHECK, Verdict::Fault, what, bring_again(config))
         }
@@ -283,8 +283,9 @@ fn real_time(root: &Path) -> Option<Finding> {
     let file = "/etc/sysctl.d/99-holdfast-real-time.conf";
     let wanted = period.saturating_mul(95) / 100;
     let remedy = format!("echo kernel.sched_rt_runtime_us={wanted} > {file} && sysctl -p {file}");
-    let what =
-        format!("{what}; under load the kernel may pause the controller and cause a failover");
+    let what = format!(
+        "{what}; under load the kernel may pause the controller thread of holdfastd and cause a failover"
+    );
     Some(finding(CHECK, Verdict::Advice, what, remedy))
 }
 

@@ -62,7 +62,7 @@ fn to_target(reply: &ExplainReply) -> Journey {
     let mut steps: Vec<Step> = reply.child.iter().flat_map(sa_steps).collect();
     if let Some(pair) = reply.explanation.pair.as_ref() {
         let found = format!(
-            "{} accepted, {} rejected; the highest sequence number so far is {}, and the current limit is {}",
+            "{} accepted, {} rejected; the highest sequence number so far is {}, and numbers up to {} (the horizon) can be accepted until the next commit",
             counted(pair.inbound_packets, "packet"),
             pair.inbound_refused.total(),
             pair.right_edge,
@@ -90,7 +90,7 @@ fn to_target(reply: &ExplainReply) -> Journey {
         ));
         return Journey {
             steps,
-            outcome: "Packets go to a target that is chosen by their ports.".to_owned(),
+            outcome: "Packets go to a target; which target depends on their source and destination ports.".to_owned(),
             ..Journey::default()
         };
     }
@@ -117,7 +117,7 @@ fn to_peer(reply: &ExplainReply) -> Journey {
     }
     if let Some(pair) = reply.explanation.pair.as_ref() {
         let found = format!(
-            "{} sent; {} left in the reserved range",
+            "{} sent; {} left in the range that the cluster has granted to this SA",
             counted(pair.outbound_packets, "packet"),
             counted(pair.outbound_remaining, "sequence number")
         );
@@ -173,7 +173,7 @@ const fn fault(target: &TargetReply) -> &'static str {
         TargetReply { up: false, .. } => "does not answer ARP",
         TargetReply { draining: true, .. } => "is draining",
         TargetReply { weight: 0, .. } => "has weight 0",
-        TargetReply { open: false, .. } => "is unhealthy or has not acknowledged this owner",
+        TargetReply { open: false, .. } => "is unhealthy or has not acknowledged the current owner",
         _ => "now has a smaller share of the load-balancing table",
     }
 }
@@ -262,7 +262,7 @@ const fn remedy(reason: DropReason) -> &'static str {
             "the first packet triggers an ARP or ND request; if the drops continue, check the next hop or the target"
         }
         DropReason::MarkKeyMissing => {
-            "wait: the owner creates the key for GUE delivery with its first write to the replicated log"
+            "wait a moment: the key that authenticates GUE packets does not exist until the owner has first written to the replicated log"
         }
         DropReason::RangeExhausted => {
             "if the drops continue, run `holdfast cluster status` and check that a majority of the members is connected"
@@ -270,6 +270,6 @@ const fn remedy(reason: DropReason) -> &'static str {
         DropReason::SequenceEnd => {
             "wait while the SA is rekeyed; if the drops continue, check the peer"
         }
-        _ => "look up the drop reason in docs/troubleshoot.md",
+        _ => "look up the drop reason in docs/drop-reasons.md",
     }
 }

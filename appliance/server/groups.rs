@@ -150,7 +150,7 @@ pub(super) fn open_folder(folder: &Path, socket: &Path, group: u32) -> io::Resul
     for entry in fs::read_dir(folder)? {
         if !entry?.file_name().as_encoded_bytes().starts_with(own) {
             let what = format!(
-                "the group cannot enter the directory {}, and holdfastd does not change the permissions of a directory that contains other files",
+                "the group cannot enter the directory {}, and holdfastd does not change the permissions of a directory that contains other files; put the control socket in a directory of its own",
                 folder.display()
             );
             return Err(io::Error::new(ErrorKind::PermissionDenied, what));

@@ -315,7 +315,7 @@ impl Server {
                     self.accept_failures = self.accept_failures.saturating_add(1);
                     if self.accept_failures.is_power_of_two() {
                         let count = self.accept_failures;
-                        tracing::warn!(%error, count, "cannot accept a client on the operator socket");
+                        tracing::warn!(%error, count, "cannot accept a client on the control socket");
                     }
                     return;
                 }
@@ -356,7 +356,7 @@ impl Server {
                 limit = CLIENTS_MAX,
                 uid = victim.map_or(newcomer, |(_, user)| user),
                 count = self.evictions,
-                "an operator socket has too many clients; disconnecting a client of the user with this uid"
+                "a control socket has too many clients; disconnecting a client of the user who has the most (see uid)"
             );
         }
         victim.map(|(token, _)| self.close(token)).is_some()

@@ -76,7 +76,7 @@ pub fn wish(
     for api::Setting { name, rank, text } in change.settings {
         let text = text.map(|text| with_keys(&text, &keys).ok_or(&name)).transpose();
         let text = text.map_err(|name| {
-            format!("{name}: a digest does not match any key or password in the current configuration; replace the digest with the secret itself or with its file")
+            format!("{name}: a digest, which `holdfast config show` prints in place of a secret, does not match any key or password in the current configuration; give the secret itself, or the file that contains it")
         })?;
         texts.push((name, rank, text));
     }

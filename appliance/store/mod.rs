@@ -81,7 +81,7 @@ pub enum StoreError {
     Locked(PathBuf),
     /// The directory is another member's.
     #[error(
-        "the data directory {folder} belongs to {found}, but this is {wanted}; set `data_dir` to this member's own \
+        "the data directory {folder} belongs to {found}, but this daemon runs as {wanted}; set `data_dir` to this member's own \
          directory, or, if you only replaced the cluster CA, delete {folder}/{MEMBER}"
     )]
     Foreign {

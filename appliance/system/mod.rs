@@ -62,18 +62,18 @@ pub(crate) enum SystemError {
     NoOther,
     /// What is there was given up, or never tried.
     #[error(
-        "cannot roll back to the other system ({0}), because it has not passed its trial boot or \
+        "cannot roll back to the inactive system image ({0}), because it has not passed its trial boot or \
          was itself rolled back"
     )]
     Unproven(String),
     /// The running system has not been kept, so the other one is the only good system.
     #[error(
-        "the running system is on trial, and an upgrade would overwrite the only system that is known to work"
+        "the running system image is still on trial after an upgrade, and another upgrade would overwrite the only image that is known to work"
     )]
     OnTrial,
     /// The other system's daemon could not read the replicated log.
     #[error(
-        "the cluster is at feature level {cluster}, but the other system supports at most feature \
+        "the cluster is at feature level {cluster}, but the inactive system image supports at most feature \
          level {system}, so its daemon would not start"
     )]
     LevelTooLow { cluster: u32, system: u32 },

@@ -38,7 +38,7 @@ pub(crate) fn cut(dump: &str, system_bytes: u64) -> Result<Cut, String> {
     let half = size / 2 / MIB * MIB;
     if half == 0 || system_bytes > half.saturating_mul(512) {
         return Err(format!(
-            "the running system takes {system_bytes} bytes, which is more than half of its partition"
+            "the running system takes {system_bytes} bytes, which is more than half of its partition, so the partition cannot be split to hold a second system"
         ));
     }
     let numbers = lines.iter().filter_map(|line| number(line.split_once(" : ")?.0));

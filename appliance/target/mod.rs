@@ -324,7 +324,7 @@ impl<'a> Program<'a> {
                     member = owner.member.0,
                     epoch = owner.epoch.0,
                     problem,
-                    "member {} is the new owner, but this target cannot switch to that member",
+                    "member {} is the new owner, but this target cannot update its network configuration to exchange traffic with that member",
                     owner.member.0
                 );
             }

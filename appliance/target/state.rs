@@ -217,7 +217,7 @@ impl StateFile {
             } else {
                 format!(" ({})", reasons.join(", "))
             };
-            lines.push(format!("GUE       packets: {} accepted, {} rejected{reasons}, {} undelivered, {} dropped for \
+            lines.push(format!("GUE       packets: {} accepted, {} rejected{reasons}, {} valid but not taken by the kernel, {} dropped for \
                 arriving without GUE",
 marks.accepted, marks.refused_total, marks.undelivered, marks.clear_dropped
             ));

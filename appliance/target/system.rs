@@ -158,7 +158,7 @@ impl<'a> Host<'a> {
         if told == self.told {
             return Ok(());
         }
-        tracing::warn!(services = ?told, "the cluster serves addresses that are missing from `network.service` in the \
+        tracing::warn!(services = ?told, "the cluster has service addresses that are missing from `network.service` in the \
             agent's configuration");
         self.told = told;
         self.install_filter()

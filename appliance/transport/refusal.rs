@@ -11,16 +11,16 @@ holdfast_packet::counted! {
             not yet valid, or a clock is wrong.";
         NoCertificate, "no_certificate", "The remote host presented no certificate.";
         OurCertificateRefused, "our_certificate_refused", "The remote host rejected this host's certificate.";
-        WrongMember, "wrong_member", "The remote certificate belongs to a different member, or the remote host \
-            expected a different member here.";
-        WrongTarget, "wrong_target", "The target is not configured, its certificate has a different name, or it \
-            expected a different member here.";
+        WrongMember, "wrong_member", "The remote certificate belongs to a different member than expected, or the remote host \
+            expected a different member at this host's address.";
+        WrongTarget, "wrong_target", "A target agent connected, but its name is not configured or differs from its certificate, or it \
+            expected a different member at this host's address.";
         RetiredMember, "retired_member", "The remote member was permanently removed from the cluster.";
         TlsMalformed, "tls_malformed", "The remote host did not send valid TLS 1.3.";
         GreetingMalformed, "greeting_malformed", "The remote host did not send a valid Holdfast hello message.";
         MessageTooLong, "message_too_long", "The remote host sent a message that exceeds the size limit.";
         GreetingLate, "greeting_late", "The remote host did not complete the TLS handshake and hello message in time.";
-        TooManyStrangers, "too_many_strangers", "Too many incoming connections have not yet identified themselves.";
+        TooManyStrangers, "too_many_strangers", "Too many incoming connections are still waiting to complete the TLS handshake and hello message.";
     }
 }
 

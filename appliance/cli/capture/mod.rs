@@ -281,7 +281,7 @@ impl<'a> Recording<'a> {
             End::Unwritable(error) => Err(Fault::failure(
                 format_args!("cannot write to {place}: {error}"),
                 format!(
-                    "free some disk space; the file is readable and contains up to {}",
+                    "free some disk space; the capture file is incomplete but readable, and contains at most {}",
                     counted(packets, "packet")
                 ),
             )),

@@ -217,7 +217,7 @@ impl Runner {
             for (lane, running) in &mut hook.running {
                 if *lane == Lane::Ownership && hook.queue.is_call_outdated() {
                     running.end(now, || {
-                        "killed because the member's role changed or could not be confirmed"
+                        "killed because the member's role (owner or standby) changed while the hook ran, or could not be confirmed"
                             .to_owned()
                     });
                 } else if running.deadline <= now {

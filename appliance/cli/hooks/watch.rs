@@ -63,7 +63,7 @@ fn follow(
         let missed = seen.complete(&mut events, role);
         if missed > 0 {
             log(&format!(
-                "missed {} that the daemon had already discarded",
+                "missed {} that the daemon had already discarded from its event history; no hook runs for a missed event",
                 counted(missed, "event")
             ));
         }
