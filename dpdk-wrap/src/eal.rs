@@ -214,7 +214,7 @@ fn wait_for_turn(path: &Path) -> Option<fs::File> {
         }
     }
     eprintln!(
-        "cannot lock {}; reserving hugepages without waiting for other processes",
+        "cannot lock {}, which makes DPDK processes on this host reserve hugepages one at a time; continuing without the lock",
         path.display()
     );
     None

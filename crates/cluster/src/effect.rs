@@ -89,7 +89,7 @@ pub enum Effect {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The proposer does not own the common address (any more).
-    #[error("the change was made by {claimed}, but {}", current.map_or("there is no owner".to_owned(), |owner| format!("the owner is {owner}")))]
+    #[error("the change came from {claimed}, which is not the current owner: {}", current.map_or("there is no owner".to_owned(), |owner| format!("the owner is {owner}")))]
     NotOwner {
         /// Who the command says made it.
         claimed: Owner,
@@ -109,7 +109,7 @@ pub enum Refusal {
     },
     /// The change means a record that another ownership has recorded since.
     #[error(
-        "the change is for {record} as recorded by {named}, but the record now belongs to {stands}"
+        "the change is out of date: it applies to {record} as written by {named}, but {stands} has rewritten that record since"
     )]
     StaleRecord {
         /// The record.
@@ -121,7 +121,7 @@ pub enum Refusal {
     },
     /// The members of the configuration file are not in the log yet.
     #[error(
-        "the membership is not in the replicated log yet: every member must first run a release that supports membership changes"
+        "members cannot be added or removed yet: every member must first run a release that supports membership changes"
     )]
     MembersNotRecorded,
     /// Members are changed one at a time.
@@ -131,7 +131,9 @@ pub enum Refusal {
     #[error("no membership change is in progress")]
     NoMemberChange,
     /// The old and the new majority are being asked.
-    #[error("the membership change has gone too far to be cancelled")]
+    #[error(
+        "the membership change can no longer be cancelled, because the cluster is already switching to the new set of voting members; wait for it to finish"
+    )]
     TooLateToCancel,
     /// Whoever has this id now may have forgotten what it acknowledged before.
     #[error("member ID {0} was used before; give the new member an unused ID")]
@@ -172,11 +174,14 @@ pub enum Refusal {
     #[error("the limit of {} Child SAs is reached", limits::CHILD_SAS_MAX)]
     TooManyChildSas,
     /// More targets draining than there can be.
-    #[error("the limit of {} draining targets is reached", limits::DRAINING_TARGETS_MAX)]
+    #[error(
+        "no more than {} targets can be draining at the same time",
+        limits::DRAINING_TARGETS_MAX
+    )]
     TooManyTargets,
     /// The settings have changed since whoever asks looked at them.
     #[error(
-        "the configuration change was prepared as revision {meant}, but revision {current} is now in force"
+        "the configuration changed in the meantime: this change was to become revision {meant}, but the cluster is now at revision {current}; run the command again"
     )]
     SettingsChanged {
         /// The revision that the change would be.
@@ -188,7 +193,9 @@ pub enum Refusal {
     #[error("another configuration change is in progress")]
     SettingsChangeUnderWay,
     /// There is nothing to activate, withdraw, confirm or revert.
-    #[error("that configuration change is no longer pending")]
+    #[error(
+        "the configuration change was already completed or cancelled; see `holdfast config log`"
+    )]
     NoSettingsChange,
     /// A field or a list of the command is larger than it may be.
     #[error("{0} is larger than allowed")]

@@ -30,7 +30,10 @@ pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (ACCOUNTS, "RADIUS accounting, ML-KEM for Child SAs"),
         (COMMON_ADDRESSES, "several common addresses"),
         (SAFE_OPERATIONS, "drain deadlines, safer configuration changes"),
-        (ACCESS_RULES, "most specific connection wins, revocation ends sessions"),
+        (
+            ACCESS_RULES,
+            "peers get the connection that matches them most specifically, revoking a certificate closes its SAs",
+        ),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }

@@ -5,7 +5,7 @@
 #[non_exhaustive]
 pub enum CryptoError {
     /// Our own caller handed over a key of a length the algorithm does not have.
-    #[error("the key has a length of {got}, but the algorithm needs {wanted} bytes")]
+    #[error("the key length is {got}, but the algorithm needs a key of {wanted} bytes")]
     KeyLength {
         /// Octets the algorithm takes.
         wanted: usize,

@@ -18,11 +18,11 @@ holdfast_packet::counted! {
         NoProposal, "no_proposal", "The peer and the gateway have no proposal (set of algorithms) in common.";
         InvalidKe, "invalid_ke", "The key exchange payload uses a different Diffie-Hellman group than the selected proposal.";
         UnknownIdentity, "unknown_identity", "No connection accepts the peer's identity.";
-        SuiteForbidden, "suite_forbidden", "The peer authenticated, but ike_proposals of its connection does not allow the algorithms that were negotiated before the peer's identity was known.";
+        SuiteForbidden, "suite_forbidden", "The peer authenticated, but its IKE SA uses algorithms that ike_proposals of its connection does not allow. The algorithms are negotiated before the peer's identity, and so its connection, is known.";
         AuthenticationFailed, "authentication_failed", "The peer failed to authenticate, for example with a wrong pre-shared key, password or signature.";
         AuthenticationMethod, "authentication_method", "The peer used a different authentication method than its connection requires.";
         SelectorsUnacceptable, "selectors_unacceptable", "The proposed traffic selectors do not overlap with the selectors that the connection allows.";
-        AddressTaken, "address_taken", "The inner addresses that the peer requested, or that RADIUS or the pool's fixed option assigns to it, belong to another peer.";
+        AddressTaken, "address_taken", "Another peer already has the inner address that this peer requested, or that RADIUS or the pool's `fixed` option assigns to this peer.";
         AddressNotRequested, "address_not_requested", "The connection assigns addresses from a pool, but the peer did not request a virtual IP address.";
         PoolExhausted, "pool_exhausted", "The address pool has no free address.";
         CookieDemanded, "cookie_demanded", "The gateway has many half-open IKE SAs, so it asked the initiator to repeat its request with a cookie.";
@@ -46,15 +46,15 @@ holdfast_packet::counted! {
         NatForbidden, "nat_forbidden", "The peer sent NO_NATS_ALLOWED, but there is a NAT on the path (RFC 4555 section 3.9).";
         GatewayUntrusted, "gateway_untrusted", "The peer gave up or went silent after the gateway authenticated itself. Usually the peer does not trust the CA of the gateway's certificate or expects another identity.";
         TlsFailed, "tls_failed", "The TLS handshake of an EAP-TLS login failed. The log has the details.";
-        LoginInterrupted, "login_interrupted", "The owner changed during a login, and the new owner cannot continue that login. The peer has to connect again.";
+        LoginInterrupted, "login_interrupted", "A failover or switchover interrupted the peer's login, and the new owner cannot continue that login. The peer has to connect again.";
         PasswordsGuessed, "passwords_guessed", "A password was refused without being checked, after too many wrong passwords for this user name or from this source address.";
         HalfOpenEvicted, "half_open_evicted", "The table of half-open IKE SAs was full, so an entry of the source address with the most entries was evicted.";
         RequestRateLimit, "request_rate_limit", "An authenticated peer exceeded its rate limit for IKE requests. A retransmitted request is answered later.";
         DeviceLimit, "device_limit", "The user already has as many devices connected as devices_per_user of the pool allows.";
         LoginAbandoned, "login_abandoned", "The client cancelled its login before the gateway had accepted or refused the login.";
-        AddressContested, "address_contested", "The login ended while the client was waiting for an inner address that another IKE SA holds.";
+        AddressContested, "address_contested", "The client's login ended while the gateway was checking whether another IKE SA still uses the inner address that the client was to get.";
         ServerAnswerInvalid, "server_answer_invalid", "The RADIUS server's responses failed verification: the shared secret differs, or the Message-Authenticator attribute is missing.";
-        NameUnproven, "name_unproven", "A RADIUS server accepted the peer without confirming its user name, but the connection's remote_id requires a confirmed name.";
+        NameUnproven, "name_unproven", "A RADIUS server accepted the login without confirming the user name that the peer claimed, but the connection's remote_id matches only confirmed names (see trust_user_name in [[radius]]).";
         AddressOutsidePool, "address_outside_pool", "The RADIUS server assigned an address that is not in the connection's pool.";
     }
 }

@@ -18,7 +18,7 @@ pub enum IkeError {
     Busy,
     /// The peer did not negotiate what a synchronisation of the counters needs (RFC 6311).
     #[error(
-        "the counters of IKE SA {0} cannot be synchronised, because the peer did not negotiate RFC 6311 support"
+        "the message IDs and sequence numbers of IKE SA {0} cannot be synchronised with the peer, because the peer did not negotiate RFC 6311 support"
     )]
     CannotSync(IkeSpi),
     /// No new IKE SA can be begun in place of an old one.

@@ -208,16 +208,20 @@ fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
         ),
         (Ending::Refused(reason, _), _) => (reason, "", reason.acceptable()),
         (Ending::Eap(failure), _) => cause_of_failure(failure),
-        (Ending::Evicted, _) => {
-            (Refusal::HalfOpenEvicted, "", "a later attempt, when fewer logins are in progress")
-        }
-        (Ending::OwnerChanged, _) => {
-            (Refusal::LoginInterrupted, "", "a new login at the new owner")
-        }
+        (Ending::Evicted, _) => (
+            Refusal::HalfOpenEvicted,
+            "",
+            "a new login when fewer logins are in progress; this login was dropped because the table of half-open IKE SAs was full",
+        ),
+        (Ending::OwnerChanged, _) => (
+            Refusal::LoginInterrupted,
+            "",
+            "a new login; a failover or switchover interrupted this login, so the client must connect again",
+        ),
         _ if half_open.held.is_some() => (
             Refusal::AddressContested,
             "a valid login",
-            "an inner address that no other IKE SA holds",
+            "a login for an inner address that is free; another IKE SA still held this client's address",
         ),
         (_, Progress::Failing(failure)) => cause_of_failure(failure),
         (_, Progress::AwaitsIdentity) | (Ending::Left { rejects_us: true }, Progress::Tls) => {
@@ -257,7 +261,7 @@ const fn cause_of_failure(failure: Failure) -> Cause {
         Failure::Guesses => (
             Refusal::PasswordsGuessed,
             "another password after too many wrong passwords",
-            "the correct password, after waiting for one minute",
+            "the correct password, but only after a wait of one minute",
         ),
         Failure::NoAnswer => (
             Refusal::NoServerAnswer,

@@ -236,7 +236,7 @@ impl Ike {
         }
         if self.initiations.len() >= INITIATIONS_MAX || self.sas.len() >= self.config.ike_sas_max {
             return Err(IkeError::CannotBegin(
-                "the limit on IKE SAs or on concurrent initiations has been reached",
+                "the gateway has reached its limit on IKE SAs, or on IKE SAs that it initiates at the same time",
             ));
         }
         let old = dial.replaces.and_then(|old| self.sas.get(&old));

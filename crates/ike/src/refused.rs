@@ -77,7 +77,7 @@ impl Ike {
                 let words = proposals.iter().map(|all| words(&all.offer(1, vec![])));
                 words.collect::<Vec<_>>().join(", ")
             }
-            _ => "a later attempt, when the number of IKE SAs is below the limit again".to_owned(),
+            _ => "a new IKE SA only when the gateway is below its limit on IKE SAs again; the peer must retry later".to_owned(),
         };
         let offered = offers.iter().map(words).collect::<Vec<_>>().join(", ");
         self.remark(Remark::Refused(RefusedPeer {
@@ -128,12 +128,12 @@ impl Ike {
             (Refusal::AuthenticationMethod, _) if is_keyed => ("a pre-shared key", "a certificate"),
             (Refusal::AuthenticationMethod, _) => ("a certificate", self.ways()),
             (Refusal::NatForbidden, _) => (
-                "NO_NATS_ALLOWED, although there is a NAT on the path",
+                "a NO_NATS_ALLOWED notification (which forbids NAT), although there is a NAT on the path",
                 "a peer that allows NAT traversal",
             ),
             (Refusal::NoCredential, _) => (
                 "",
-                "a login after the gateway has a [[credential]] whose signature the peer can verify",
+                "this login only after you add a [[credential]] (gateway certificate) with a signature algorithm that the peer supports",
             ),
             _ => ("", reason.acceptable()),
         };
@@ -185,7 +185,7 @@ impl Ike {
             Refusal::AddressNotRequested => (
                 "no virtual IP address".to_owned(),
                 Some(
-                    "only a request for a virtual IP address from the connection's pool".to_owned(),
+                    "only clients that request a virtual IP address, because the connection assigns addresses from a pool".to_owned(),
                 ),
             ),
             Refusal::PoolExhausted => {
@@ -212,7 +212,7 @@ impl Refusal {
     pub(crate) const fn acceptable(self) -> &'static str {
         match self {
             Self::DeviceLimit => {
-                "this device, after another device of the user has disconnected (see devices_per_user)"
+                "this device only after another device of the same user has disconnected (see devices_per_user in the pool)"
             }
             Self::CertificateMissing => {
                 "a certificate, sent together with its intermediate certificates"

@@ -37,7 +37,7 @@ holdfast_packet::counted! {
         // Ownership.
         NotOwner, "not_owner", "The packet arrived at a standby, and only the owner (the active member) handles traffic.";
         LeaseExpired, "lease_expired", "This member's ownership lease has expired, so the member has stopped handling traffic as the owner.";
-        ForwardedTwice, "forwarded_twice", "Another member already forwarded the frame after a change of owner, and a frame is forwarded only once.";
+        ForwardedTwice, "forwarded_twice", "Another member relayed the frame here after a change of owner, but this member is not the owner either, and a frame is relayed only once.";
         HoldFull, "hold_full", "The queue that holds frames while this member becomes the owner or loads SAs is full.";
         HoldExpired, "hold_expired", "The frame was queued until this member became the owner or loaded the frame's SA, and the wait timed out.";
         // From outside: ESP.
@@ -74,7 +74,7 @@ holdfast_packet::counted! {
         TxFull, "tx_full", "The transmit queue of the network port is full.";
         HandoffFull, "handoff_full", "The queue to the worker thread that handles the packet's SA is full.";
         PuntFull, "punt_full", "The queue from the worker thread to the controller thread, which handles IKE and other control traffic, is full.";
-        RateLimited, "rate_limited", "The sender exceeded its share of the rate limit for ICMP errors about the path MTU.";
+        RateLimited, "rate_limited", "The packet is an ICMP error about the path MTU, and its sender exceeded the per-sender share of the rate limit for such errors.";
         // A statistics segment has them in this order, so what comes later stands here.
         CutByPort, "cut_by_port", "The frame is shorter than its IPv4 header states, because the network port or a link before it truncated the frame.";
         NoRoute, "no_route", "The packet's destination is beyond the inside network, and no inside gateway is configured for it.";

@@ -199,7 +199,7 @@ impl Member {
             if let Some(count) = line.doubles.kept() {
                 add(
                     format!(
-                        "connection {name} keeps {count} IKE SAs, because its peer initiates again whenever one is closed"
+                        "connection {name} keeps {count} IKE SAs instead of one, because its peer initiates again whenever the gateway closes a duplicate"
                     ),
                     "traffic is not affected; to have one IKE SA, stop the peer from initiating after a Delete (strongSwan: close_action) and close one with `holdfast sa close`",
                 );

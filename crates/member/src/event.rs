@@ -552,7 +552,7 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             }
             Self::SaRemoved { spi } => write!(f, "Child SA {spi} removed"),
             Self::SaRenewing { spi, urgent: true } => {
-                write!(f, "rekeying Child SA {spi} after the failover: its peer sends sequence numbers that the previous owner may already have accepted")
+                write!(f, "rekeying Child SA {spi} after the failover: its peer sends sequence numbers that the previous owner may already have accepted, so those packets cannot be told from replays")
             }
             Self::SaRenewing { spi, urgent: false } => write!(f, "rekeying idle Child SA {spi} after the failover"),
             Self::IkeSynchronising { ike, delta } => {
@@ -578,7 +578,7 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
                 )
             }
             Self::KeyRead { connection, reading } => {
-                write!(f, "connection {connection} accepts more than one pre-shared key (a previous key, or an ambiguous key file); a peer used the key {reading}")
+                write!(f, "connection {connection} accepts more than one pre-shared key (a previous key, or a key file that can be interpreted in several ways); a peer authenticated with the key {reading}")
             }
             Self::SequenceEnd { spi } => write!(f, "Child SA {spi} has used up its sequence numbers and must be rekeyed"),
             Self::VolumeSpent { spi } => {
@@ -593,7 +593,7 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             }
             Self::TargetStanding { name, open: false, .. } => write!(
                 f,
-                "target {name} gets no new flows: it fails its health check, or its agent reports a fault or does not follow the owner"
+                "target {name} gets no new flows: it fails its health check, or its agent reports a fault or has not acknowledged the current owner"
             ),
             Self::TargetStanding { name, quarters, .. } => {
                 write!(f, "target {name} gets new flows, at {quarters}/4 of its configured weight")
@@ -603,7 +603,7 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             }
             Self::TargetRefused { name, epoch, known, .. } => write!(
                 f,
-                "target {name} refused this member as the owner (epoch {epoch}): it already follows the owner of epoch {known}"
+                "target {name} refused this member as the owner (epoch {epoch}): the target has already acknowledged the owner with epoch {known}"
             ),
             Self::TargetDraining { name, draining: true, .. } => {
                 write!(f, "target {name} is draining: it keeps its flows and gets no new flows")
@@ -620,7 +620,7 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
                 write!(f, "moving {flows} away from target {target}: {why}")
             }
             Self::FailOpen { active: true } => f.write_str(FAILING_OPEN),
-            Self::FailOpen { .. } => f.write_str("new flows no longer go to unhealthy targets"),
+            Self::FailOpen { .. } => f.write_str("new flows no longer go to unhealthy targets (fail_open has ended)"),
             Self::FlowTableFull { worker } => write!(
                 f,
                 "the flow table of worker {worker} is full and loses established TCP flows: raise `flows` in [dpdk]"
@@ -643,12 +643,12 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             }
             Self::RecordsCarriedOn { from, records } => {
                 let records = counted(records, "SA record");
-write!(f, "the new owner has adopted {records} from {from}")
+write!(f, "the new owner has adopted {records} that the previous owner, {from}, had replicated")
             }
             Self::StoreCurrent { owner, records, after_ms } => {
                 write!(
                     f,
-                    "the SA store is current: every record ({records} in total) belongs to {owner}, {after_ms} ms after it became the owner"
+                    "the SA store is current: the new owner, {owner}, has adopted every replicated SA record ({records} in total), {after_ms} ms after it became the owner"
                 )
             }
             Self::RecordHeld { record, hold: None } => write!(f, "{record} is active again"),
@@ -667,11 +667,11 @@ write!(f, "the new owner has adopted {records} from {from}")
                 f,
                 "the switchover to {owner} took {took_us} us, including {passed_on_us} us in which this member relayed {} to the new owner", counted(frames, "frame")
             ),
-            Self::SettlementVoid => f.write_str("the final sequence numbers of this switchover contradict the replicated SA records, so the new owner proceeds as after a crash"),
+            Self::SettlementVoid => f.write_str("the ESP sequence numbers that the previous owner reported for this switchover contradict the replicated SA records, so the new owner ignores them and recovers the SAs as in a failover"),
             Self::CommandRefused(refusal) => write!(f, "the cluster refused a change to its replicated state: {refusal}"),
             Self::SpiDisowned { spi, peer, deleted } => {
                 let gone = if *deleted { "deleted" } else { "unknown" };
-                write!(f, "peer {peer} sends ESP to the {gone} SPI {spi} and was notified through its IKE SA")
+                write!(f, "peer {peer} sends ESP packets with the {gone} SPI {spi}; the gateway told the peer through its IKE SA that this Child SA does not exist")
             }
             Self::PeerMoved { spi, peer } => {
                 write!(f, "the peer of Child SA {spi} has moved to {peer} (NAT mapping changed); its traffic now goes there")
@@ -687,7 +687,7 @@ write!(f, "the new owner has adopted {records} from {from}")
                     "identity {identity} of connection {connection} is connected from both {known} and {new}: {outcome}"
                 )
             }
-            Self::IkeReloaded => f.write_str("the IKE SAs were reloaded because they disagreed with their replicated records"),
+            Self::IkeReloaded => f.write_str("this member reloaded its IKE SAs from the replicated log, because the copies in memory differed from the replicated records"),
             Self::IkeUnreadable { reason } => f.write_str(reason),
             Self::MemberMessageRefused { from, reason } => {
                 write!(f, "refused a message from member {from}: {reason}")
@@ -700,7 +700,7 @@ write!(f, "the new owner has adopted {records} from {from}")
             }
             Self::PlacementsLeftOut { connections } => {
                 let flows = counted(connections, "flow");
-write!(f, "{flows} would move to another target in a failover: the list of flow placements sent to the standbys is full")
+write!(f, "{flows} would move to another target in a failover: the list that tells the standbys which target each flow uses is full")
             }
             Self::MembersChanged { voters, learners, joint } => {
                 let list = |ids: &[MemberId]| {
@@ -734,9 +734,9 @@ impl fmt::Display for HandoverCause {
             Self::PortDown(side) => write!(f, "the {} port has no link", side.name()),
             Self::WorkerStalled(worker) => write!(f, "worker {worker} has stopped polling"),
             Self::Takeback => f.write_str("failback to a preferred member that is healthy again"),
-            Self::LeaseSuspended => {
-                f.write_str("this member cannot regain the ownership lease in this Raft term")
-            }
+            Self::LeaseSuspended => f.write_str(
+                "this member cannot regain the ownership lease without a new leader election",
+            ),
             Self::StorageFailed => {
                 f.write_str("this member cannot write the replicated log to disk")
             }

@@ -263,13 +263,14 @@ impl Member {
         }
         let change = self.settings.change.as_ref();
         let is_led = change.is_some_and(|it| it.generation == generation && it.reason.is_none());
-        let judgement =
-            match number {
-                Some(number) => self.judgement(now, number, since)?,
-                None if is_led => return None,
-                None => Err("the previous owner failed before it had replicated the whole change"
-                    .to_owned()),
-            };
+        let judgement = match number {
+            Some(number) => self.judgement(now, number, since)?,
+            None if is_led => return None,
+            None => Err(
+                "the previous owner failed before it had replicated the whole configuration change"
+                    .to_owned(),
+            ),
+        };
         self.settings.proposal = Some((number, since, true));
         Some(match judgement {
             Ok(()) => SettingsCommand::Activate(generation),
@@ -389,7 +390,7 @@ impl Member {
             );
         }
         if settings.generation().saturating_add(1) != generation {
-            let why = "someone else has just changed the configuration";
+            let why = "someone else changed the configuration while this change was being prepared";
             return self.answer_requester(requester, Err(not_now(why)));
         }
         // A member that is away gives no verdict, and could not parse the option when it comes back.
@@ -479,7 +480,7 @@ impl Member {
             ) if *it == generation => Err(not_now(&why)),
             // With it went whatever was put to the members on top of it.
             (SettingsCommand::Revert { .. }, None) => Err(not_now(
-                "the previous revision was not confirmed and was rolled back, which cancelled this change",
+                "this change was cancelled, because the revision on which it was based was not confirmed in time and was rolled back",
             )),
             _ => return,
         };
@@ -534,7 +535,8 @@ fn too_large(refusal: &Refusal) -> RefusedReply {
     RefusedReply {
         kind: RefusedKind::Usage,
         message: format!("nothing has changed: {refusal}"),
-        next_action: "reduce the size; docs/requirements.md lists the limits".to_owned(),
+        next_action: "make the configuration smaller; docs/requirements.md lists the limits"
+            .to_owned(),
     }
 }
 

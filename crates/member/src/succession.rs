@@ -392,7 +392,9 @@ impl Member {
         let able = |id: &MemberId| self.disables(now, *id).is_none();
         if let Some(wish) = wish {
             if let Some(reason) = too_far(wish) {
-                return Err(format!("member {wish} could not keep the ownership lease: {reason}"));
+                return Err(format!(
+                    "member {wish} could not keep the ownership lease if it became the owner: {reason}"
+                ));
             }
             return match self.in_the_way_of(now, wish) {
                 Some(reason) if fit.is_some() || !able(&wish) => {

@@ -68,7 +68,7 @@ pub enum PkiError {
     ObsoleteCipher,
     /// OpenSSL's trust settings behind the certificate reject it.
     #[error(
-        "the OpenSSL trust settings of the TRUSTED CERTIFICATE mark the certificate as rejected"
+        "the certificate is in OpenSSL's TRUSTED CERTIFICATE format, and its trust settings mark it as rejected"
     )]
     Rejected,
     /// One file has more items than are read.

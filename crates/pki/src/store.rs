@@ -89,7 +89,10 @@ impl fmt::Display for CrlProblem {
             }
             Self::Revoked(ca) => write!(f, "the CA \"{ca}\" is revoked, so its peers are refused"),
             Self::Unusable(reason) => {
-                write!(f, "a CRL among the CA certificates is not applied: {reason}")
+                write!(
+                    f,
+                    "a CRL in certificate_file, among the CA certificates, is ignored: {reason}"
+                )
             }
         }
     }

@@ -192,7 +192,7 @@ pub enum ProposeError {
         leader: Option<MemberId>,
     },
     /// The command names an owner other than this process in this term.
-    #[error("the change was made by another owner")]
+    #[error("the change was prepared under an earlier ownership and is no longer valid")]
     OtherOwner,
     /// A transfer is under way, or too much is waiting for its commit: try again.
     #[error("a switchover is in progress, or too many changes are waiting to be replicated")]

@@ -54,7 +54,7 @@ const SHARED_BYTES_MIN: usize = 8 * 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// Shorter than the header or longer than allowed.
-    #[error("the message has an invalid length ({0})")]
+    #[error("the replication message has an invalid length in bytes ({0})")]
     Length(usize),
     /// Another format: a member of another release.
     #[error(
@@ -80,12 +80,12 @@ pub enum MessageError {
     Stranger(MemberId),
     /// The sender was removed from the cluster.
     #[error(
-        "member {0} was removed from the cluster, or was left behind by force-quorum; empty its \
+        "member {0} was removed from the cluster, or was excluded by `holdfast cluster force-quorum`; empty its \
          data directory and add it under a new ID"
     )]
     Retired(MemberId),
     /// A kind of message that members do not send each other.
-    #[error("the message has an unexpected type")]
+    #[error("the replication message is of a type that members do not exchange")]
     Kind,
     /// The replica stopped after an error.
     #[error("replication on this member has stopped after an error")]

@@ -207,7 +207,7 @@ impl Replica {
         let state = match image.data.take_restored() {
             Ok(state) if state.applied() == index => state,
             Ok(_) => {
-                self.halt(ReplicaError::Log("the leader's snapshot does not match its log index"));
+                self.halt(ReplicaError::Log("the leader's snapshot is not for the position in the replicated log that it claims"));
                 return Err(());
             }
             Err(error) => {

@@ -772,7 +772,9 @@ pub(crate) fn open_store(
         state =
             State::restore(&image.data).map_err(|error| ReplicaError::Snapshot { index, error })?;
         if state.applied() != index {
-            return Err(ReplicaError::Log("the snapshot does not match its log index"));
+            return Err(ReplicaError::Log(
+                "the snapshot is not for the position in the log that it claims",
+            ));
         }
         begin = index;
     }

@@ -44,7 +44,7 @@ holdfast_packet::counted! {
         Punted, "punted", "Frames of IKE and other control traffic that worker threads passed to the controller thread.";
         Injected, "injected", "Frames that worker threads sent for the controller thread, such as IKE messages.";
         HandedOff, "handed_off", "Packets passed to another worker thread that handles their SA.";
-        HandoffsReceived, "taken_over", "Packets that a worker thread received from another worker thread (not related to failover).";
+        HandoffsReceived, "taken_over", "Packets that a worker thread received from another worker thread because it handles their SA (not related to failover).";
         FlowsAssigned, "flows_assigned", "New flows assigned to a target.";
         FlowsMoved, "flows_moved", "Flows moved to another target because their target was gone, failed its health check or finished draining.";
         FlowsEvicted, "flows_evicted", "Active flows evicted because the flow table was full.";

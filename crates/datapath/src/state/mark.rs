@@ -163,8 +163,8 @@ holdfast_packet::counted! {
     /// Why a datagram on the mark's port is not the owner's. Whoever sent it is at fault, or late.
     pub enum MarkRefusal {
         Malformed, "malformed", "The datagram is not a valid authenticated GUE packet, or its inner packet is not for a service address.";
-        Stale, "stale", "The GUE packet has an earlier ownership epoch, so its sender is no longer the owner.";
-        Unknown, "unknown_epoch", "The GUE packet has an ownership epoch that no owner has announced to this target.";
+        Stale, "stale", "The GUE packet was sent by a previous owner: its epoch (ownership number) is lower than the current owner's.";
+        Unknown, "unknown_epoch", "The GUE packet carries an epoch (ownership number) that no owner has announced to this target.";
         Forged, "forged", "The GUE packet has the current ownership epoch, but its authentication tag is wrong.";
     }
 }

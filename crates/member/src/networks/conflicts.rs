@@ -210,7 +210,7 @@ impl Member {
         });
         for conflict in conflicts.take(limits::CONFLICTS_SHOWN) {
             let next_action = if conflict.is_other_silent {
-                "start the host that stopped answering; if the host that now gets the traffic is the right host, announce the address on it (arping -U)"
+                "start the host that stopped answering; or, if the address has moved on purpose to the host that now gets the traffic, announce the address from that host (arping -U)"
             } else {
                 "remove the address, or proxy ARP for it, from the wrong host; on a host with two NICs in this network set arp_ignore=1"
             };

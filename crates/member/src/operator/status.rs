@@ -195,10 +195,10 @@ impl Member {
             let reason = match status.leader {
                 Some(leader) => {
                     format!(
-                        "replicated; ask the leader, member {leader}, whether a standby is ready"
+                        "SA state is replicated; to see whether a standby is ready to take over, run this command on the leader, member {leader}"
                     )
                 }
-                None => "replicated, but the cluster has no leader at the moment".to_owned(),
+                None => "SA state is replicated, but no standby can take over until the cluster has elected a leader".to_owned(),
             };
             return TakeoverReadiness { ready: status.leader.is_some(), reason };
         }
@@ -210,14 +210,17 @@ impl Member {
         let full = active.iter().any(|id| !self.replica.is_witness(*id));
         let ready = majority && full;
         let reason = if majority && !full {
-            "replicated, but only witnesses are connected, and a witness cannot take over"
+            "SA state is replicated, but no failover is possible: only witnesses are connected, and a witness cannot take over"
                 .to_owned()
         } else if ready {
-            format!("replicated; other members connected: {connected} of {}", all.saturating_sub(1))
+            format!(
+                "SA state is replicated; other members connected: {connected} of {}",
+                all.saturating_sub(1)
+            )
         } else {
             let quorum = all / 2 + 1;
             format!(
-                "replicated, but too few other members are connected for a failover: {connected} connected, {quorum} needed"
+                "SA state is replicated, but no failover is possible: too few other members are connected to form a majority without this member ({connected} connected, {quorum} needed)"
             )
         };
         TakeoverReadiness { ready, reason }
@@ -270,7 +273,7 @@ impl Member {
         if !self.sas.are_loaded() {
             let left = counted(self.sas.left_to_load(), "SA");
             add(
-                format!("the new owner still has {left} to load"),
+                format!("the new owner still has {left} to load from the replicated state"),
                 "no action is needed; wait for loading to finish",
             );
         }
@@ -349,7 +352,7 @@ impl Member {
             if let Some(reason) = self.too_far_to_own(now, heir, Some(own)) {
                 add(
                     format!(
-                        "member {heir} could not keep the ownership lease after a failover: {reason}"
+                        "member {heir} could not keep the ownership lease if it took over in a failover: {reason}"
                     ),
                     NEARER,
                 );
@@ -426,12 +429,17 @@ impl Member {
         let look_there = "run `holdfast-target status` on the target";
         if target.overdue {
             let flows = counted(target.connections, "flow");
-            add(format!("target {name} ({flows}) has not acknowledged the owner"), look_there);
+            add(
+                format!(
+                    "target {name} ({flows}) has not acknowledged the owner: its agent has not answered the announcement of the current owner"
+                ),
+                look_there,
+            );
         }
         if let NoticeState::Refused { known } = target.notice {
             add(
                 format!(
-                    "target {name} refuses this owner because it follows the owner of epoch {known}"
+                    "target {name} refuses this member as the owner, because its agent has already acknowledged the owner with epoch {known}"
                 ),
                 "run `holdfast cluster status` on the other members to see which member is the owner",
             );
@@ -441,7 +449,7 @@ impl Member {
             add(what, "look for event=\"check\" in this member's log to see why the check fails");
         }
         if target.report.is_some_and(|report| !report.healthy) {
-            let what = "its services do not answer, or that its replies have no route back";
+            let what = "the target's services do not answer, or that the target has no route for replies to the peers";
             add(format!("the agent on target {name} reports that {what}"), look_there);
         }
     }

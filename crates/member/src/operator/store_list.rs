@@ -88,7 +88,9 @@ impl Member {
         if let Some(other) = address.filter(|address| *address != common) {
             return OperatorReply::Refused(RefusedReply {
                 kind: RefusedKind::Usage,
-                message: format!("this cluster has no SA store for the address {other}"),
+                message: format!(
+                    "this cluster stores no SAs for the address {other}: SAs are stored under the main common address"
+                ),
                 next_action: format!("omit --address, or use --address {common}"),
             });
         }

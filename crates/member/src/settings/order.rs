@@ -211,7 +211,7 @@ impl Member {
                 operator,
                 RefusedKind::Usage,
                 message,
-                "reduce the size; docs/requirements.md lists the limits",
+                "make the configuration smaller; docs/requirements.md lists the limits",
             );
         };
         let orders = &mut self.settings.orders;
@@ -382,12 +382,19 @@ fn effect_on_trial(settings: &Settings, wish: &SettingsWish, level: u32) -> Opti
         && level >= level::SAFE_OPERATIONS;
     Some(match wish.change {
         _ if extends => format!(
-            "; it extends the trial of {all}, so the configuration of revision {} returns unless it is confirmed",
+            "; this change extends the trial of {all}: without `holdfast config confirm`, the cluster rolls back to revision {}",
             first.saturating_sub(1)
         ),
-        WishedSettings::BackTo(kept) if kept < first => format!("; it ends the trial of {all}"),
-        WishedSettings::BackTo(kept) => format!("; it ends the trial and confirms {}", named(kept)),
-        _ => format!("; it ends the trial and confirms {all} ({note})"),
+        WishedSettings::BackTo(kept) if kept < first => {
+            format!("; this change ends the trial of {all}")
+        }
+        WishedSettings::BackTo(kept) => format!(
+            "; this change ends the trial (the wait for `holdfast config confirm`) and confirms {}",
+            named(kept)
+        ),
+        _ => format!(
+            "; this change ends the trial (the wait for `holdfast config confirm`) and confirms {all} ({note})"
+        ),
     })
 }
 

@@ -223,7 +223,7 @@ impl Member {
     pub(crate) fn on_offer(&mut self, now: Nanos, from: MemberId, number: u64) {
         let fitness = self.own_fitness();
         let refusal = if self.replica.leader() != Some(from) {
-            Some(format!("it does not know member {from} as the leader"))
+            Some(format!("it does not yet recognise member {from} as the leader"))
         } else if self.ownership.claim().is_some() {
             Some("it is already becoming the owner".to_owned())
         } else {
@@ -401,7 +401,7 @@ impl Member {
             }
             Phase::Settling { .. } => self.take_back(
                 now,
-                "the final sequence numbers of the SAs were not replicated in time",
+                "the owner's last ESP sequence numbers were not replicated to the standbys in time",
             ),
             Phase::Transferring if self.replica.is_leader() => {
                 self.take_back(now, "the chosen standby was not elected leader in time");

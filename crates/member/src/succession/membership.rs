@@ -34,7 +34,7 @@ impl Member {
                 format!("member {id} at {} is about to join", record.address)
             }
             (None, Some(gone)) => format!("member {gone} is about to leave"),
-            (None, None) => "no member is added or removed".to_owned(),
+            (None, None) => "the membership change neither adds nor removes a member".to_owned(),
         };
         if let Err(message) = self.refusal_of(add.as_ref().map(|(id, _)| *id), remove) {
             let next_action = "run `holdfast cluster status` to see the members and any membership change in progress";
@@ -134,7 +134,7 @@ impl Member {
         });
         let step = match change.add {
             _ if configuration.is_joint() => {
-                "waiting for a majority of both the previous and the new voters".to_owned()
+                "waiting for a majority of both the previous and the new voting members to commit the membership change".to_owned()
             }
             Some(id) if configuration.voters.contains(&id) => {
                 "the new member is a voter".to_owned()

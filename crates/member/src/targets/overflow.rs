@@ -27,7 +27,7 @@ impl Member {
         if let Some(ago_ms) = ago_ms.filter(|ago_ms| *ago_ms < limits::FLOW_TABLE_PROBLEM_MS) {
             add(
                 format!(
-                    "the flow table is full: it lost an established TCP flow {} s ago, and a drain or a change \
+                    "the flow table is full: the entry of an established TCP flow was evicted {} s ago, and a drain or a change \
                      of the targets may reset that flow",
                     ago_ms / 1_000
                 ),

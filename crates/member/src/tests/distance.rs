@@ -31,7 +31,7 @@ fn a_successor_that_could_not_keep_a_lease_is_not_called_ready_and_status_says_w
     assert_eq!(ready(&mut world), Some(0));
     let told = problems(&mut world, ONE);
     let (what, action) = told.first().expect("a problem");
-    let start = "member 2 could not keep the ownership lease after a failover: its round-trip time to member 3 is 30.";
+    let start = "member 2 could not keep the ownership lease if it took over in a failover: its round-trip time to member 3 is 30.";
     assert!(what.starts_with(start), "{told:?}");
     assert!(what.ends_with("ms, and the ownership lease allows at most 19.7 ms"), "{told:?}");
     assert!(action.contains("`timing`"), "{told:?}");
@@ -64,7 +64,7 @@ fn nothing_is_handed_over_to_who_is_too_far_from_everybody() {
     world.run_for_ms(4_000);
     let refused = ask(&mut world, first, OperatorRequest::Handover { to: Some(far) });
     let OperatorReply::Refused(refused) = refused else { panic!("{refused:?}") };
-    let reason = "member 3 could not keep the ownership lease: its round-trip time to member ";
+    let reason = "member 3 could not keep the ownership lease if it became the owner: its round-trip time to member ";
     assert!(
         refused.message.starts_with(reason) && refused.message.contains(" is 30."),
         "{refused:?}"

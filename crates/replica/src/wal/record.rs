@@ -60,7 +60,7 @@ impl Header {
         let magic: [u8; 7] = take(&mut rest).ok_or(damaged("the header is invalid"))?;
         let [version] = take::<1>(&mut rest).ok_or(damaged("the header is invalid"))?;
         if magic != MAGIC {
-            return Err(damaged("the file is not a log segment"));
+            return Err(damaged("the file is not part of a replicated log"));
         }
         if !crc_holds(header, HEADER_CRC_AT, 0) {
             return Err(damaged("the header checksum is wrong"));

@@ -146,14 +146,14 @@ fn check_neighbour(
 ) -> Result<(), WalError> {
     let damaged = |what| Err(WalError::Damaged { file: name.to_owned(), offset: 0, what });
     if scan.header.number != number {
-        return damaged("the segment number does not match the file name");
+        return damaged("the sequence number in the log file does not match the file's name");
     }
     let Some(next) = next else { return Ok(()) };
     if Some(next.header.number) != number.checked_add(1) {
         return Err(WalError::Missing(segment_name(number.saturating_add(1))));
     }
     if next.header.kind == SegmentKind::Continuation && next.header.chain != scan.chain {
-        return damaged("the next segment does not continue this segment");
+        return damaged("the next log file does not start where this log file ends");
     }
     Ok(())
 }

@@ -99,7 +99,9 @@ impl Member {
         let lagging = &of_leader.map_or(&own_report, |(_, report)| report).lagging;
         for member in lagging.iter().filter(|id| !explained.contains(id) && !absent.contains(id)) {
             add(
-                format!("member {member} is behind: it does not store the leader's log entries"),
+                format!(
+                    "member {member} is behind: it is not storing the replicated log entries that the leader sends"
+                ),
                 "check that member's disk, and check its replication link for loss and a wrong MTU",
             );
         }
