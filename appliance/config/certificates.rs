@@ -160,7 +160,8 @@ impl Certificates {
             problem(
                 offset,
                 what,
-                "add a [[ca]] entry for the CA that issues the peers' certificates, and list it in cas if that option is set",
+                "add a [[ca]] entry for the CA that issues the peers' certificates, and add its name to this \
+                 connection's option cas if that option is set",
             );
             return None;
         }
@@ -175,7 +176,11 @@ impl Certificates {
         // Who logs in says who it is only after it was asked for its certificate.
         if theirs.value == Way::EapTls && *self.of_users.get_or_insert(names.clone()) != names {
             let what = "another EAP-TLS connection trusts different CAs".to_owned();
-            problem(offset, what, "set the same cas in all connections with auth = \"eap-tls\"");
+            problem(
+                offset,
+                what,
+                "list the same CAs in the option cas of all connections with auth = \"eap-tls\"",
+            );
             return None;
         }
         let proven = |trust| match theirs.value {

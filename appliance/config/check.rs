@@ -64,9 +64,14 @@ fn members(config: &Config, places: &Places, problems: &Problems<'_>) {
     for (second, offset) in seconds.iter().zip(offsets) {
         if members.iter().any(|member| member.address.ip() == second.ip()) {
             let what = format!(
-                "second_address {second} has the same IP address as a member's first address"
+                "second_address {second} has the same IP address as the option address of a [[cluster.member]]"
             );
-            problems.add(offset, what, "use an address in a separate network");
+            problems.add(
+                offset,
+                what,
+                "give the redundant replication link its own address, in a separate \
+                network",
+            );
         }
     }
     if config.own_address().is_none() {
@@ -163,7 +168,8 @@ fn services(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
         [Some(IpAddr::from(addresses.inside)), addresses.ipv6.map(|own| own.inside.into())];
     if let Some(address) = all.iter().find(|address| inside.contains(&Some(**address))) {
         let what = format!(
-            "the service address {address} is also the inside address, which no target can serve"
+            "the service address {address} is also the cluster's own address on the inside network, which no target \
+             can serve"
         );
         problems.add(at, what, "use a different address in service");
     }
@@ -291,7 +297,8 @@ fn dialled(config: &Traffic, connection: &Connection, offset: usize, problems: &
     let pairs = connection.local_ts.len().saturating_mul(connection.remote_ts.len());
     if connection.per_subnet_pair && pairs > SUBNET_PAIRS_MAX {
         let what = format!(
-            "needs {pairs} Child SAs for its subnet pairs, but a peer can have at most {SUBNET_PAIRS_MAX}"
+            "needs {pairs} Child SAs, one for each pair of a local_ts and a remote_ts network, \
+             but a peer can have at most {SUBNET_PAIRS_MAX}"
         );
         problem(what, "combine subnets, or remove per_subnet_pair");
     }
@@ -351,7 +358,8 @@ fn metrics(config: &Traffic, places: &Places, problems: &Problems<'_>) {
         let Connection { name, metric, remote_ts, .. } = connection;
         if *metric > 0 && metrics.get(remote_ts.as_slice()).is_some_and(|all| all.len() == 1) {
             let what = format!(
-                "connection {name:?} has a metric, but no connection with the same remote_ts has a different metric"
+                "connection {name:?} has a metric (its priority among redundant tunnels), which has no effect \
+                 because no connection with the same remote_ts has a different metric"
             );
             let remedy = "give the primary and the backup connection the same remote_ts and different metrics";
             problems.warn(*offset, what, remedy);
@@ -411,7 +419,8 @@ fn targets(config: &Traffic, places: &Places, problems: &Problems<'_>) {
                 *offset,
                 what,
                 if is_v6 {
-                    "members check only IPv4 targets: remove check, and use [health] in holdfast-target instead"
+                    "members check only IPv4 targets: remove the option check, run the holdfast-target agent on the \
+                     target, and configure [health] in the agent's file"
                 } else {
                     "health checks need a source address: set inside.address and inside.kernel"
                 },
@@ -464,7 +473,8 @@ fn targets(config: &Traffic, places: &Places, problems: &Problems<'_>) {
         let marked = target.delivery == Delivery::Marked;
         if config.notice_address.is_none() && (marked || target.follows_load) {
             let what = format!(
-                "target {:?} needs holdfast-target for GUE delivery or weight_by_load, but this member does not listen for that agent",
+                "target {:?} uses GUE delivery or weight_by_load, which need the holdfast-target agent on the \
+                 target, but this member does not listen for that agent",
                 target.name
             );
             problems.add(*offset, what, "set listen in [targets]");
@@ -524,7 +534,8 @@ fn member_targets(config: &Config, traffic: &Traffic, places: &Places, problems:
         let (what, remedy) = if own {
             (
                 "a target runs on this member's host, but the section [local] is missing",
-                "add [local] with the device that leads to the target",
+                "add [local], and set its option device to the network device through which this member reaches the \
+                 target",
             )
         } else {
             (

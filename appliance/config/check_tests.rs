@@ -191,11 +191,11 @@ fn a_connection_that_nobody_can_get_is_a_fault_and_a_reassignment_is_a_warning()
     assert_found(
         &found,
         "fault",
-        "connection \"guests\" cannot be reached: all its peers get \"admins\"",
+        "connection \"guests\" is never used: all its peers are assigned to connection \"admins\"",
     );
     let found = findings(&format!("{admins}{}", people("guests", "remote_id = \"guest\"")));
     assert_found(&found, "warning", "below that level they get \"admins\"");
-    assert!(!found.iter().any(|it| it.contains("cannot be reached")), "{found:?}");
+    assert!(!found.iter().any(|it| it.contains("is never used")), "{found:?}");
 }
 
 #[test]

@@ -151,7 +151,8 @@ impl Own {
                 problems.warn(
                     offset,
                     what,
-                    "this is correct only if that host is the peer or is behind the peer",
+                    "remove that address from remote_ts, unless the host with that address is the peer itself or is \
+                     reached through the peer's tunnel",
                 );
             } else {
                 let remedy =
@@ -198,8 +199,8 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
                 "{}, where the first pool has fixed or reserved addresses",
                 describe(shared, other)
             );
-            let remedy =
-                "remove these addresses from the second pool, or use one pool for both connections";
+            let remedy = "change the second pool so that it excludes those fixed or reserved addresses, or use one pool for \
+                 both connections";
             problems.fault(*offset, what, remedy);
         } else if let Some((range, (other_range, other))) = overlaps.get(&index) {
             // All pools have one table of leases, so no address is leased twice.
@@ -238,7 +239,8 @@ fn check_local_ts(traffic: &Traffic, connection: &Connection, offset: usize, to:
         && !local_ts.iter().any(|selector| is_delivered(selector.addresses))
     {
         let what = format!(
-            "connection {name:?}: local_ts contains no address to which packets are delivered"
+            "connection {name:?}: local_ts contains no address to which packets are delivered, so peers can reach \
+             neither a service nor an inside host"
         );
         let remedy = "add a service address to local_ts, or set inside_hosts or inside_gateway in [addresses]";
         to.warn(offset, what, remedy);

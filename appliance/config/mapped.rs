@@ -42,15 +42,24 @@ pub(super) fn check(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
         let is_twice = |other: &MappedPort| one.port == other.port || one.served == other.served;
         if all.iter().skip(place + 1).any(|other| meets(other) && is_twice(other)) {
             let what = format!(
-                "the mapping {} -> {} in mapped_ports shares a port with another mapping",
+                "the mapping {} -> {} in mapped_ports shares a port with another mapping: both have the same port \
+                 for peers (left) or the same port on the targets (right)",
                 one.port, one.served
             );
             problems.add(at, what, "use each port at most once on each side of the arrow");
         }
         if all.iter().any(|other| meets(other) && one.port == other.served) {
-            let what =
-                format!("port {} appears on both sides of an arrow in mapped_ports", one.port);
-            problems.add(at, what, "make the targets listen on a port that is not itself mapped");
+            let what = format!(
+                "mapped_ports uses port {} both as a port that peers connect to (left of ->) and as a port \
+                    that the targets listen on (right of ->)",
+                one.port
+            );
+            problems.add(
+                at,
+                what,
+                "make the targets listen on a port that no mapping has on the left of ->, and \
+                write that port on the right",
+            );
         }
     }
 }

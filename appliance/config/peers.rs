@@ -31,14 +31,17 @@ pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identi
     match &meanings {
         (None, _) => s.problems().warn(
             offset,
-            "this remote_id admits every peer that authenticates; in earlier releases it admitted nobody",
+            "this remote_id matches any identity, so the connection admits every peer that authenticates; in \
+             earlier releases it admitted nobody",
             "remove remote_id if that is intended, or set it to the peer's identity",
         ),
         // A peer that logs in below level 15 can lose its access.
         (Some(identity), Some(previous)) if !identity.matches(previous) => s.problems().warn(
             offset,
             format!(
-                "remote_id {value:?} means {identity} only from cluster feature level 15 on; below that level it is compared literally"
+                "remote_id {value:?} means the identity {identity} when the cluster is at feature level 15 or \
+                 higher; below that level it is compared literally, as plain text, so an upgrade can lock out the \
+                 peer"
             ),
             "if the cluster is still below feature level 15, check which identity the peer sends before you upgrade",
         ),
@@ -119,7 +122,8 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     let hidden = hidden_connections(connections).into_iter();
     for (name, winner, offset) in hidden.filter_map(|(own, winner)| pair(own, winner)) {
         let what = format!(
-            "connection {name:?} cannot be reached: all its peers get {winner:?} instead, which matches the same peers and comes first"
+            "connection {name:?} is never used: all its peers are assigned to connection {winner:?}, which matches \
+             the same peers and takes precedence"
         );
         let remedy = "give one of the two connections its own remote_id, key, CA or common address, or remove one";
         problems.fault(offset, what, remedy);
@@ -127,7 +131,9 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     for Reassignment { connection, previous } in changed_by_level(connections, &config.users) {
         let Some((name, previous, offset)) = pair(connection, previous) else { continue };
         let what = format!(
-            "peers of connection {name:?} get this connection only from cluster feature level 15 on, where the most specific connection wins; below that level they get {previous:?}"
+            "peers that match connection {name:?} are assigned to it only at cluster feature level 15 or higher, \
+             where the most specific match wins; below that level they get {previous:?}, which is earlier in the \
+             file"
         );
         problems.warn(
             offset,
@@ -177,7 +183,8 @@ fn gateway_proofs(connections: &[Connection], places: &[usize], problems: &Probl
         };
         let what = format!(
             "connection {:?}: {level}clients that expect its pre-shared key will reject the gateway{address}{algorithms}, \
-             because the gateway authenticates itself before it knows the EAP user and uses the {} of connection {:?}",
+             because the gateway must authenticate itself before it knows the EAP user, and therefore uses the {} of \
+             connection {:?}, which matches the same clients",
             connection.name,
             if has_key(winner) { "pre-shared key" } else { "certificate" },
             winner.name
@@ -238,7 +245,8 @@ fn nested_networks(connections: &[Connection], places: &[usize], problems: &Prob
         let (Some(narrow), Some(wide), Some(offset)) = found else { continue };
         let (name, other) = (&narrow.name, &wide.name);
         let what = format!(
-            "the network {part} of connection {name:?} lies within {whole} of connection {other:?}, so peers of {other:?} cannot use it"
+            "the network {part} of connection {name:?} lies within {whole} of connection {other:?}, so peers of \
+             {other:?} cannot use addresses in the smaller network"
         );
         problems.warn(*offset, what, "if that is not intended, correct remote_ts or the pool");
     }
@@ -269,7 +277,10 @@ fn odd(identity: &Identity, is_login: bool) -> Option<(&str, &'static str)> {
         }
         name if name.starts_with(['#', '{']) => "a key ID is written as keyid:text or keyid:#6869",
         name if name.starts_with('@') => "an email address is written as in ann@example.org",
-        _ if has_prefix => "check the value after the prefix; address ranges are not supported",
+        _ if has_prefix => {
+            "the value after the type prefix (such as ipv4:) is not valid for that identity type, so \
+            correct it; address ranges are not supported"
+        }
         name if is_domain && name.contains('=') => {
             "the subject of a certificate is written as in \"O=Example, CN=alice\""
         }

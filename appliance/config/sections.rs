@@ -217,7 +217,8 @@ fn traffic(file: &Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Optio
             selectors += connection.local_ts.len() + connection.remote_ts.len();
             if selectors > SELECTORS_TOTAL_MAX {
                 let what = format!(
-                    "the connections up to this one have more than {SELECTORS_TOTAL_MAX} networks in local_ts, \
+                    "this connection and those above it together exceed the limit of {SELECTORS_TOTAL_MAX} networks \
+                     in local_ts, \
                      remote_ts and their pools"
                 );
                 file.problems().exceed(offset, what, "combine networks into larger prefixes");
@@ -467,7 +468,7 @@ fn addresses_v6(
         }
         (Some(_), []) => problem(
             "inside_ipv6 is set, but service has no IPv6 address",
-            "add the IPv6 address that the targets serve to service",
+            "add the targets' IPv6 service address to the option service in [addresses]",
         ),
         (None, [..]) => problem(
             "service has an IPv6 address, but inside_ipv6 is not set",

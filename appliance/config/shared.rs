@@ -171,7 +171,8 @@ impl Document {
         let (largest, bytes) = sizes.max_by_key(|(_, bytes)| *bytes)?;
         let what = if longest > SETTING_NAME_BYTES_MAX {
             format!(
-                "the name of a setting has {longest} bytes, and the limit is {SETTING_NAME_BYTES_MAX}"
+                "the name of a configuration entry, including its section (as in connection.NAME), has {longest} \
+                 bytes, and the limit is {SETTING_NAME_BYTES_MAX}"
             )
         } else if bytes > SETTING_BYTES_MAX {
             let largest = shown_name(largest);
@@ -184,7 +185,8 @@ impl Document {
             )
         } else if self.shared.len() > SETTINGS_MAX {
             format!(
-                "the cluster-wide configuration has {} settings, and the limit is {SETTINGS_MAX}",
+                "the cluster-wide configuration has {} settings (each entry such as a [[connection]] or [[user]], \
+                 and each option of another section, counts as one), and the limit is {SETTINGS_MAX}",
                 self.shared.len()
             )
         } else {

@@ -248,7 +248,8 @@ fn network(s: Section<'_, '_>) -> Option<TargetNetwork> {
         protected.as_ref().is_some_and(|at| at.value.iter().any(Network::is_v6)),
     ];
     if has_v6 != [inside_v6.is_some(); 2] {
-        let what = "IPv6 is only partly configured: it needs an IPv6 address in service, an IPv6 network in protected, and inside_ipv6";
+        let what = "IPv6 is only partly configured: it needs three options: service with an IPv6 address, protected \
+            with an IPv6 network, and inside_ipv6";
         s.problems().add(s.offset(), what, "set all three, or none");
     }
     s.finish();

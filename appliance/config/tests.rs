@@ -244,7 +244,10 @@ fn targets_that_run_holdfast_target_need_a_place_to_come_to() {
         assert_eq!(problems_after(from, to), Vec::<String>::new());
         let text = example().replacen(from, to, 1).replacen(listen, "", 1);
         let problems = Config::parse(&text, Path::new("/etc/holdfast")).unwrap_err();
-        assert!(problems[0].what.contains("\"web1\" needs holdfast-target"), "{problems:?}");
+        assert!(
+            problems[0].what.contains("\"web1\" uses GUE delivery or weight_by_load, which need"),
+            "{problems:?}"
+        );
     }
     let same = problems_after("listen = \"10.99.0.1:7001\"", "listen = \"10.99.0.1:7000\"");
     assert!(same[0].contains("is the address and port on which this member listens"), "{same:?}");
@@ -542,8 +545,8 @@ fn mapped_ports_lead_from_one_port_to_one() {
         ("\"0 -> 80\"", "is not a port mapping such as"),
         ("\"203.0.113.7:443 -> 8443\"", "which is not a service address"),
         ("\"443 -> 8443\", \"444 -> 8443\"", "shares a port with another mapping"),
-        ("\"443 -> 8443\", \"8443 -> 443\"", "appears on both sides"),
-        ("\"443 -> 443\"", "appears on both sides"),
+        ("\"443 -> 8443\", \"8443 -> 443\"", "both as a port that peers connect to"),
+        ("\"443 -> 443\"", "both as a port that peers connect to"),
     ] {
         let problems: Vec<String> =
             with(mapped).unwrap_err().iter().map(ToString::to_string).collect();

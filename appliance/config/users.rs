@@ -55,7 +55,11 @@ pub(super) fn users(file: &Section<'_, '_>, home: Home<'_>) -> Option<Users> {
 
 fn user(s: Section<'_, '_>, home: Home<'_>) -> Option<(String, PasswordHash)> {
     let name = s.required("name", |value| match text(value)? {
-        name if name.contains('\\') => Err("must not contain a Windows domain; write only the user name, which matches with any domain".to_owned()),
+        name if name.contains('\\') => {
+            Err("must not contain a Windows domain; write only the user name, because the \
+            DOMAIN\\ prefix that a client sends is ignored"
+                .to_owned())
+        }
         name if name.len() > NAME_BYTES_MAX => {
             Err(format!("is longer than {NAME_BYTES_MAX} bytes"))
         }

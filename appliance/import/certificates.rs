@@ -256,8 +256,8 @@ impl Certificates {
             self.key_trials = self.key_trials.saturating_add(1);
             if self.key_trials > KEY_TRIALS_MAX {
                 return Err(format!(
-                    "the private key of the certificate {place} was not found in {KEY_TRIALS_MAX} \
-                     attempts"
+                    "the private key of the certificate {place} was not found before the import reached its limit of \
+                     {KEY_TRIALS_MAX} comparisons of a key file with a certificate"
                 ));
             }
             let Some(private) = files.octets(key) else { continue };

@@ -78,7 +78,7 @@ impl Daemon {
                     "host names are not resolved; add a [[radius]] section with the server's IP \
                      address"
                 }
-                (_, None) => "strongswan.conf has no secret for this server",
+                (_, None) => "strongswan.conf has no shared secret for this RADIUS server",
                 _ if self.servers.len() >= RADIUS_MAX => {
                     "Holdfast supports at most two RADIUS servers"
                 }
@@ -131,8 +131,8 @@ fn report(section: &Section, prefix: &str, all: &mut Source) {
             && (!value.contains("--load-") || value.contains("--initiate"))
         {
             all.remark(format!(
-                "{label}: Holdfast does not run this script; set start in each connection that the \
-                 script initiated"
+                "{label}: Holdfast does not run this script; set start = \"now\" in each connection that the script \
+                 initiated"
             ));
         }
         if name == "tls.version_min" && matches!(value, "1.0" | "1.1") {

@@ -99,7 +99,7 @@ fn a_guessed_dialect_follows_habits_and_is_in_the_summary() {
     ] {
         let import = ipsec(&format!("{base}; {lines}"));
         let name = expected.name();
-        expect(&import, &[&format!("# The file is read as {name} reads it")]);
+        expect(&import, &[&format!("# The file is interpreted as a {name} configuration")]);
         let guess = format!("the file is assumed to be {name}'s (see --dialect)");
         assert_eq!(import.summary().ends_with(&guess), is_guess, "{lines}");
     }
@@ -168,7 +168,7 @@ fn transport_mode_does_not_ask_for_a_service_address_within_local_ts() {
 #[test]
 fn peers_with_the_same_remote_id_are_told_to_get_their_own_identities() {
     let import = site("rightid=@sun; conn b; also=a; right=203.0.113.77");
-    let fix = "both have the remote_id sun, so give each peer its own identity";
+    let fix = "they also share the remote_id sun, so give each peer its own identity";
     assert_eq!(import.text.matches(fix).count(), 2, "{}", *import.text);
 }
 

@@ -96,7 +96,8 @@ impl Estate {
         let names: Vec<String> =
             owners.iter().filter_map(Who::exactly).filter_map(user_name).collect();
         if names.is_empty() {
-            return Err("the password has no user name, or only a wildcard".to_owned());
+            return Err("the password is not assigned to a specific user name (the name is missing or is a \
+                wildcard)".to_owned());
         }
         let mut repeated = Vec::new();
         for name in names {
@@ -132,8 +133,9 @@ impl Estate {
         if (source.local.way, source.remote.way) == (Way::EapTls, Way::EapTls) {
             source.local.way = Way::Certificate;
             source.remark(
-                "the previous gateway authenticated itself with EAP-TLS only; if any Holdfast connection uses \
-                 eap or radius, set auth = pubkey in the remote section of each strongSwan client",
+                "the previous gateway authenticated itself with EAP-TLS only; if any Holdfast connection has auth = \
+                 \"eap\" or \"radius\", strongSwan clients must accept the gateway's certificate authentication \
+                 instead, so set auth = pubkey in the remote section of each strongSwan client",
             );
         }
         let mut own = None;
@@ -308,8 +310,8 @@ impl Estate {
         ));
         if source.remote.certificates.len() > 1 {
             source.remark(format!(
-                "remote_id comes from {name} alone; add a connection for each other pinned \
-                 certificate that has a different identity"
+                "the original connection lists several peer certificates, but remote_id is taken only from {name}; \
+                 add a connection for each other certificate that has a different identity"
             ));
         }
         let Some(facts) = self.certificates.facts(&name, files) else {

@@ -18,8 +18,8 @@ pub(super) enum Who {
     Unusable(&'static str),
 }
 
-const CERTIFICATE: &str =
-    "an identity that comes from a certificate cannot be imported here; write the identity itself";
+const CERTIFICATE: &str = "this value refers to a certificate instead of naming an identity, which cannot be imported here; replace it \
+     with the name or subject in that certificate";
 const WORDLESS: &str = "Holdfast does not support this type of identity";
 
 impl Who {

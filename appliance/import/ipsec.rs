@@ -184,7 +184,8 @@ impl Conn<'_> {
             _ => Start::Never,
         };
         if self.get("auto") == Some("keep") {
-            source.remark("auto = keep: Holdfast does not wait for the peer to initiate first");
+            source.remark("auto = keep: imported like auto = start, so Holdfast does not wait for the peer to \
+                initiate first");
         }
         for key in ["dpdaction", "closeaction"] {
             source.restart(key, self.get(key).unwrap_or_default());
@@ -373,7 +374,10 @@ impl Conn<'_> {
         }
         let mut each = methods.split(['|', ',']).map(str::trim);
         if each.clone().count() > 1 && each.any(|method| method == "secret") {
-            source.remark(format!("authby = {methods}: only the pre-shared key is imported"));
+            source.remark(format!(
+                "authby = {methods}: only the pre-shared key is imported, so peers cannot use the \
+                other authentication methods in this list"
+            ));
             return Way::Key;
         }
         // To strongSwan these words all mean any kind of public key.
@@ -489,8 +493,8 @@ impl Conn<'_> {
                 || Pool { name: item.to_owned(), addresses: vec![addresses], dns: dns.clone() };
             if estate.pools.entry(item.to_owned()).or_insert_with(new).dns != dns {
                 source.remark(format!(
-                    "the pool {item} has the DNS servers of the first connection that uses it, \
-                     which differ from this connection's"
+                    "the pool {item} is shared with an earlier connection that has different DNS servers; clients of \
+                     both connections get the earlier connection's DNS servers"
                 ));
             }
         }

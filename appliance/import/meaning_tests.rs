@@ -129,7 +129,7 @@ fn mirrored_connections_have_the_same_gateway() {
             AS_WRITTEN,
             "remote_addresses = [\"203.0.113.9\"]",
             "!remote_addresses = [\"203.0.113.1\"]",
-            "# this section includes the connection b",
+            "# the original connection b was merged into this",
         ],
     );
 }
@@ -137,9 +137,9 @@ fn mirrored_connections_have_the_same_gateway() {
 #[test]
 fn a_tie_between_the_dialects_is_reported_as_a_guess() {
     for (line, expected) in [
-        ("right=%any", "# The file is read as strongSwan reads it, which is a guess"),
-        ("esp=aes128gcm16!", "# The file is read as strongSwan reads it;"),
-        ("dpdaction=restart_by_peer", "# The file is read as libreswan reads it;"),
+        ("right=%any", "# The file is interpreted as a strongSwan configuration, which is a guess"),
+        ("esp=aes128gcm16!", "# The file is interpreted as a strongSwan configuration;"),
+        ("dpdaction=restart_by_peer", "# The file is interpreted as a libreswan configuration;"),
     ] {
         expect(&ipsec(&format!("{SITE}; {line}")), &[expected]);
     }
@@ -160,7 +160,12 @@ fn source_addresses_at_both_ends_of_a_site_are_a_sign_of_libreswan() {
     let remark = "# leftsourceip = 10.1.0.1: ignored";
     expect(
         &ipsec(&lines),
-        &["# The file is read as libreswan", "remote_ts = [\"10.2.0.0/16\"]", "!pool", remark],
+        &[
+            "# The file is interpreted as a libreswan",
+            "remote_ts = [\"10.2.0.0/16\"]",
+            "!pool",
+            remark,
+        ],
     );
     let choices = Choices { dialect: Some(Dialect::StrongSwan), ..Choices::default() };
     expect(&try_import(&[("ipsec.conf", &conf(&lines))], &choices).unwrap(), &["pool = ", remark]);
@@ -200,11 +205,11 @@ fn a_connection_with_a_pool_waits_for_its_peer() {
 
 #[test]
 fn one_device_for_each_identity_is_reported_where_there_is_a_pool() {
-    let implied = "# uniqueids is yes by default: an identity could";
+    let implied = "# uniqueids is yes by default: the original gateway allowed one";
     expect(&ipsec(PEOPLE), &[implied, "!WIDER "]);
     for value in ["yes", "replace", "keep"] {
         let import = ipsec(&format!("{PEOPLE}; config setup; uniqueids={value}"));
-        expect(&import, &[&format!("WIDER uniqueids = {value}: an identity could")]);
+        expect(&import, &[&format!("WIDER uniqueids = {value}: the original gateway allowed one")]);
     }
     for lines in [
         format!("{PEOPLE}; config setup; uniqueids=no"),
@@ -286,7 +291,7 @@ fn restrictions_in_an_ipsec_conf_are_translated_or_marked() {
         ("leftprotoport=17/1701".into(), &["REFUSED leftprotoport = 17/1701: L2TP"]),
         (
             "rightgroups=a; leftgroups=b".into(),
-            &["WIDER rightgroups = a: groups are not checked", "!WIDER left"],
+            &["WIDER rightgroups = a: Holdfast does not check group membership", "!WIDER left"],
         ),
         ("rigthid=x".into(), &["# rigthid: unknown option"]),
         ("ikelifetime=soon".into(), &["# ikelifetime = soon: this value cannot be read"]),
@@ -362,7 +367,7 @@ fn restrictions_in_a_swanctl_conf_are_translated_or_marked() {
         (
             "auth = eap-mschapv2; groups = admins",
             "",
-            &["WIDER remote: groups = admins: groups are not checked"],
+            &["WIDER remote: groups = admins: Holdfast does not check group membership"],
         ),
         (
             "auth = eap-tls; cacerts = ours.pem",
@@ -425,7 +430,11 @@ fn connections_are_joined_only_if_they_served_the_same_peers() {
     let two_sites = swanctl(&(north.clone() + &site("south", "203.0.113.77", "1", "3")), "");
     expect(
         &two_sites,
-        &["name = \"south\"", "remote_addresses = [\"203.0.113.9\"]", "WIDER peers of south get"],
+        &[
+            "name = \"south\"",
+            "remote_addresses = [\"203.0.113.9\"]",
+            "WIDER peers of connection south are assigned",
+        ],
     );
     let same_site = swanctl(&(north.clone() + &site("more", "203.0.113.9", "1", "3")), "");
     expect(&same_site, &["remote_ts = [\"10.2.0.0/16\", \"10.3.0.0/16\"]", "!WIDER 2 connections"]);
@@ -439,7 +448,11 @@ fn connections_are_joined_only_if_they_served_the_same_peers() {
     ));
     expect(
         &groups,
-        &[AS_WRITTEN, "WIDER peers of b get", "REFUSED peers that initiate get the connection a"],
+        &[
+            AS_WRITTEN,
+            "WIDER peers of connection b are assigned",
+            "REFUSED peers that initiate are assigned to connection a",
+        ],
     );
 }
 

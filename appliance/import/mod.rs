@@ -378,7 +378,8 @@ impl Reading<'_> {
                 ""
             };
             all.remark(format!(
-                "The file is read as {own} reads it{doubt}; for {other}, import with --dialect {option}."
+                "The file is interpreted as a {own} configuration{doubt}; if it comes from {other}, \
+                 import with --dialect {option}."
             ));
         }
         let resolved = |kind| {

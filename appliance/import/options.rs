@@ -69,12 +69,14 @@ enum Effect {
     Unsupported(When, Obstacle, &'static str),
 }
 
-const GROUPS: Effect =
-    Restriction("groups are not checked; every peer that authenticates can use this connection");
+const GROUPS: Effect = Restriction(
+    "Holdfast does not check group membership; every peer that authenticates can use this connection",
+);
 const POLICY: Effect = Restriction("certificate policies are not checked");
 const ROUTED: Effect = Widening(
     On,
-    "marks, interfaces and their routes do not restrict the tunnel; only its traffic selectors do",
+    "Holdfast ignores firewall marks, tunnel interfaces and their routes, so the tunnel carries all traffic that \
+     matches its traffic selectors",
 );
 const NO_POLICIES: Effect =
     Widening(Off, "Holdfast forwards all traffic that matches the traffic selectors");
@@ -85,7 +87,8 @@ const PADDING: Effect = Noted(On, "Holdfast does not add TFC padding");
 const IKE_DSCP: Effect = Noted(On, "Holdfast does not set a DSCP value on IKE packets");
 const TUNNEL: Effect = Noted(
     On,
-    "not imported; set the equivalent option in [tunnel], which applies to all connections",
+    "not imported; set the equivalent option in Holdfast's [tunnel] section (see docs/options.md), \
+     which applies to all connections",
 );
 const ENCAPSULATION: Effect =
     Noted(Is(&["yes", "true", "1"]), "Holdfast encapsulates ESP in UDP only if it detects a NAT");
@@ -100,8 +103,11 @@ const NOT_SENT: Effect = Noted(On, "Holdfast does not send this attribute to cli
 const PPK: Effect = Noted(On, "post-quantum pre-shared keys (PPKs) are not supported");
 const IKEV1_MODE: Effect =
     Noted(On, "aggressive mode is part of IKEv1, which Holdfast does not support");
-const PRIORITY: Effect =
-    Noted(On, "not imported; Holdfast prefers the narrowest remote_ts, and then the lowest metric");
+const PRIORITY: Effect = Noted(
+    On,
+    "not imported; if several tunnels match a packet, Holdfast prefers the narrowest remote_ts, and \
+        then the lowest metric",
+);
 const EAP_SERVER: Effect = Noted(
     On,
     "not imported; for EAP-TLS, Holdfast uses the gateway's own identity and certificate",
@@ -158,7 +164,8 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Conn, StrongSwan, NO_POLICIES, "installpolicy"),
     (Place::Conn, Libreswan, Widening(On, "Holdfast does not ask PAM whether a peer may connect"), "pam-authorize"),
     (Place::Conn, Libreswan, Widening(On, "Holdfast does not check identities against the DNS"), "dns-match-id"),
-    (Place::Conn, Libreswan, Widening(On, "Holdfast accepts peers instead of redirecting them"), "send-redirect"),
+    (Place::Conn, Libreswan, Widening(On, "Holdfast does not redirect peers to another gateway; it accepts them \
+        itself"), "send-redirect"),
     (Place::Conn, Both, KIND, "ah"),
     (Place::Conn, StrongSwan, KIND, "sha256-96 mediation mediated-by"),
     (Place::Conn, Libreswan, KIND, "sha2-truncbug policy-label sec-label labeled-ipsec iptfs"),
@@ -198,7 +205,8 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Setup, Libreswan, Widening(Off, "Holdfast accepts IKE over UDP"), "listen-udp"),
     (Place::Setup, Libreswan, PORT, "ikeport nat-ikeport"),
     (Place::Setup, Libreswan, Noted(On, "IKE and ESP over TCP are not supported"), "listen-tcp"),
-    (Place::Setup, Libreswan, Widening(On, "Holdfast accepts peers instead of redirecting them"), "global-redirect"),
+    (Place::Setup, Libreswan, Widening(On, "Holdfast does not redirect peers to another gateway; it accepts them \
+        itself"), "global-redirect"),
 
     (Place::Ca, StrongSwan, Translated, "also auto cacert crluri crluri1 crluri2 ocspuri ocspuri1 ocspuri2"),
     (Place::Ca, StrongSwan, Harmless, "certuribase ldaphost ldapbase"),
@@ -236,8 +244,10 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Child, StrongSwan, INACTIVITY, "inactivity"),
     (Place::Child, StrongSwan, PADDING, "tfc_padding"),
     (Place::Child, StrongSwan, Noted(On, "Holdfast forwards ICMP errors if the traffic selectors allow them"), "icmp"),
-    (Place::Child, StrongSwan, Noted(Off, "not imported; set the equivalent option in [tunnel], which applies to all connections"), "copy_df copy_ecn"),
-    (Place::Child, StrongSwan, Noted(Is(&["in", "yes", "no"]), "not imported; set the equivalent option in [tunnel], which applies to all connections"), "copy_dscp"),
+    (Place::Child, StrongSwan, Noted(Off, "not imported; set the equivalent option in Holdfast's [tunnel] section \
+        (see docs/options.md), which applies to all connections"), "copy_df copy_ecn"),
+    (Place::Child, StrongSwan, Noted(Is(&["in", "yes", "no"]), "not imported; set the equivalent option in \
+        Holdfast's [tunnel] section (see docs/options.md), which applies to all connections"), "copy_dscp"),
     (Place::Child, StrongSwan, ROUTED, "mark_in mark_out set_mark_in set_mark_out if_id_in if_id_out interface"),
     (Place::Child, StrongSwan, NO_POLICIES, "policies"),
     (Place::Child, StrongSwan, KIND, "ah_proposals label sha256_96"),
@@ -251,14 +261,16 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
         plugins.eap-radius.accounting plugins.sql.database plugins.attr-sql.database"),
     (Place::Daemon, StrongSwan, PORT, "port port_nat_t"),
     (Place::Daemon, StrongSwan, NOT_SENT, "nbns1 nbns2 plugins.attr.*"),
-    (Place::Daemon, StrongSwan, Noted(On, "not imported; set replay_window_packets in each connection that needs more than 1024"), "replay_window"),
+    (Place::Daemon, StrongSwan, Noted(On, "not imported; set replay_window_packets in each connection that needs an \
+        anti-replay window of more than 1024 packets"), "replay_window"),
     (Place::Daemon, StrongSwan, Noted(On, "not imported; see the options mtu and clamp_mss in docs/options.md"), "plugins.kernel-netlink.mtu \
         plugins.kernel-netlink.mss"),
     (Place::Daemon, StrongSwan, Noted(On, "Holdfast does not support this option, so peers that rely on it may fail"), "cisco_flexvpn \
         hash_and_url force_eap_only_authentication accept_private_algs"),
     (Place::Daemon, StrongSwan, Noted(Off, "Holdfast uses RFC 7427 signatures with every peer that announces them"), "signature_authentication"),
     (Place::Daemon, StrongSwan, Noted(Off, "Holdfast refuses certificates with unknown critical extensions"), "x509.enforce_critical"),
-    (Place::Daemon, StrongSwan, Noted(On, "not imported, so the RADIUS server sees different requests"), "plugins.eap-radius.eap_start \
+    (Place::Daemon, StrongSwan, Noted(On, "not imported, so Holdfast's RADIUS requests differ from strongSwan's; \
+        check that the RADIUS server accepts them"), "plugins.eap-radius.eap_start \
         plugins.eap-radius.source plugins.eap-radius.forward.ike_to_radius"),
     (Place::Daemon, StrongSwan, NOT_SENT, "plugins.eap-radius.forward.radius_to_ike"),
     (Place::Daemon, StrongSwan, Widening(On, "Holdfast does not apply this limit"), "ikesa_limit"),
@@ -267,7 +279,8 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Daemon, StrongSwan, Noted(On, "not imported, so the RADIUS server sees a different NAS-Identifier"), "plugins.eap-radius.nas_identifier"),
     (Place::Daemon, StrongSwan, Widening(On, "Holdfast accepts peers at every common address"), "interfaces_use interfaces_ignore"),
     (Place::Daemon, StrongSwan, Widening(On, "Holdfast also accepts peers that initiate"), "initiator_only"),
-    (Place::Daemon, StrongSwan, Widening(On, "Holdfast does not perform this plugin's check of peers"), "plugins.whitelist.enable \
+    (Place::Daemon, StrongSwan, Widening(On, "Holdfast has no equivalent of this strongSwan plugin, so it accepts \
+        peers that the plugin would have refused"), "plugins.whitelist.enable \
         plugins.ext-auth.script plugins.coupling.file plugins.addrblock.strict"),
     (Place::Daemon, StrongSwan, Widening(On, "Holdfast does not end sessions on a Disconnect-Request, or when the RADIUS server stops answering"), "plugins.eap-radius.dae.enable \
         plugins.eap-radius.close_all_on_timeout"),

@@ -22,9 +22,9 @@ const TEXT_BYTES_MAX: usize = 16 << 20;
 /// The number of subnet pairs that are compared. With more, a join is assumed to add some.
 const PAIRS_COMPARED: usize = 4_096;
 
-pub(super) const PAIRS: &str =
-    "the peer may combine any of their local subnets with any of their remote subnets";
-pub(super) const ALGORITHMS: &str = "the algorithms of each are accepted for all of their subnets";
+pub(super) const PAIRS: &str = "the peer may combine any of their local subnets with any of their remote subnets, not only the original pairs";
+pub(super) const ALGORITHMS: &str = "algorithms that were allowed for only some of their subnets are now accepted \
+    for all of them";
 
 /// The local and the remote subnets of one child or connection.
 pub(super) type Tunnel = (BTreeSet<String>, BTreeSet<String>);
@@ -122,7 +122,7 @@ impl Section {
     fn join(&mut self, other: Self) {
         let name = &other.name;
         self.remarks.push(format!(
-            "this section includes the connection {name}, which served the same peers"
+            "the original connection {name} was merged into this [[connection]], because both served the same peers"
         ));
         if self.tunnels.first() != other.tunnels.first() {
             if (&self.options.ike, &self.options.esp) != (&other.options.ike, &other.options.esp) {
@@ -154,16 +154,19 @@ impl Section {
     fn hide(&mut self, later: &mut Self) {
         let first = &self.name;
         let fix = match &self.remote {
-            Some(id) => format!("both have the remote_id {id}, so give each peer its own identity"),
-            None => "set a different remote_id in each".to_owned(),
+            Some(id) => {
+                format!("they also share the remote_id {id}, so give each peer its own identity")
+            }
+            None => "set a different remote_id in each connection".to_owned(),
         };
         self.wider.push(format!(
-            "peers of {} get this connection when they initiate, because both have the same \
-             credentials; {fix}",
+            "peers of connection {} are assigned to this connection when they initiate, because both connections \
+             have the same credentials; {fix}",
             later.name
         ));
         let what = format!(
-            "peers that initiate get the connection {first}, which has the same credentials; {fix}"
+            "peers that initiate are assigned to connection {first} instead of this connection, because both \
+             connections have the same credentials; {fix}"
         );
         if later.options.remote_addresses.is_empty() {
             later.stop(Obstacle::Identity, what);
@@ -410,8 +413,8 @@ fn select(source: &Source, peer: Option<&Identity>, section: &mut Section) {
             section.remarks.push(OWN_ADDRESS.to_owned());
         }
     } else if !source.options.transport {
-        let what = "local_ts: peers could reach only the gateway's own address, and can now reach \
-            every service address";
+        let what = "local_ts: the original connection let peers reach only the gateway's own address; the imported \
+            connection lets them reach every service address";
         section.wider.push(what.to_owned());
     }
     if section.pool.is_some() {
@@ -431,8 +434,8 @@ fn select(source: &Source, peer: Option<&Identity>, section: &mut Section) {
         let is_v6 = !source.local.addresses.is_empty()
             && source.local.addresses.iter().all(IpAddr::is_ipv6);
         section.remote_ts.push(if is_v6 { "::/0" } else { "0.0.0.0/0" }.to_owned());
-        let what = "remote_ts: a peer could use only its own outer address, and can now use any \
-            address; list the peers' addresses if you know them";
+        let what = "remote_ts: the original connection let a peer use only its own outer address inside the tunnel; \
+            the imported connection allows any address, so list the peers' addresses if you know them";
         section.wider.push(what.to_owned());
     }
 }

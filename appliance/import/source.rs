@@ -169,8 +169,8 @@ pub(super) const NO_IKEV1: &str = "Holdfast does not support IKEv1";
 pub(super) const IKEV1_TOO: &str = "the original connection may also have accepted IKEv1; only \
     IKEv2 peers can connect to Holdfast";
 /// The explanation for a policy that discards traffic.
-pub(super) const DROP_POLICY: &str =
-    "drop policies are not imported, so the traffic that this one dropped may pass";
+pub(super) const DROP_POLICY: &str = "this policy discards traffic and cannot be imported, so Holdfast may forward the traffic that the original \
+     gateway discarded";
 
 /// The method by which an end authenticates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -363,13 +363,14 @@ impl Source {
     /// Reports the uniqueness policy `keep`, which Holdfast does not have.
     pub(super) fn keep_is_replace(&mut self, key: &str) {
         self.wider
-            .push(format!("{key} = keep: a second IKE SA with the same identity is accepted"));
+            .push(format!("{key} = keep: Holdfast accepts a second IKE SA with the same identity, which the original \
+                gateway refused"));
     }
 
     /// Reports that a pool serves several devices of one identity. `global` is the policy of all connections.
     pub(super) fn report_devices(&mut self, global: Option<&Uniqueness>) {
-        const CHANGE: &str = "an identity could have only one device connected, and can now have \
-            any number; set devices_per_user in the [[pool]] to limit them";
+        const CHANGE: &str = "the original gateway allowed one connected device for each identity, but Holdfast \
+            allows any number; set devices_per_user in the [[pool]] to limit them";
         match self.uniqueness.as_ref().or(global).filter(|_| self.pools.is_some()) {
             Some(Uniqueness::Written(option)) => self.wider.push(format!("{option}: {CHANGE}")),
             Some(Uniqueness::Implied) => {
@@ -480,8 +481,10 @@ impl Source {
             }
         };
         if is_peer {
-            self.dropped
-                .push(format!("{line}: every supported key type, key size and hash is accepted"));
+            self.dropped.push(format!(
+                "{line}: this restriction is not imported, so peers may authenticate with every \
+                    supported key type, key size and hash"
+            ));
         }
         way
     }

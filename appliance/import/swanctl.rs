@@ -270,16 +270,19 @@ fn children(source: &mut Source, section: &Section, all: &mut Source) {
     };
     let count = tunnels.len();
     if adds_pairs(&tunnels) {
-        source.wider.push(format!("{count} children were merged into one connection: {PAIRS}"));
+        source.wider.push(format!(
+            "{count} children (Child SA sections) were merged into one connection: {PAIRS}"
+        ));
     }
     if has_other_algorithms {
-        source
-            .wider
-            .push(format!("{count} children were merged into one connection: {ALGORITHMS}"));
+        source.wider.push(format!(
+            "{count} children (Child SA sections) were merged into one connection: {ALGORITHMS}"
+        ));
     }
     if count > 1 {
         source.remark(format!(
-            "{count} children were merged into one connection, which has their shortest lifetime \
+            "{count} children (Child SA sections) were \
+             merged into one connection, which has their shortest lifetime \
              and their earliest start_action"
         ));
     }

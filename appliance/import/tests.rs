@@ -421,12 +421,7 @@ fn what_cannot_work_in_a_swanctl_conf_is_a_comment_with_its_reason() {
         ("remote { auth = eap-mschapv2 }", "", Obstacle::NoKey, "no user with a password"),
         ("remote-2 { auth = psk }", "", Obstacle::Kind, "remote: 2 authentication rounds"),
         ("remote { auth = eap-md5 }", "", Obstacle::Eap, "remote: auth = eap-md5"),
-        (
-            "remote { id = %fromcert }",
-            "",
-            Obstacle::Identity,
-            "an identity that comes from a certificate",
-        ),
+        ("remote { id = %fromcert }", "", Obstacle::Identity, "this value refers to a certificate"),
         ("proposals = 3des-sha1-modp1024", "", Obstacle::Algorithms, "proposals = 3des"),
         ("", "esp_proposals = 3des-md5", Obstacle::Algorithms, "esp_proposals = 3des"),
         ("", "ah_proposals = sha256", Obstacle::Kind, "ah_proposals = sha256"),
@@ -476,7 +471,7 @@ fn what_cannot_work_in_an_ipsec_conf_is_a_comment_with_its_reason() {
         ("type=passthrough", Obstacle::Kind, "type = passthrough"),
         ("ah=sha256", Obstacle::Kind, "ah = sha256"),
         ("ike=3des-sha1-modp1024!", Obstacle::Algorithms, "ike = 3des"),
-        ("leftid=%fromcert", Obstacle::Identity, "an identity that comes from a certificate"),
+        ("leftid=%fromcert", Obstacle::Identity, "this value refers to a certificate"),
         ("rightid=@mars", Obstacle::NoKey, "no pre-shared key for mars"),
         (
             "leftsubnet=web.example.org",
@@ -651,8 +646,8 @@ fn certificates_users_and_pools_come_with_the_connections_that_need_them() {
          that way."
     ));
     assert!(said(
-        "# allows more than before: remote: groups = sales: groups are not checked; every peer \
-         that authenticates can use this connection"
+        "# allows more than before: remote: groups = sales: Holdfast does not check group \
+         membership; every peer that authenticates can use this connection"
     ));
     let left_out = import.left_out.join("\n");
     assert!(left_out.contains("broken.pem: ") && left_out.contains("pools.v4.split_include: "));

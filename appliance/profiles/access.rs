@@ -350,7 +350,11 @@ fn user(
     if let (Some(wished), Some(own)) = (&wished_identity, own)
         && wished != own
     {
-        let what = format!("the connection accepts only the identity {:?}", own.to_string());
+        let what = format!(
+            "the connection accepts only the identity {:?}, but --user names a different \
+            identity",
+            own.to_string()
+        );
         return Err(Unusable::new(what, "omit --user, or choose another connection"));
     }
     let who = wished_identity.or_else(|| own.cloned());

@@ -64,7 +64,7 @@ fn check(access: &Access) -> Result<(), Unusable> {
     if access.way == Way::Certificate && !is_for_subjects {
         return Err(Unusable::new(
             "Windows sends the full subject of its certificate as its identity, but the \
-             connection's remote_id or --user is not a subject",
+             connection's remote_id or --user is not a certificate subject (distinguished name)",
             "set remote_id to the subject, such as \"O=Example, CN=laptop\", or omit it",
         ));
     }

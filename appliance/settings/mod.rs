@@ -261,7 +261,8 @@ fn look_at_file(
     let edits = taken.edits_of(file, in_force, &held).map_err(|names| {
         let names: Vec<String> = names.iter().map(|name| shown_name(name)).collect();
         format!(
-            "the file edits settings that were also changed cluster-wide since the file was last read ({}); copy their current values from `holdfast config show` into the file, or make the change with `holdfast config apply`",
+            "this member's configuration file changes settings that were also changed cluster-wide since the daemon \
+             last read the file ({}); copy their current values from `holdfast config show` into the file, or make the change with `holdfast config apply`",
             in_one_line(names.iter().map(String::as_str))
         )
     })?;
@@ -274,7 +275,8 @@ fn look_at_file(
 
 fn note(outcome: io::Result<()>) {
     if let Err(error) = outcome {
-        tracing::warn!(event = "configuration", %error, "cannot record the state of the configuration file in the data directory");
+        tracing::warn!(event = "configuration", %error, "cannot record in the data directory which edits of the \
+            configuration file have been applied; check the directory's free space and permissions");
     }
 }
 

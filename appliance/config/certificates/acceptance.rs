@@ -177,7 +177,7 @@ impl Check<'_, '_> {
         if !has_rsa && let Some(other) = self.credentials().find(|it| it.is_rsa()) {
             let what = format!(
                 "Windows and other clients without RFC 7427 signatures are shown the RSA certificate for {:?}, which \
-                 has none of the names in local_id",
+                 has none of the names in local_id, so they may reject the gateway",
                 first_name(other)
             );
             warn(

@@ -131,7 +131,8 @@ pub(crate) fn release_request(settings: &mut [Setting]) -> Result<(), String> {
         let other = written.insert(released.clone(), name.clone());
         if let Some(other) = other.filter(|other| other != name) {
             return Err(format!(
-                "the request has both {other} and {name}, which are two names for one setting; send only one of them"
+                "the configuration change has both \
+                 {other} and {name}, which are two names for one setting; send only one of them"
             ));
         }
         if let Some(text) = text {
