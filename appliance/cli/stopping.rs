@@ -172,7 +172,9 @@ mod tests {
         let mut status = samples::status();
         make_witness(&mut status.cluster.as_mut().unwrap().members[2]);
         let behind = |id| Problem {
-            what: format!("member {id} is behind: it does not store the leader's log entries"),
+            what: format!(
+                "member {id} is behind: it is not storing the replicated log entries that the leader sends"
+            ),
             ..Problem::default()
         };
         status.problems = vec![behind(2), behind(31)];

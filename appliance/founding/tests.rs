@@ -282,8 +282,8 @@ fn a_lost_cluster_needs_its_keys_and_takes_no_second_opinion() {
     let ran = new_cluster(&home.path().join("anew"), &words);
     assert_eq!(ran.exit, Exit::Usage);
     for part in [
-        "connection.road contains a digest instead of its key",
-        "target.web1 ran on the host of a previous member",
+        "connection.road contains only a digest (hash) of its pre-shared key, not the key itself",
+        "target.web1 runs on a member of the old cluster (its option `member` is set), so it cannot be restored",
     ] {
         assert!(ran.complaints.contains(part), "{part}\n{}", ran.complaints);
     }

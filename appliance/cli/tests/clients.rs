@@ -109,6 +109,6 @@ fn a_profile_for_a_connection_that_nobody_can_get_says_so() {
     for (name, is_hidden) in [("people", false), ("guests", true)] {
         let config = file.to_str().unwrap();
         let ran = holdfast(&["client", "profile", name, "--for", "strongswan", "--config", config]);
-        assert_eq!(ran.complaints.contains("cannot be reached"), is_hidden, "{}", ran.complaints);
+        assert_eq!(ran.complaints.contains("is never used"), is_hidden, "{}", ran.complaints);
     }
 }

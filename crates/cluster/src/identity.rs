@@ -58,7 +58,7 @@ impl fmt::Display for Incarnation {
 
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "member {} (boot {}, epoch {})", self.member, self.incarnation, self.epoch)
+        write!(f, "member {} (incarnation {}, epoch {})", self.member, self.incarnation, self.epoch)
     }
 }
 

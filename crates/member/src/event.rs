@@ -578,6 +578,12 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
                 )
             }
             Self::KeyRead { connection, reading } => {
+                // Members of all releases compare a digest of the readings, so the readings keep their wording.
+                let reading = match *reading {
+                    "as it was before" => "that is configured as the previous key",
+                    "with every octet of its file" => "that consists of every byte of its file",
+                    other => other,
+                };
                 write!(f, "connection {connection} accepts more than one pre-shared key (a previous key, or a key file that can be interpreted in several ways); a peer authenticated with the key {reading}")
             }
             Self::SequenceEnd { spi } => write!(f, "Child SA {spi} has used up its sequence numbers and must be rekeyed"),
