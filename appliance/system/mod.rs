@@ -81,7 +81,7 @@ pub(crate) enum SystemError {
     #[error("cannot install a second system on this disk: {0}")]
     Disk(String),
     /// The partition for the next system is in the disk's table only.
-    #[error("the kernel has not detected the new partition for the second system yet")]
+    #[error("the partition for upgrades was created, but the kernel has not detected it yet")]
     Unseen,
     /// One of the system's programs failed.
     #[error("{name} failed: {detail}")]

@@ -97,7 +97,9 @@ pub enum Refusal {
         current: Option<Owner>,
     },
     /// The owner said that it has stopped; it gets and changes nothing any more.
-    #[error("{0} has stopped for a switchover and can make no further changes")]
+    #[error(
+        "{0} is handing over to a new owner, so the cluster accepts no further changes from it"
+    )]
     Settled(Owner),
     /// A takeover must name a higher epoch than every ownership before it.
     #[error("{claimed} cannot become the owner: its epoch is not newer than the current epoch {}", current.epoch)]

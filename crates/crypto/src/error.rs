@@ -27,7 +27,9 @@ pub enum CryptoError {
     #[error("the peer's public value is not valid for the key exchange group")]
     PublicValue,
     /// A stored private value is not one of the group.
-    #[error("the private value is not valid for the key exchange group")]
+    #[error(
+        "internal error: the stored Diffie-Hellman secret of a key exchange does not fit its group"
+    )]
     PrivateValue,
     /// Two implementations that must agree do not: this machine's arithmetic is not to be trusted.
     #[error("the cryptographic self-test failed at the check \"{0}\"")]
