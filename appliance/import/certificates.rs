@@ -6,7 +6,7 @@ use super::files::Files;
 use super::identity::Who;
 use crate::config::{AUTHORITIES_MAX, CREDENTIALS_MAX};
 use holdfast_ike::Identity;
-use holdfast_pki::{Credential, DistinguishedName, PkiError, Trust};
+use holdfast_pki::{Credential, DistinguishedName, PkiError, Trust, Wanted, plain_pem};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use std::collections::BTreeMap;
@@ -261,7 +261,8 @@ impl Certificates {
                 ));
             }
             let Some(private) = files.octets(key) else { continue };
-            match Credential::from_pem(&octets, &private) {
+            let pem = plain_pem(&private, Wanted::Keys, None);
+            match pem.and_then(|pem| Credential::from_pem(&octets, pem.as_bytes())) {
                 Ok(_) => return Ok(key.clone()),
                 // Which key is meant nobody knows before its passphrase is typed.
                 Err(PkiError::OtherKey | PkiError::NoKey) => {}
@@ -275,7 +276,13 @@ impl Certificates {
             PkiError::Passphrase => {
                 format!(
                     "the private key of the certificate {place} may be one that has a passphrase \
-                     (`openssl pkey` removes a passphrase)"
+                     (`openssl pkey` removes a passphrase; for PKCS#12, use `openssl pkcs12 -nodes`)"
+                )
+            }
+            PkiError::ObsoleteCipher => {
+                format!(
+                    "the private key of the certificate {place} may be in a PKCS#12 file with an \
+                     obsolete cipher (`openssl pkcs12 -legacy -nodes` converts such a file)"
                 )
             }
             fault => format!("the certificate {place} cannot be used: {fault}"),

@@ -583,6 +583,30 @@ fn a_missing_libreswan_certificate_is_reported_with_its_export_command() {
 }
 
 #[test]
+fn a_private_key_is_found_in_der_and_in_pkcs12() {
+    let key = openssl::pkey::PKey::private_key_from_pem(GATEWAY.as_bytes()).unwrap();
+    let bundle = |passphrase: &str| {
+        let mut builder = openssl::pkcs12::Pkcs12::builder();
+        builder.pkey(&key);
+        builder.cert(&openssl::x509::X509::from_pem(GATEWAY.as_bytes()).unwrap());
+        builder.build2(passphrase).unwrap().to_der().unwrap()
+    };
+    let text = conf("conn a; leftcert=gateway.pem; right=%any; rightsubnet=10.2.0.0/16; auto=add");
+    let folder = gateway_files(&[("ipsec.conf", &text)]);
+    let with = |bytes: Vec<u8>| {
+        fs::write(folder.path().join("ipsec.d/private/gateway.pem"), bytes).unwrap();
+        import(&folder.path().join("ipsec.conf"), &Choices::default()).unwrap()
+    };
+    for bytes in
+        [key.private_key_to_der().unwrap(), key.private_key_to_pkcs8().unwrap(), bundle("")]
+    {
+        expect(&with(bytes), &["key_file = ", "[[connection]]", "!REFUSED "]);
+    }
+    let locked = with(bundle("swordfish"));
+    assert!(locked.text.contains("may be one that has a passphrase"), "{}", *locked.text);
+}
+
+#[test]
 fn a_passphrase_is_reported_for_a_certificate_that_is_chosen_by_identity() {
     let text = "connections { a { local { id = gateway.example.org\n }\n remote { }\n \
                 children { a { } } } }";
