@@ -478,19 +478,21 @@ impl Conn<'_> {
                 )),
             }
         }
+        let joined = items(list).collect::<Vec<_>>().join(", ");
         for item in items(list) {
-            let Some(addresses) = ranges::pool(item) else {
+            let addresses = ranges::pool(item);
+            if addresses.is_none() {
                 source.stop(
                     Obstacle::VirtualAddresses,
                     format!(
                         "{remote}{pool} = {item}: only address ranges and prefixes can be \
-                         imported; add a [[pool]], and uncomment the section"
+                         imported; add a [[pool]] with name = \"{joined}\", and uncomment the section"
                     ),
                 );
-                continue;
-            };
-            let new =
-                || Pool { name: item.to_owned(), addresses: vec![addresses], dns: dns.clone() };
+            }
+            // A refused pool is recorded without addresses, so that it is not also reported as missing.
+            let addresses = addresses.into_iter().collect();
+            let new = || Pool { name: item.to_owned(), addresses, dns: dns.clone() };
             if estate.pools.entry(item.to_owned()).or_insert_with(new).dns != dns {
                 source.remark(format!(
                     "the pool {item} is shared with an earlier connection that has different DNS servers; clients of \
@@ -498,9 +500,7 @@ impl Conn<'_> {
                 ));
             }
         }
-        if items(list).all(|item| estate.pools.contains_key(item)) {
-            source.pools = Some(items(list).collect::<Vec<_>>().join(", "));
-        }
+        source.pools = Some(joined);
     }
 
     fn algorithms(&self, source: &mut Source) {

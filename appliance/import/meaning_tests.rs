@@ -607,6 +607,20 @@ fn a_private_key_is_found_in_der_and_in_pkcs12() {
 }
 
 #[test]
+fn a_section_with_a_refused_pool_names_a_pool_and_no_remote_ts() {
+    for list in ["%dhcp", "10.9.0.0/24, %radius"] {
+        let import = ipsec(&format!(
+            "conn a; keyexchange=ikev2; authby=secret; leftsubnet=10.1.0.0/16; right=%any; \
+             rightsourceip={list}; auto=add"
+        ));
+        let pool = format!("# pool = \"{list}\"");
+        expect(&import, &[&pool, "REFUSED rightsourceip = %", "!REFUSED pools", "![[pool]]"]);
+        assert!(import.text.contains(&format!("add a [[pool]] with name = \"{list}\"")));
+        assert!(!import.text.contains("remote_ts"), "{}", *import.text);
+    }
+}
+
+#[test]
 fn a_passphrase_is_reported_for_a_certificate_that_is_chosen_by_identity() {
     let text = "connections { a { local { id = gateway.example.org\n }\n remote { }\n \
                 children { a { } } } }";
