@@ -174,8 +174,10 @@ fn peers_with_the_same_remote_id_are_told_to_get_their_own_identities() {
 
 #[test]
 fn certificates_after_the_first_are_reported() {
-    let [own, pinned] =
-        ["# only the gateway certificate gateway is", "# remote_id comes from client"];
+    let [own, pinned] = [
+        "# only the gateway certificate gateway is",
+        "# the original connection lists several peer certificates, but remote_id is taken only from client",
+    ];
     expect(&ipsec(&format!("{PEOPLE}; leftcert=gateway.pem,client.pem")), &[own]);
     expect(&ipsec(&format!("{PEOPLE}; rightcert=client.pem,stranger.pem")), &[pinned]);
     let single = ipsec(&format!("{PEOPLE}; rightcert=client.pem"));

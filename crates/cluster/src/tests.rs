@@ -226,7 +226,7 @@ fn whoever_is_not_the_owner_is_refused_visibly() {
     assert_eq!(log.child(0x1000).outbound_high, taken_high);
     let message = Refusal::NotOwner { claimed: first, current: Some(current) }.to_string();
     assert!(
-        message.starts_with("the change was made by member 1 (incarnation 1, epoch 2), but"),
+        message.starts_with("the change came from member 1 (incarnation 1, epoch 2), which"),
         "{message}"
     );
 }
