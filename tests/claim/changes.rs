@@ -18,7 +18,7 @@ fn changes() -> u32 {
 
 /// Connections that are changed again and again.
 const OTHERS: u32 = 100;
-/// The member that cannot use a target whose packets are marked: does not listen for that agent to targets there.
+/// The member that cannot use a target with GUE delivery, because it does not listen for agents.
 const REFUSING: u8 = 3;
 
 /// The change with this number; every tenth is one that a member refuses.
