@@ -9,7 +9,8 @@ use std::path::Path;
 
 #[derive(Debug, Args)]
 pub(super) struct GuardianArguments {
-    /// Choose what to do on a virtual machine where a clone could not be detected. The packaged unit uses "silent".
+    /// Choose whether to report crashes on a virtual machine where the guardian cannot detect that the machine was
+    /// cloned. The packaged systemd unit uses "silent".
     #[arg(long, value_name = "ACTION", default_value = "report")]
     without_clone_detection: WithoutCloneDetection,
 }
@@ -17,7 +18,8 @@ pub(super) struct GuardianArguments {
 /// Watches until the process is ended.
 pub(super) fn run(socket: &Path, wanted: &GuardianArguments) -> Result<Answer, Fault> {
     let _last_lines = Log::start(&LogConfig { level: "info".to_owned(), format: LogFormat::Text });
-    crate::guardian::run(socket, wanted.without_clone_detection)
-        .map_err(|error| Fault::failure(format_args!("cannot watch: {error}"), "start it again"))?;
+    crate::guardian::run(socket, wanted.without_clone_detection).map_err(|error| {
+        Fault::failure(format_args!("cannot monitor the daemon: {error}"), "restart the guardian")
+    })?;
     Answer::new(String::new(), &serde_json::Value::Null)
 }

@@ -64,7 +64,7 @@ fn pool(name: &str, addresses: &str, options: &str) -> String {
 fn certificates() -> String {
     format!(
         "[[credential]]\nname = \"gateway\"\ncertificate = '''\n{GATEWAY_RSA}'''\nkey = '''\n{GATEWAY_RSA}'''\n\
-         [[authority]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n"
+         [[ca]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n"
     )
 }
 
@@ -191,11 +191,49 @@ fn a_connection_that_nobody_can_get_is_a_fault_and_a_reassignment_is_a_warning()
     assert_found(
         &found,
         "fault",
-        "connection \"guests\" cannot be reached: all its peers get \"admins\"",
+        "connection \"guests\" is never used: all its peers are assigned to connection \"admins\"",
     );
     let found = findings(&format!("{admins}{}", people("guests", "remote_id = \"guest\"")));
     assert_found(&found, "warning", "below that level they get \"admins\"");
-    assert!(!found.iter().any(|it| it.contains("cannot be reached")), "{found:?}");
+    assert!(!found.iter().any(|it| it.contains("is never used")), "{found:?}");
+}
+
+#[test]
+fn an_eap_connection_whose_key_never_authenticates_the_gateway_gets_a_warning() {
+    let login = |name: &str, auth: &str, options: &str| {
+        let network = "remote_ts = [\"10.7.0.0/24\"]";
+        format!("[[connection]]\nname = \"{name}\"\nauth = \"{auth}\"\n{network}\n{options}\n")
+    };
+    let key = |key: &str| format!("local_auth = \"psk\"\npsk = \"{key}\"\n");
+    let named = |key: String| key + "remote_id = \"ann\"";
+    let common = "common = \"198.51.100.100\"\n";
+    let only = |proposal: &str| format!("ike_proposals = [\"{proposal}\"]\n");
+    let (gcm, cbc) = (only("aes256gcm16-prfsha256-ecp256"), only("aes256-sha256-ecp256"));
+    for (a, b, expected) in [
+        (
+            key("one"),
+            String::new(),
+            Some(("\"a\": from feature level 15 on", "certificate of connection \"b\"")),
+        ),
+        (String::new(), key("one"), Some(("\"b\": clients", "certificate of connection \"a\""))),
+        (common.to_owned(), key("one"), Some(("\"b\"", "the gateway at 198.51.100.100, because"))),
+        (String::new(), key("one") + common, Some(("\"b\"", "the gateway, because"))),
+        (gcm.clone(), key("one"), Some(("\"b\"", "algorithms that both connections allow"))),
+        (gcm, key("one") + &cbc, None),
+        (key("one"), key("two"), Some(("\"b\"", "pre-shared key of connection \"a\""))),
+        (key("one"), key("one"), None),
+        (String::new(), String::new(), None),
+        (named(key("one")), String::new(), None),
+        (named(key("one")), key("two"), None),
+    ] {
+        let more = certificates() + &login("a", "eap", &a) + &login("b", "radius", &b);
+        let mut found = findings(&more);
+        found.retain(|it| it.contains("before it knows the EAP user"));
+        assert_eq!(found.len(), usize::from(expected.is_some()), "{a}, {b}: {found:?}");
+        if let Some((loser, proof)) = expected {
+            assert_found(&found, &format!("warning: connection {loser}"), proof);
+        }
+    }
 }
 
 #[test]
@@ -225,6 +263,21 @@ fn a_remote_id_that_admits_every_peer_gets_a_warning() {
     for id in ["%any", "*"] {
         let more = site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}"));
         assert_found(&findings(&more), "warning", "in earlier releases it admitted nobody");
+        let config = Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap();
+        let previous = &config.carrying().connections[0].previous_remote_id;
+        assert_eq!(*previous, Some(Identity::Fqdn(id.to_owned())));
+    }
+}
+
+#[test]
+fn a_remote_id_that_names_another_peer_below_level_15_gets_a_warning() {
+    for (id, is_reported) in
+        [("fqdn:a", true), ("keyid:#1234", true), ("keyid:a", false), ("@a", false)]
+    {
+        let found =
+            findings(&site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}")));
+        let fits = |it: &String| it.contains("below that level it is compared literally");
+        assert_eq!(found.iter().any(fits), is_reported, "{id}: {found:?}");
     }
 }
 
@@ -251,9 +304,9 @@ fn a_login_for_a_user_who_does_not_exist_gets_a_warning() {
 fn a_list_above_its_limit_is_refused_before_its_entries_are_read() {
     let addresses = |count| vec!["\"10.8.0.1\""; count].join(",");
     for (text, expected) in [
-        (MEMBER.to_owned() + &"[[connection]]\n".repeat(1_025), "1025 times [[connection]]"),
-        (MEMBER.to_owned() + &"[[user]]\n".repeat(2_049), "2049 times [[user]]"),
-        (MEMBER.replace("\"10.8.0.1\"", &addresses(32)), "33 service addresses"),
+        (MEMBER.to_owned() + &"[[connection]]\n".repeat(1_025), "has 1025 [[connection]] entries"),
+        (MEMBER.to_owned() + &"[[user]]\n".repeat(2_049), "has 2049 [[user]] entries"),
+        (MEMBER.replace("\"10.8.0.1\"", &addresses(32)), "addresses.service has 33 addresses"),
         ("[".repeat(200_001), "more than 200000 tables and lists"),
     ] {
         let wish = shared::Document::parse_wish(&text, Path::new("/")).unwrap_err();
@@ -303,10 +356,10 @@ fn the_check_loads_what_a_start_loads() {
         ("pki/", "forgotten/", "forgotten/ca.pem"),
         ("pki/member-1.key", "garbage", "garbage"),
         ("member-1.key", "member-2.key", "member-2.key"),
-        ("member-1.", "member-2.", "made for another member"),
-        ("pki/ca.pem", "other/ca.pem", "does not vouch for it"),
+        ("member-1.", "member-2.", "issued for another member"),
+        ("pki/ca.pem", "other/ca.pem", "verification against the CA in"),
         ("memory_mb = 64", "rx_descriptors = 32768", "dpdk.memory_mb is 64"),
-        ("name = \"web1\"", &large, "the members cannot share this configuration"),
+        ("name = \"web1\"", &large, "the cluster cannot replicate this configuration"),
     ] {
         assert_found(&check_after(&folder, from, to).0, "fault", words);
     }
@@ -349,5 +402,9 @@ fn the_check_of_a_target_loads_its_certificate_files() {
     };
     assert_eq!(check("web1", "target-web1"), [""; 0]);
     assert_found(&check("web1", "forgotten"), "fault", "forgotten.pem");
-    assert_found(&check("web2", "target-web1"), "fault", "does not prove target \"web2\"");
+    assert_found(
+        &check("web2", "target-web1"),
+        "fault",
+        "is not a valid certificate for target \"web2\"",
+    );
 }

@@ -2,7 +2,7 @@
 
 use super::Traffic;
 use super::overlaps::nested;
-use super::read::Problems;
+use super::read::{At, Problems, Section, text};
 use holdfast_eap::normal_name;
 use holdfast_ike::{
     Connection, Identity, LocalAuth, Reassignment, RemoteAuth, changed_by_level, hidden_connections,
@@ -24,9 +24,36 @@ const PREFIXES: [&str; 10] = [
     "uri",
 ];
 
+/// Reads `remote_id`. Returns its meaning, and its meaning below feature level 15 if that differs.
+pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identity>) {
+    let Some(At { value, offset }) = s.optional("remote_id", text) else { return (None, None) };
+    let meanings = (Identity::parse_remote(&value), Identity::parse_previous_remote(&value));
+    match &meanings {
+        (None, _) => s.problems().warn(
+            offset,
+            "this remote_id matches any identity, so the connection admits every peer that authenticates; in \
+             earlier releases it admitted nobody",
+            "remove remote_id if that is intended, or set it to the peer's identity",
+        ),
+        // A peer that logs in below level 15 can lose its access.
+        (Some(identity), Some(previous)) if !identity.matches(previous) => s.problems().warn(
+            offset,
+            format!(
+                "remote_id {value:?} means the identity {identity} when the cluster is at feature level 15 or \
+                 higher; below that level it is compared literally, as plain text, so an upgrade can lock out the \
+                 peer"
+            ),
+            "if the cluster is still below feature level 15, check which identity the peer sends before you upgrade",
+        ),
+        _ => {}
+    }
+    meanings
+}
+
 /// Warns of peers that could be taken for each other, or that do not get what they ask for.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     reachability(config, places, problems);
+    gateway_proofs(&config.connections, places, problems);
     shared_keys(&config.connections, places, problems);
     nested_networks(&config.connections, places, problems);
     let users: BTreeSet<String> = config.users.keys().map(|name| normal_name(name)).collect();
@@ -38,15 +65,19 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             connection.remote_identity.as_ref().and_then(|id| odd(id, is_login))
         {
             let what = format!(
-                "connection {name:?}: remote_id {id:?} is not understood, and is taken as a plain name"
+                "connection {name:?}: remote_id {id:?} is not understood, so it is compared as a literal name"
             );
             problems.fault(*offset, what, why);
         }
         let is_keyed = connection.remote_auth == RemoteAuth::Psk;
         let is_for_users = matches!(connection.remote_auth, RemoteAuth::Eap(_));
         if is_for_users && config.users.is_empty() && config.radius.is_empty() {
-            let what = format!("connection {name:?}: nobody can log in, for there are no users");
-            warn(what, "add a [[user]]: `holdfast user add`");
+            let what =
+                format!("connection {name:?}: nobody can log in, because no users are configured");
+            warn(
+                what,
+                "add a user with `holdfast user add`, or add a [[user]] or [[radius]] entry",
+            );
         } else if is_for_users
             && config.radius.is_empty()
             && let Some(id) = &connection.remote_identity
@@ -59,22 +90,25 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             warn(what, "add that user with `holdfast user add`, or correct remote_id");
         }
         if is_for_users && connection.local_auth == LocalAuth::Psk {
-            let what =
-                format!("connection {name:?}: every user has the key that proves the gateway");
-            warn(what, "show a certificate: add a [[credential]], and leave local_auth out");
+            let what = format!(
+                "connection {name:?}: the gateway authenticates with a pre-shared key that all users know, so any user can impersonate the gateway"
+            );
+            warn(what, "use a certificate: add a [[credential]] and remove local_auth");
         }
         let is_certified = !is_keyed && !is_for_users;
         if let Some(id) =
             connection.remote_identity.as_ref().filter(|id| is_certified && is_mute(id))
         {
-            let what = format!("connection {name:?}: no certificate bears a remote_id like {id}");
-            warn(what, "give a domain name, an e-mail address, an address, or the whole subject");
+            let what = format!(
+                "connection {name:?}: remote_id {id} is a type of identity that certificates cannot contain"
+            );
+            warn(what, "use a domain name, an email address, an IP address or the full subject DN");
         }
         if connection.remote_identity.is_none() && is_keyed {
             let what = format!(
-                "connection {name:?}: whoever knows its key can say to be any of its peers"
+                "connection {name:?} has no remote_id, so anyone who knows its pre-shared key can claim the identity of any of its peers"
             );
-            warn(what, "give each peer a connection of its own, with remote_id and a key");
+            warn(what, "give each peer its own connection, with its own remote_id and key");
         }
     }
 }
@@ -87,22 +121,77 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     };
     let hidden = hidden_connections(connections).into_iter();
     for (name, winner, offset) in hidden.filter_map(|(own, winner)| pair(own, winner)) {
-        let what =
-            format!("connection {name:?} cannot be reached: all its peers get {winner:?} instead");
-        let remedy = "give one of them its own remote_id, key, CA or common address, or remove it";
+        let what = format!(
+            "connection {name:?} is never used: all its peers are assigned to connection {winner:?}, which matches \
+             the same peers and takes precedence"
+        );
+        let remedy = "give one of the two connections its own remote_id, key, CA or common address, or remove one";
         problems.fault(offset, what, remedy);
     }
     for Reassignment { connection, previous } in changed_by_level(connections, &config.users) {
         let Some((name, previous, offset)) = pair(connection, previous) else { continue };
         let what = format!(
-            "peers of connection {name:?} get it from cluster level 15 on, where the most specific connection wins; \
-             below that level they get {previous:?}"
+            "peers that match connection {name:?} are assigned to it only at cluster feature level 15 or higher, \
+             where the most specific match wins; below that level they get {previous:?}, which is earlier in the \
+             file"
         );
         problems.warn(
             offset,
             what,
-            "if the cluster is still below level 15, check that this is meant before you upgrade",
+            "if the cluster is still below feature level 15, check that this is intended before you upgrade",
         );
+    }
+}
+
+/// Warns of EAP connections whose pre-shared key never authenticates the gateway.
+///
+/// The gateway authenticates itself before EAP names the user. Unless a `remote_id` matches the client's IKE identity, it
+/// uses its certificate if any EAP connection at that address does, and otherwise the key of the first such connection.
+fn gateway_proofs(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
+    let has_key = |it: &Connection| it.local_auth == LocalAuth::Psk;
+    let candidates = connections.iter().zip(places).filter(|(it, _)| {
+        matches!(it.remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_))
+            && !(has_key(it) && it.remote_identity.is_some())
+    });
+    let mut ranked: Vec<_> = candidates.collect();
+    ranked.sort_by_key(|(it, _)| has_key(it));
+    for (connection, offset) in ranked.iter().copied().filter(|(it, _)| has_key(it)) {
+        let is_same = |it: &Connection| has_key(it) && it.psk == connection.psk;
+        let is_at_all = |it: &Connection| it.common.is_none() || it.common == connection.common;
+        let allows_all = |it: &Connection| {
+            connection.ike_proposals.iter().all(|own| it.ike_proposals.contains(own))
+        };
+        let competes = |it: &Connection| {
+            let mut own = connection.ike_proposals.iter();
+            (connection.common.is_none() || is_at_all(it))
+                && own.any(|own| it.ike_proposals.iter().any(|other| other.intersects(own)))
+        };
+        // The search ends at the connection itself, or at one that shows the same key to all its clients.
+        let mut before =
+            ranked.iter().take_while(|(it, _)| !(is_same(it) && is_at_all(it) && allows_all(it)));
+        let Some((winner, place)) = before.find(|(it, _)| !is_same(it) && competes(it)) else {
+            continue;
+        };
+        // Below level 15 the first connection in the file wins.
+        let level = if offset < *place { "from feature level 15 on, " } else { "" };
+        let address = winner.common.filter(|_| !is_at_all(winner));
+        let address = address.map(|it| format!(" at {it}")).unwrap_or_default();
+        let algorithms = if allows_all(winner) {
+            ""
+        } else {
+            " if they use IKE algorithms that both connections allow"
+        };
+        let what = format!(
+            "connection {:?}: {level}clients that expect its pre-shared key will reject the gateway{address}{algorithms}, \
+             because the gateway must authenticate itself before it knows the EAP user, and therefore uses the {} of \
+             connection {:?}, which matches the same clients",
+            connection.name,
+            if has_key(winner) { "pre-shared key" } else { "certificate" },
+            winner.name
+        );
+        let remedy = "give both connections the same local_auth and key, or separate common addresses, or set \
+                      remote_id to the IKE identity that these clients send";
+        problems.warn(*offset, what, remedy);
     }
 }
 
@@ -113,10 +202,11 @@ pub(super) fn check_local_ids(identities: &[Identity], offset: usize, problems: 
         let is_name =
             matches!(identity, Identity::Fqdn(_) | Identity::Email(_) | Identity::Distinguished(_));
         if is_name && matches!(Identity::parse_remote(&text), None | Some(Identity::Pattern(_))) {
-            let remedy = "the gateway has to give one name: write the name that peers expect";
+            let remedy = "the gateway must send one exact identity: use the name that peers expect";
             problems.fault(offset, format!("local_id {text:?} is a wildcard"), remedy);
         } else if let Some((id, why)) = odd(identity, false) {
-            let what = format!("local_id {id:?} is not understood, and is taken as a plain name");
+            let what =
+                format!("local_id {id:?} is not understood, so it is compared as a literal name");
             problems.fault(offset, what, why);
         }
     }
@@ -137,10 +227,10 @@ fn shared_keys(connections: &[Connection], places: &[usize], problems: &Problems
         });
         if let Some((_, other)) = others.min() {
             let what = format!(
-                "connection {:?} has the key of {other:?}: its remote_id proves nothing",
+                "connection {:?} has the same pre-shared key as connection {other:?}, so peers of that connection can claim its remote_id",
                 connection.name
             );
-            problems.warn(*offset, what, "give each peer a key of its own");
+            problems.warn(*offset, what, "give each peer its own key");
         }
     }
 }
@@ -154,8 +244,11 @@ fn nested_networks(connections: &[Connection], places: &[usize], problems: &Prob
         let found = (connections.get(index), connections.get(other), places.get(index));
         let (Some(narrow), Some(wide), Some(offset)) = found else { continue };
         let (name, other) = (&narrow.name, &wide.name);
-        let what = format!("{part} is for connection {name:?}, not for peers of {other:?}");
-        problems.warn(*offset, format!("{what} with {whole}"), "");
+        let what = format!(
+            "the network {part} of connection {name:?} lies within {whole} of connection {other:?}, so peers of \
+             {other:?} cannot use addresses in the smaller network"
+        );
+        problems.warn(*offset, what, "if that is not intended, correct remote_ts or the pool");
     }
 }
 
@@ -183,8 +276,11 @@ fn odd(identity: &Identity, is_login: bool) -> Option<(&str, &'static str)> {
             "a wildcard is written as in *.example.org, *@example.org or \"O=Example, CN=*\""
         }
         name if name.starts_with(['#', '{']) => "a key ID is written as keyid:text or keyid:#6869",
-        name if name.starts_with('@') => "an e-mail address is written as in ann@example.org",
-        _ if has_prefix => "check the value after the prefix; address ranges are not supported",
+        name if name.starts_with('@') => "an email address is written as in ann@example.org",
+        _ if has_prefix => {
+            "the value after the type prefix (such as ipv4:) is not valid for that identity type, so \
+            correct it; address ranges are not supported"
+        }
         name if is_domain && name.contains('=') => {
             "the subject of a certificate is written as in \"O=Example, CN=alice\""
         }

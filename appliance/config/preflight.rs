@@ -6,7 +6,7 @@
 
 use super::read::Problems;
 use super::shared::Document;
-use super::{Config, ConfigError, TargetProgram, Traffic, Warning, text};
+use super::{Config, ConfigError, TargetProgram, Traffic, Warning, aliases, text};
 use crate::pki::{self, Credentials, PkiError};
 use crate::server::groups::find_group;
 use crate::{os, store, worker};
@@ -81,7 +81,7 @@ impl TargetProgram {
         });
         checks.interface(["network", "interface"], &config.network.interface);
         if let Some(own) = own {
-            checks.address(["marks", "address"], own);
+            checks.address(["gue", "address"], own);
         }
         Ok(checks.finish(config.warnings.clone(), config))
     }
@@ -114,7 +114,7 @@ impl<'t> Preflight<'t> {
 
     /// Records a fault at an option or, if the option has its default, at its section.
     fn fault(&self, [section, option]: Place, what: impl Into<String>, remedy: &str) {
-        let section = self.table.get(section);
+        let section = aliases::spellings("", section).find_map(|name| self.table.get(name));
         let value = section.and_then(|section| section.get_ref().get(option)).or(section);
         self.problems.fault(value.map_or(0, |value| value.span().start), what, remedy);
     }
@@ -135,11 +135,14 @@ impl<'t> Preflight<'t> {
         holder: &str,
         is_own: impl Fn(&CertificateDer<'_>) -> bool,
     ) {
-        const REMEDY: &str = "copy the files that were made for this machine";
+        const REMEDY: &str = "install the CA certificate, certificate and private key that were issued for this machine";
         let [ca, certificate, key] = files;
         let Err(error) = Credentials::load(ca, certificate, key) else {
             if let Err(why) = verify(ca, certificate, is_own) {
-                let what = format!("{} does not prove {holder}: {why}", certificate.display());
+                let what = format!(
+                    "{} is not a valid certificate for {holder}: {why}",
+                    certificate.display()
+                );
                 self.fault(["cluster", "certificate"], what, REMEDY);
             }
             return;
@@ -177,7 +180,7 @@ impl<'t> Preflight<'t> {
             },
         };
         for error in errors {
-            let what = format!("the members cannot share this configuration: {}", error.what);
+            let what = format!("the cluster cannot replicate this configuration: {}", error.what);
             self.problems.fault(0, what, error.remedy);
         }
     }
@@ -185,12 +188,17 @@ impl<'t> Preflight<'t> {
     fn ports(&self, traffic: &Traffic) {
         let Traffic { outside, inside, local, dpdk, .. } = traffic;
         if let Err(error) = worker::check_memory([outside, inside], local.as_ref(), dpdk) {
-            let remedy = "raise memory_mb, or use fewer queues or descriptors";
+            let remedy = "raise memory_mb in [dpdk], or configure fewer NIC queues or descriptors in [outside] and \
+                [inside]";
             self.fault(["dpdk", "memory_mb"], error.to_string(), remedy);
         }
         if outside.kernel.is_some() && outside.kernel == inside.kernel {
             let what = "outside.kernel and inside.kernel name the same interface";
-            self.fault(["inside", "kernel"], what, "give each side its own name");
+            self.fault(
+                ["inside", "kernel"],
+                what,
+                "use a different interface name in each section",
+            );
         }
         if local.as_ref().is_some_and(|it| [&outside.device, &inside.device].contains(&&it.device))
         {
@@ -209,7 +217,11 @@ impl<'t> Preflight<'t> {
                 {
                     self.unchecked.push(format!("member.data_dir: {error}"));
                 }
-                _ => self.lacks(place, &error.to_string(), "name this member's own directory"),
+                _ => self.lacks(
+                    place,
+                    &error.to_string(),
+                    "set data_dir to this member's own directory",
+                ),
             }
         }
         for (option, group) in
@@ -240,7 +252,9 @@ impl<'t> Preflight<'t> {
             self.lacks(["dpdk", "cpus"], &what, "`lscpu` lists the CPUs");
         }
         if let Some(level) = traffic.dpdk.aead.filter(|level| !level.is_available()) {
-            let what = format!("this machine's processor cannot run \"{level}\"");
+            let what = format!(
+                "this machine's processor does not support the AES-GCM implementation \"{level}\""
+            );
             self.lacks(["dpdk", "aead"], &what, "set aead = \"auto\"");
         }
     }
@@ -272,7 +286,7 @@ impl<'t> Preflight<'t> {
     fn address(&mut self, place: Place, address: IpAddr) {
         if !is_local(address) {
             let what = format!("this machine does not have the address {address}");
-            self.lacks(place, &what, "add the address to an interface, or correct it");
+            self.lacks(place, &what, "add the address to an interface, or correct the address");
         }
     }
 }
@@ -301,11 +315,13 @@ fn verify(
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
     let verifier = verifier.build().map_err(|error| error.to_string())?;
-    let mut why = "it was made for another member or target".to_owned();
+    let mut why = "the certificate was issued for another member or target".to_owned();
     for certificate in certificates.iter().filter(|certificate| is_own(certificate)) {
         match verifier.verify_client_cert(certificate, &[], UnixTime::now()) {
             Ok(_) => return Ok(()),
-            Err(error) => why = format!("{} does not vouch for it ({error})", ca.display()),
+            Err(error) => {
+                why = format!("verification against the CA in {} failed ({error})", ca.display())
+            }
         }
     }
     Err(why)

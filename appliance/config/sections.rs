@@ -38,6 +38,7 @@ use toml::de::{DeTable, DeValue};
 pub const SOCKET_DEFAULT: &str = "/run/holdfast/holdfast.sock";
 
 pub(super) const ADDRESS: &str = "an IPv4 address such as 192.0.2.1";
+pub(super) const ANY_ADDRESS: &str = "an IP address such as 192.0.2.1 or 2001:db8::1";
 /// Numbers are granted a thousand and more at a time, and a lifetime is looked at when they are: fewer
 /// packets, or octets than these have, would be a rekey every few seconds.
 pub(crate) const PACKETS_MIN: u64 = 100_000;
@@ -64,6 +65,8 @@ type KnownPool = (Arc<AddressPool>, Vec<TrafficSelector>);
 /// Places of values that checks across sections point at.
 #[derive(Debug, Default)]
 pub(super) struct Places {
+    /// Whether the local sections may be placeholders, so that only the members can check what depends on them.
+    pub(super) is_wish: bool,
     pub(super) member_id: usize,
     pub(super) members: Vec<usize>,
     pub(super) addresses: usize,
@@ -111,7 +114,7 @@ pub(super) fn parse_with(
     }
     problems.outside_status(|| habits::check(table.get_ref(), &problems));
     habits::check_names(table.get_ref(), &problems);
-    let mut places = Places::default();
+    let mut places = Places { is_wish: home.is_wish, ..Places::default() };
     let config = whole(Section::whole(table.get_ref(), &problems), home, &mut places);
     if let Some(config) = config.as_ref().filter(|_| !problems.is_over_limit()) {
         across_sections(config, &places, &problems);
@@ -135,7 +138,7 @@ fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
     for (list, most) in [
         ("pool", POOLS_MAX),
         ("credential", super::CREDENTIALS_MAX),
-        ("authority", super::AUTHORITIES_MAX),
+        ("ca", super::AUTHORITIES_MAX),
         ("connection", CONNECTIONS_MAX),
         ("user", super::USERS_MAX),
         ("radius", super::RADIUS_MAX),
@@ -214,10 +217,11 @@ fn traffic(file: &Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Optio
             selectors += connection.local_ts.len() + connection.remote_ts.len();
             if selectors > SELECTORS_TOTAL_MAX {
                 let what = format!(
-                    "the connections up to this one have more than {SELECTORS_TOTAL_MAX} networks in local_ts, \
+                    "this connection and those above it together exceed the limit of {SELECTORS_TOTAL_MAX} networks \
+                     in local_ts, \
                      remote_ts and their pools"
                 );
-                file.problems().exceed(offset, what, "join networks into larger prefixes");
+                file.problems().exceed(offset, what, "combine networks into larger prefixes");
                 return None;
             }
             Some(connection)
@@ -280,7 +284,7 @@ const TRAFFIC: [&str; 16] = [
     "tunnel",
     "pool",
     "credential",
-    "authority",
+    "ca",
     "connection",
     "user",
     "radius",
@@ -292,8 +296,12 @@ const TRAFFIC: [&str; 16] = [
 fn refuse_traffic(file: &Section<'_, '_>) {
     for key in TRAFFIC {
         if let Some(offset) = file.place_of(key) {
-            let what = format!("a witness has no section [{key}]");
-            file.problems().add(offset, what, "it owns nothing; leave the section out");
+            let what = format!("a witness must not have the section [{}]", file.spelling(key));
+            file.problems().add(
+                offset,
+                what,
+                "remove the section: a witness only votes and carries no traffic",
+            );
         }
     }
 }
@@ -308,7 +316,7 @@ fn member(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<(Mem
         let path = path_in(folder)(value)?;
         let length = path.as_os_str().len();
         if length > SOCKET_BYTES_MAX {
-            return Err(format!("{length} bytes; a socket's path has at most {SOCKET_BYTES_MAX}"));
+            return Err(format!("the path has {length} bytes, but a Unix socket path can have at most {SOCKET_BYTES_MAX}"));
         }
         Ok(path)
     });
@@ -328,7 +336,8 @@ fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<Clu
         &[("by itself", Finalize::ByItself), ("by hand", Finalize::ByHand)];
     let timing = s.or("timing", Timing::Default, word(TIMINGS));
     let join = s.or("join", false, flag).value;
-    let level_max = s.optional("level_max", number(1, u64::from(u16::MAX))).map(|at| at.value);
+    let level_max =
+        s.optional("feature_level_max", number(1, u64::from(u16::MAX))).map(|at| at.value);
     let finalize = s.or("finalize", Finalize::default(), word(FINALIZES)).value;
     let ca = s.required("ca", path_in(folder));
     let certificate = s.required("certificate", path_in(folder));
@@ -337,7 +346,7 @@ fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<Clu
     for section in s.tables("member", MEMBERS_MAX) {
         places.members.push(section.offset());
         let id = section.required("id", number(1, u64::from(u32::MAX)));
-        let form = "an address with a port such as 10.0.0.1:7000";
+        let form = "an IP address with a port, such as 10.0.0.1:7000";
         let address = section.required("address", parsed::<SocketAddr>(form));
         let second_address = section.optional("second_address", parsed::<SocketAddr>(form));
         let second_address = second_address.map(|at| at.value);
@@ -365,8 +374,9 @@ pub(super) fn private_key(s: &Section<'_, '_>, folder: &Path) -> Option<PathBuf>
     let At { value: path, offset } = s.required("key", path_in(folder))?;
     // It may be checked on another machine, where it is not.
     if std::fs::metadata(&path).is_ok_and(|file| is_open(&file)) {
-        let what = format!("every user of this machine may read {}", path.display());
-        s.problems().warn(offset, what, format!("chmod 600 {}", path.display()));
+        let what =
+            format!("the private key {} is readable by every user of this machine", path.display());
+        s.problems().warn(offset, what, format!("run `chmod 600 {}`", path.display()));
     }
     Some(path)
 }
@@ -391,8 +401,9 @@ fn addresses(s: Section<'_, '_>, places: &mut Places) -> Option<Addresses> {
     places.addresses = s.offset();
     let common = s.required("common", parsed::<Ipv4Addr>(ADDRESS));
     let inside = s.required("inside", parsed::<Ipv4Addr>(ADDRESS));
-    let service = s.optional("service", list(parsed::<IpAddr>(ADDRESS)));
-    let inside_ipv6 = s.optional("inside_ipv6", parsed::<Ipv6Addr>("an address such as fd00::100"));
+    let service = s.optional("service", list(parsed::<IpAddr>(ANY_ADDRESS)));
+    let inside_ipv6 =
+        s.optional("inside_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"));
     let outside_prefix = s.required("outside_prefix", prefix);
     let outside_gateway = s.optional("outside_gateway", parsed::<Ipv4Addr>(ADDRESS));
     let outside_ipv6 = outside_v6(&s);
@@ -456,12 +467,12 @@ fn addresses_v6(
             return Some(AddressesV6 { inside: inside.value, service });
         }
         (Some(_), []) => problem(
-            "inside_ipv6 is given, but no IPv6 address is served",
-            "add the one that the targets serve to service",
+            "inside_ipv6 is set, but service has no IPv6 address",
+            "add the targets' IPv6 service address to the option service in [addresses]",
         ),
         (None, [..]) => problem(
-            "service has an IPv6 address, but targets have no way to send replies",
-            "add inside_ipv6, their route to the peers' IPv6 addresses",
+            "service has an IPv6 address, but inside_ipv6 is not set",
+            "set inside_ipv6, which the targets use as the next hop for IPv6 replies",
         ),
     }
     None
@@ -469,7 +480,7 @@ fn addresses_v6(
 
 /// Peers reach the cluster over IPv6 at one address, on a network of which more must be known.
 fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
-    let address = || parsed::<Ipv6Addr>("an address such as 2001:db8::100");
+    let address = || parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::100");
     let common = s.optional("common_ipv6", address());
     let prefix = s.optional("outside_prefix_ipv6", super::prefix::network_v6);
     let gateway = s.optional("outside_gateway_ipv6", address());
@@ -477,21 +488,26 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
     let (common, prefix) = match (common, prefix, &gateway) {
         (Some(common), Some(prefix), _) => (common, prefix),
         (Some(common), None, _) => {
-            let what = "common_ipv6 is given without its network".to_owned();
-            problem(common.offset, what, "add outside_prefix_ipv6");
+            let what = "common_ipv6 is set, but outside_prefix_ipv6 is not".to_owned();
+            problem(common.offset, what, "set outside_prefix_ipv6 to the network of that address");
             return None;
         }
         (None, None, None) => return None,
         (None, prefix, gateway) => {
             let offset = prefix.map(|at| at.offset).or(gateway.as_ref().map(|at| at.offset));
-            let what = "a network of IPv6 is given, but no address for peers there".to_owned();
-            problem(offset.unwrap_or_else(|| s.offset()), what, "add common_ipv6");
+            let what = "outside_prefix_ipv6 or outside_gateway_ipv6 is set, but common_ipv6 is not"
+                .to_owned();
+            problem(
+                offset.unwrap_or_else(|| s.offset()),
+                what,
+                "set common_ipv6 to the IPv6 address that peers connect to",
+            );
             return None;
         }
     };
     if !prefix.value.contains(common.value.into()) {
         let what = format!("common_ipv6 {} is not within outside_prefix_ipv6", common.value);
-        problem(common.offset, what, "peers' replies could not find it");
+        problem(common.offset, what, "correct the address or the prefix");
     }
     // Routers are mostly known by the address that their station has of its own.
     let reachable = |gateway: Ipv6Addr| {
@@ -500,8 +516,15 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
     if let Some(gateway) = &gateway
         && (!reachable(gateway.value) || gateway.value == common.value)
     {
-        let what = format!("the gateway {} must be another address outside", gateway.value);
-        problem(gateway.offset, what, "name one within outside_prefix_ipv6, or of fe80::/10");
+        let what = format!(
+            "outside_gateway_ipv6 {} must be another address on the outside network",
+            gateway.value
+        );
+        problem(
+            gateway.offset,
+            what,
+            "use the router's address in outside_prefix_ipv6, or its link-local address (fe80::/10)",
+        );
     }
     let gateway = gateway.map(|at| at.value);
     Some(OutsideV6 { common: common.value, prefix: prefix.value, gateway })
@@ -510,21 +533,18 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
 fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
     const LABELS: &[(&str, FlowLabel)] =
         &[("sa", FlowLabel::Sa), ("copy", FlowLabel::Copy), ("zero", FlowLabel::Zero)];
-    const SPREADS: &[(&str, Spread)] = &[
-        ("connection", Spread::Connection),
-        ("peer", Spread::Peer),
-        ("identity", Spread::Identity),
-    ];
+    const SPREADS: &[(&str, Spread)] =
+        &[("flow", Spread::Connection), ("peer", Spread::Peer), ("identity", Spread::Identity)];
     const BANS: &[(&str, DontFragment)] =
         &[("copy", DontFragment::Copy), ("set", DontFragment::Set), ("clear", DontFragment::Clear)];
     let dscp = s.or("dscp", default.dscp, code_point).value;
     let ecn = s.or("ecn", default.ecn, flag).value;
     let dont_fragment = s.or("dont_fragment", default.dont_fragment, word(BANS)).value;
     let flow_label = s.or("flow_label", default.flow_label, word(LABELS)).value;
-    let clamp = s.or("clamp_segment_size", default.clamp_segment_size, flag).value;
+    let clamp = s.or("clamp_mss", default.clamp_segment_size, flag).value;
     let finish_checksums = s.or("finish_checksums", default.finish_checksums, flag).value;
     let clamp_segment_size = clamp;
-    let spread = s.or("spread_by", default.spread, word(SPREADS)).value;
+    let spread = s.or("affinity", default.spread, word(SPREADS)).value;
     let fail_open = s.or("fail_open", default.fail_open, flag).value;
     s.finish();
     TunnelRules {
@@ -561,7 +581,8 @@ fn ike(s: Section<'_, '_>) -> (Vec<Identity>, u16) {
 fn esp_port(value: &DeValue<'_>) -> Result<u16, String> {
     match number(1, u16::MAX.into())(value)? {
         PORT_IKE => {
-            Err("must not be 500, which has IKE without ESP; the usual port is 4500".into())
+            Err("must not be 500, which is reserved for IKE without NAT-T; the usual port is 4500"
+                .into())
         }
         port => Ok(port),
     }
@@ -574,7 +595,7 @@ fn connection(
     (certificates, has_radius): (&mut Certificates, bool),
 ) -> Option<Connection> {
     const POLICIES: &[(&str, TakeoverPolicy)] = &[
-        ("renew", TakeoverPolicy::Renew),
+        ("rekey", TakeoverPolicy::Renew),
         ("sync", TakeoverPolicy::Sync),
         ("strict", TakeoverPolicy::Strict),
         ("reestablish", TakeoverPolicy::Reestablish),
@@ -586,16 +607,11 @@ fn connection(
     ];
     const UNIQUES: &[(&str, Unique)] = &[("replace", Unique::Replace), ("never", Unique::Never)];
     const MODES: &[(&str, bool)] = &[("tunnel", false), ("transport", true)];
-    const PEER: &str = "an address such as 203.0.113.9";
+    const PEER: &str = "an IP address such as 203.0.113.9";
     const STARTS: &[(&str, Start)] =
         &[("never", Start::Never), ("on-traffic", Start::OnTraffic), ("now", Start::Now)];
     let name = s.required("name", text);
-    let remote_identity =
-        s.optional("remote_id", |value| Ok(Identity::parse_remote(&text(value)?)));
-    if let Some(At { value: None, offset }) = remote_identity {
-        let what = "this remote_id admits every peer that authenticates; in earlier releases it admitted nobody";
-        s.problems().warn(offset, what, "leave remote_id out if that is meant, or name the peer");
-    }
+    let (remote_identity, previous_remote_id) = super::peers::remote_id(&s);
     let auth = certificates.of_connection(&s, has_radius);
     let is_keyed = !matches!(
         &auth,
@@ -618,7 +634,7 @@ fn connection(
     let child_lifetime_packets = s.or("child_lifetime_packets", 0, volume(PACKETS_MIN)).value;
     let child_lifetime_bytes = s.or("child_lifetime_bytes", 0, volume(BYTES_MIN)).value;
     let ike_lifetime_s = s.or("ike_lifetime_s", 14_400, number(60, LIFETIME_S_MAX)).value;
-    let liveness_s = s.or("liveness_s", 30, number(0, 86_400)).value;
+    let liveness_s = s.or("dpd_interval_s", 30, number(0, 86_400)).value;
     let replay_window = s
         .or(
             "replay_window_packets",
@@ -628,7 +644,7 @@ fn connection(
         .value;
     let policy = s.or("policy", TakeoverPolicy::Renew, word(POLICIES)).value;
     let unique = s.or("unique", Unique::Replace, word(UNIQUES)).value;
-    let common = s.optional("common", parsed::<IpAddr>(ADDRESS)).map(|at| at.value);
+    let common = s.optional("common", parsed::<IpAddr>(ANY_ADDRESS)).map(|at| at.value);
     let remote_addresses = s.or("remote_addresses", Vec::new(), list(parsed::<IpAddr>(PEER)));
     let start = s.or("start", Start::Never, word(STARTS)).value;
     let metric = s.or("metric", 0, number(0, u8::MAX.into())).value;
@@ -640,7 +656,8 @@ fn connection(
     let (local_auth, remote_auth) = auth?;
     Some(Connection {
         name: name?.value,
-        remote_identity: remote_identity.and_then(|at| at.value),
+        remote_identity,
+        previous_remote_id,
         local_auth,
         remote_auth,
         psk,
@@ -685,16 +702,20 @@ fn limits(s: &Section<'_, '_>) -> Limits {
 fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool> {
     let At { value: name, offset } = s.optional("pool", text)?;
     if let Some(place) = s.place_of("remote_ts") {
-        let what = "a connection has a pool or remote_ts, not both";
-        s.problems().add(place, what, "leave remote_ts out: peers come from the pool's addresses");
+        let what = "this connection has both pool and remote_ts";
+        s.problems().add(
+            place,
+            what,
+            "remove remote_ts: the pool defines the peers' inner addresses",
+        );
     }
     // One that could not be read is named where it stands.
     let found = pools?.iter().find(|(pool, _)| pool.name == name).cloned();
     if found.is_none() {
         s.problems().add(
             offset,
-            format!("there is no [[pool]] {name:?}"),
-            "add it, or name another",
+            format!("there is no [[pool]] named {name:?}"),
+            "add the pool, or correct the name",
         );
     }
     Some(found.unwrap_or_default())
@@ -704,19 +725,19 @@ fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool
 fn volume(least: u64) -> impl Fn(&DeValue<'_>) -> Result<u64, String> {
     move |value| match number(0, i64::MAX as u64)(value) {
         Ok(volume) if volume == 0 || volume >= least => Ok(volume),
-        _ => Err(format!("must be 0 for no bound, or a whole number from {least} on")),
+        _ => Err(format!("must be an integer of at least {least}, or 0 for no limit")),
     }
 }
 
 fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     let name = s.required("name", text);
-    let address = s.required("address", parsed::<IpAddr>(ADDRESS));
+    let address = s.required("address", parsed::<IpAddr>(ANY_ADDRESS));
     const DELIVERIES: &[(&str, Delivery)] =
-        &[("clear", Delivery::Clear), ("marked", Delivery::Marked)];
+        &[("clear", Delivery::Clear), ("gue", Delivery::Marked)];
     let weight = s.or("weight", 1, number(1, 100)).value;
     let delivery = s.or("delivery", Delivery::Clear, word(DELIVERIES)).value;
     let follows_load = s.or("weight_by_load", false, flag).value;
-    let patience_s = s.or("patience_s", PATIENCE_S, number(0, PATIENCE_S_MAX)).value;
+    let patience_s = s.or("grace_period_s", PATIENCE_S, number(0, PATIENCE_S_MAX)).value;
     let member = s.optional("member", number(1, u64::from(u32::MAX))).map(|at| at.value);
     let check = s.optional("check", health_check).map(|at| at.value);
     let slow_start_s: u32 = s.or("slow_start_s", 0, number(0, 3_600)).value;
@@ -742,7 +763,7 @@ fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
     let text = text(value)?;
     let wrong = || {
         format!(
-            "{text:?} is not a check such as \"tcp:80\", \"http:80/health\" or \"tls:443/www.example.org\""
+            "{text:?} is not a health check such as \"tcp:80\", \"http:80/health\" or \"tls:443/www.example.org\""
         )
     };
     let (kind, rest) = text.split_once(':').ok_or_else(wrong)?;
@@ -762,7 +783,7 @@ fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
 }
 
 fn notice_address(s: Section<'_, '_>) -> Option<SocketAddr> {
-    let form = "an address with a port such as 10.0.0.1:7001";
+    let form = "an IP address with a port, such as 10.0.0.1:7001";
     let listen = s.required("listen", parsed::<SocketAddr>(form));
     s.finish();
     listen.map(|at| at.value)
@@ -780,7 +801,7 @@ pub(super) fn log(s: Section<'_, '_>) -> Log {
     let level = s.or("level", default.level, |value| {
         let filter = text(value)?;
         let understood = tracing_subscriber::EnvFilter::try_new(&filter);
-        understood.map_err(|_| format!("{filter:?} is not a level such as \"info\""))?;
+        understood.map_err(|_| format!("{filter:?} is not a log level such as \"info\""))?;
         Ok(filter)
     });
     let format = s.or("format", default.format, word(FORMATS)).value;
@@ -794,7 +815,9 @@ fn identities(value: &DeValue<'_>) -> Result<Vec<Identity>, String> {
         return identity(value).map(|one| vec![one]);
     }
     match list(identity)(value)? {
-        none if none.is_empty() => Err("is an empty list: name one, or leave it out".to_owned()),
+        none if none.is_empty() => {
+            Err("must not be an empty list; add an identity, or remove the option".to_owned())
+        }
         identities => Ok(identities),
     }
 }

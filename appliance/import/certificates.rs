@@ -6,7 +6,7 @@ use super::files::Files;
 use super::identity::Who;
 use crate::config::{AUTHORITIES_MAX, CREDENTIALS_MAX};
 use holdfast_ike::Identity;
-use holdfast_pki::{Credential, DistinguishedName, PkiError, Trust};
+use holdfast_pki::{Credential, DistinguishedName, PkiError, Trust, Wanted, plain_pem};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use std::collections::BTreeMap;
@@ -120,10 +120,12 @@ impl Certificates {
             let Some(octets) = files.octets(&certificate) else { continue };
             let why = match (Trust::new(&[&octets], &[]), facts_of(&octets)) {
                 (Err(error), _) => error.to_string(),
-                (_, None) => "its subject cannot be read".to_owned(),
-                (Ok(trust), _) if trust.ends().0 < now_unix_s => "it has expired".to_owned(),
+                (_, None) => "the subject of this CA certificate cannot be read".to_owned(),
+                (Ok(trust), _) if trust.ends().0 < now_unix_s => {
+                    "this CA certificate has expired".to_owned()
+                }
                 _ if found.authorities.len() >= AUTHORITIES_MAX => {
-                    format!("there are more than {AUTHORITIES_MAX} CAs")
+                    format!("a configuration can have at most {AUTHORITIES_MAX} CAs")
                 }
                 (Ok(_), Some(facts)) => {
                     let name =
@@ -198,9 +200,11 @@ impl Certificates {
             named => named.iter().filter_map(|name| self.place_of(name)).collect(),
         };
         let mut problem = match (named, identity) {
-            ([], Some(identity)) => format!("no certificate for {identity} with its key"),
-            ([], None) => "no certificate with its key".to_owned(),
-            (named, _) => format!("no certificate {}", named.join(", ")),
+            ([], Some(identity)) => {
+                format!("no gateway certificate for {identity} was found with its private key")
+            }
+            ([], None) => "no gateway certificate was found with its private key".to_owned(),
+            (named, _) => format!("the gateway certificate {} was not found", named.join(", ")),
         };
         for certificate in candidates {
             if let Some(own) =
@@ -214,7 +218,9 @@ impl Certificates {
             };
             match self.key_of(&certificate, files) {
                 Ok(_) if self.own.len() >= CREDENTIALS_MAX => {
-                    return Err(format!("more than {CREDENTIALS_MAX} certificates of ours"));
+                    return Err(format!(
+                        "a configuration can have at most {CREDENTIALS_MAX} gateway certificates"
+                    ));
                 }
                 Ok(key) => {
                     let name = new_name(&certificate, self.own.iter().map(|it| it.name.as_str()));
@@ -222,8 +228,8 @@ impl Certificates {
                     self.own.push(own.clone());
                     return Ok(own);
                 }
-                // Certificates that the connection does not name may well be those of peers.
-                Err(fault) if !named.is_empty() => problem = fault,
+                // A certificate that is chosen by neither name nor identity may well be a peer's.
+                Err(fault) if !named.is_empty() || identity.is_some() => problem = fault,
                 Err(_) => {}
             }
         }
@@ -241,18 +247,22 @@ impl Certificates {
 
     fn search_key(&mut self, certificate: &Path, files: &mut Files) -> Result<PathBuf, String> {
         let place = certificate.display();
-        let octets = files.octets(certificate).ok_or_else(|| format!("{place} cannot be read"))?;
+        let octets = files
+            .octets(certificate)
+            .ok_or_else(|| format!("the certificate {place} cannot be read"))?;
         let mut fault = PkiError::OtherKey;
         let namesakes = self.keys.iter().filter(|key| key.file_stem() == certificate.file_stem());
         for key in namesakes.chain(&self.keys) {
             self.key_trials = self.key_trials.saturating_add(1);
             if self.key_trials > KEY_TRIALS_MAX {
                 return Err(format!(
-                    "{place}: there are too many private keys to find the right one"
+                    "the private key of the certificate {place} was not found before the import reached its limit of \
+                     {KEY_TRIALS_MAX} comparisons of a key file with a certificate"
                 ));
             }
             let Some(private) = files.octets(key) else { continue };
-            match Credential::from_pem(&octets, &private) {
+            let pem = plain_pem(&private, Wanted::Keys, None);
+            match pem.and_then(|pem| Credential::from_pem(&octets, pem.as_bytes())) {
                 Ok(_) => return Ok(key.clone()),
                 // Which key is meant nobody knows before its passphrase is typed.
                 Err(PkiError::OtherKey | PkiError::NoKey) => {}
@@ -260,11 +270,22 @@ impl Certificates {
             }
         }
         Err(match fault {
-            PkiError::OtherKey => format!("{place}: its private key is not in these files"),
-            PkiError::Passphrase => {
-                format!("{place}: a private key has a passphrase: `openssl pkey` writes it without")
+            PkiError::OtherKey => {
+                format!("the private key of the certificate {place} was not found")
             }
-            fault => format!("{place}: {fault}"),
+            PkiError::Passphrase => {
+                format!(
+                    "the private key of the certificate {place} may be one that has a passphrase \
+                     (`openssl pkey` removes a passphrase; for PKCS#12, use `openssl pkcs12 -nodes`)"
+                )
+            }
+            PkiError::ObsoleteCipher => {
+                format!(
+                    "the private key of the certificate {place} may be in a PKCS#12 file with an \
+                     obsolete cipher (`openssl pkcs12 -legacy -nodes` converts such a file)"
+                )
+            }
+            fault => format!("the certificate {place} cannot be used: {fault}"),
         })
     }
 
@@ -288,7 +309,12 @@ impl Certificates {
                     || it.facts.names.iter().any(|own| subject.exactly() == Some(own))
             };
             let mut fitting = self.authorities.iter().filter(fits).peekable();
-            fitting.peek().ok_or_else(|| format!("no authority {name}"))?;
+            fitting.peek().ok_or_else(|| {
+                format!(
+                    "the CA {name} was not found: add a [[ca]], name it in cas, and uncomment the \
+                     section"
+                )
+            })?;
             found.extend(fitting.filter(|it| !found.contains(it)).collect::<Vec<_>>());
         }
         while let Some(below) = self.authorities.iter().find(|it| {

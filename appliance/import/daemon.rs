@@ -42,6 +42,7 @@ impl Daemon {
             charon.inherit(root.section(name).cloned().unwrap_or_default());
         }
         report(&charon, "", all);
+        report_databases(&charon, files);
         let plugin = |name| charon.section("plugins").and_then(|plugins| plugins.section(name));
         let dns =
             [charon.get("dns1"), charon.get("dns2"), plugin("attr").and_then(|it| it.get("dns"))];
@@ -69,24 +70,48 @@ impl Daemon {
             let host = server.get("server").or(server.get("address")).unwrap_or(name);
             let port = server.get("auth_port").or(server.get("port")).or(plugin.get("port"));
             let port = port.and_then(|port| port.parse().ok());
-            let fault =
-                match (host.parse::<IpAddr>(), server.get("secret").or(plugin.get("secret"))) {
-                    (Err(_), _) => "names are not resolved; add a [[radius]] with its address",
-                    (_, None) => "it has no secret",
-                    _ if self.servers.len() >= RADIUS_MAX => "only two servers are supported",
-                    (Ok(address), Some(secret)) => {
-                        self.servers.push(Server {
-                            name: name.to_owned(),
-                            address: port.map_or(address.to_string(), |port| {
-                                SocketAddr::new(address, port).to_string()
-                            }),
-                            secret: Zeroizing::new(secret.to_owned()),
-                            accounting: plugin.get("accounting").is_some_and(is_on),
-                        });
-                        continue;
-                    }
-                };
+            let fault = match (
+                host.parse::<IpAddr>(),
+                server.get("secret").or(plugin.get("secret")),
+            ) {
+                (Err(_), _) => {
+                    "host names are not resolved; add a [[radius]] section with the server's IP \
+                     address"
+                }
+                (_, None) => "strongswan.conf has no shared secret for this RADIUS server",
+                _ if self.servers.len() >= RADIUS_MAX => {
+                    "Holdfast supports at most two RADIUS servers"
+                }
+                (Ok(address), Some(secret)) => {
+                    self.servers.push(Server {
+                        name: name.to_owned(),
+                        address: port.map_or(address.to_string(), |port| {
+                            SocketAddr::new(address, port).to_string()
+                        }),
+                        secret: Zeroizing::new(secret.to_owned()),
+                        accounting: plugin.get("accounting").is_some_and(is_on),
+                    });
+                    continue;
+                }
+            };
             self.unusable_servers.push(format!("RADIUS server {host}: {fault}"));
+        }
+    }
+}
+
+/// Reports the SQL databases from which strongSwan loads more configuration. Their URIs hold
+/// passwords, so no message repeats them.
+fn report_databases(charon: &Section, files: &mut Files) {
+    for (name, content) in [
+        ("sql", "connections, pools, certificates and secrets"),
+        ("attr-sql", "address pools and attributes such as DNS servers"),
+    ] {
+        let plugin = charon.section("plugins").and_then(|plugins| plugins.section(name));
+        if plugin.is_some_and(|plugin| plugin.get("database").is_some()) {
+            files.left_out.push(format!(
+                "charon.plugins.{name}.database: the import does not read \
+                SQL databases; add any {content} that are stored there by hand"
+            ));
         }
     }
 }
@@ -95,9 +120,23 @@ impl Daemon {
 fn report(section: &Section, prefix: &str, all: &mut Source) {
     for (key, value) in section.values() {
         let name = format!("{prefix}{key}");
-        if options::program(Place::Daemon, &name).is_some() {
-            let label = format!("charon.{name}");
-            Setting { label: &label, ..Setting::new(Place::Daemon, &name, value) }.report(all);
+        let label = format!("charon.{name}");
+        // The attr plugin takes any attribute, by its name or its number.
+        let is_attribute = prefix == "plugins.attr." && !matches!(key, "load" | "dns");
+        let name = if is_attribute { "plugins.attr.*" } else { name.as_str() };
+        if options::program(Place::Daemon, name).is_some() {
+            Setting { label: &label, ..Setting::new(Place::Daemon, name, value) }.report(all);
+        }
+        if prefix == "start-scripts."
+            && (!value.contains("--load-") || value.contains("--initiate"))
+        {
+            all.remark(format!(
+                "{label}: Holdfast does not run this script; set start = \"now\" in each connection that the script \
+                 initiated"
+            ));
+        }
+        if name == "tls.version_min" && matches!(value, "1.0" | "1.1") {
+            all.remark(format!("{label}: EAP-TLS clients need TLS 1.2 or 1.3"));
         }
     }
     for (name, inner) in section.sections() {

@@ -18,8 +18,9 @@ pub(super) enum Who {
     Unusable(&'static str),
 }
 
-const CERTIFICATE: &str = "any name of a certificate may be meant";
-const WORDLESS: &str = "this kind of identity cannot be written";
+const CERTIFICATE: &str = "this value refers to a certificate instead of naming an identity, which cannot be imported here; replace it \
+     with the name or subject in that certificate";
+const WORDLESS: &str = "Holdfast does not support this type of identity";
 
 impl Who {
     /// Reads an identity.
@@ -131,7 +132,7 @@ fn untyped(text: &str) -> Who {
         return exactly(of_address(address));
     }
     let own = String::from_utf8(text::octets(text).to_vec());
-    let Ok(own) = own else { return Who::Unusable("it is not in UTF-8") };
+    let Ok(own) = own else { return Who::Unusable("the identity is not valid UTF-8") };
     if let Some(name) = own.strip_prefix('@') {
         if let Some(id) = name.strip_prefix('#') {
             let octets = super::keys::from_hex(id);
@@ -197,6 +198,20 @@ pub(super) fn written(identity: &Identity) -> Option<String> {
     let is_plain = !text.is_empty() && !text.chars().any(char::is_control);
     let is_one_peer = Identity::parse_remote(&text).is_some();
     (is_plain && is_one_peer && text.parse() == Ok(identity.clone())).then_some(text)
+}
+
+/// Returns whether an identity is a wildcard, such as the name in a wildcard certificate.
+pub(super) fn is_wildcard(identity: &Identity) -> bool {
+    match identity {
+        Identity::Fqdn(name) | Identity::Email(name) => name.contains('*'),
+        Identity::Distinguished(name) => name.wildcards() > 0,
+        _ => false,
+    }
+}
+
+/// Returns an identity as a value of `local_id`, which cannot be a wildcard.
+pub(super) fn written_as_local(identity: &Identity) -> Option<String> {
+    written(identity).filter(|_| !is_wildcard(identity))
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@ use super::ranges::{self, Selector};
 use super::sections::{Resolved, Settings};
 use super::sides::{Dialect, Gateway, LEFT, Sides};
 use super::source::{
-    DROP_POLICY, End, IKEV1_TOO, Limits, NO_NETWORK, Obstacle, Source, Uniqueness, Way, is_name,
-    is_off, is_on, items,
+    DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Source, Uniqueness, Way,
+    is_name, is_off, is_on, items,
 };
 use holdfast_ike::Start;
 use std::net::IpAddr;
@@ -105,7 +105,9 @@ impl Reader<'_> {
             sections.iter().partition(|it| is_loaded(&it.settings));
         for Resolved { name, settings, .. } in others {
             let auto = settings.get("auto").map_or("ignore by default", String::as_str);
-            files.left_out.push(format!("{name}: its auto is {auto}, so it is not loaded"));
+            files.left_out.push(format!(
+                "conn {name}: auto is {auto}, so the original gateway did not load this connection"
+            ));
         }
         let mut gateway = Gateway::new(
             dialect,
@@ -126,7 +128,7 @@ impl Reader<'_> {
             for name in missing {
                 source.stop(
                     Obstacle::Kind,
-                    format!("also = {name}: that section is missing, or nested too deeply"),
+                    format!("also = {name}: that section is missing or nested too deeply"),
                 );
             }
             let conn = Conn { settings, dialect, sides };
@@ -181,6 +183,19 @@ impl Conn<'_> {
             Some("route" | "ondemand") => Start::OnTraffic,
             _ => Start::Never,
         };
+        if self.get("auto") == Some("keep") {
+            source.remark("auto = keep: imported like auto = start, so Holdfast does not wait for the peer to \
+                initiate first");
+        }
+        for key in ["dpdaction", "closeaction"] {
+            source.restart(key, self.get(key).unwrap_or_default());
+        }
+        // The table of options has the value `insist`.
+        if let Some(value @ ("yes" | "propose" | "permit")) = self.get("ppk") {
+            source.wider.push(format!(
+                "ppk = {value}: peers connect without their post-quantum pre-shared keys (PPKs)"
+            ));
+        }
         self.kind(source);
         source.local = self.end(source, self.sides.local);
         source.remote = self.end(source, self.sides.remote);
@@ -196,7 +211,7 @@ impl Conn<'_> {
     fn kind(&self, source: &mut Source) {
         for (key, values) in [("keyexchange", &["ikev1"][..]), ("ikev2", &["no", "never"])] {
             if let Some(value) = self.get(key).filter(|value| values.contains(value)) {
-                source.stop(Obstacle::Ikev1, format!("{key} = {value}"));
+                source.stop(Obstacle::Ikev1, format!("{key} = {value}: {NO_IKEV1}"));
             }
         }
         let has_both = match self.dialect {
@@ -213,7 +228,10 @@ impl Conn<'_> {
         match self.get("type").unwrap_or("tunnel") {
             "tunnel" => {}
             "transport" => source.options.transport = true,
-            other => source.stop(Obstacle::Kind, format!("type = {other}")),
+            other => source.stop(
+                Obstacle::Kind,
+                format!("type = {other}: Holdfast supports only tunnel and transport mode"),
+            ),
         }
     }
 
@@ -254,9 +272,18 @@ impl Conn<'_> {
         if id == "%fromcert" && way.has_certificate() {
             return Who::Anybody;
         }
+        if id == "%fromcert" && self.is_libreswan() && way == Way::Key && side == self.sides.remote
+        {
+            source.remark(format!(
+                "{side}id = %fromcert: imported as any identity, which is what libreswan accepts \
+                 from a peer without a certificate"
+            ));
+            return Who::Anybody;
+        }
         if self.is_libreswan() && is_name(id) && !id.contains(['@', '=']) {
             source.remark(format!(
-                "{side}id = {id}: imported as a name; libreswan may have used the address of that name instead"
+                "{side}id = {id}: imported as a domain name; libreswan may have used that name's \
+                 IP address as the identity"
             ));
         }
         // A `%` before an identity only keeps strongSwan from sending it as IDr.
@@ -270,9 +297,10 @@ impl Conn<'_> {
             Ok(address) if !address.is_unspecified() => Who::Exactly(identity::of_address(address)),
             // Libreswan uses the address of a name, which is not known here.
             _ if hosts.starts_with('%') || self.is_libreswan() => Who::Anybody,
-            _ if hosts.contains(',') => {
-                Who::Unusable("an end with several addresses needs leftid or rightid")
-            }
+            _ if hosts.contains(',') => Who::Unusable(
+                "left or right lists several addresses, so the identity is unknown; set leftid or \
+                 rightid",
+            ),
             _ => Who::of(hosts),
         }
     }
@@ -286,9 +314,9 @@ impl Conn<'_> {
                     format!("{side}protoport = {port}: L2TP is not supported"),
                 );
             }
-            Some(port) => {
-                source.wider.push(format!("{side}protoport = {port}: every protocol and port"))
-            }
+            Some(port) => source
+                .wider
+                .push(format!("{side}protoport = {port}: Holdfast allows every protocol and port")),
             None => {}
         }
         let mut selectors = Vec::new();
@@ -304,11 +332,14 @@ impl Conn<'_> {
                 };
                 if is_virtual {
                     source.remark(format!(
-                        "{side}{key}: add the addresses of peers behind a NAT to remote_ts"
+                        "{side}{key}: vhost and vnet ranges are not imported; add the private \
+                         addresses of peers behind a NAT to remote_ts"
                     ));
                 }
                 if selector.is_narrow {
-                    source.wider.push(format!("{side}{key} = {item}: every protocol and port"));
+                    source.wider.push(format!(
+                        "{side}{key} = {item}: Holdfast allows every protocol and port"
+                    ));
                 }
                 selectors.push(selector);
             }
@@ -324,7 +355,7 @@ impl Conn<'_> {
         if let Some(method) = self.of(side, "auth2") {
             source.stop(
                 Obstacle::Kind,
-                format!("{side}auth2 = {method}: a second authentication round"),
+                format!("{side}auth2 = {method}: a second authentication round is not supported"),
             );
         }
         if self.of(side, "autheap") == Some("tls") {
@@ -336,13 +367,17 @@ impl Conn<'_> {
         let Some(methods) = self.get("authby") else { return Way::Certificate };
         if !self.is_libreswan() && self.get("leftauth").or(self.get("rightauth")).is_some() {
             source.remark(format!(
-                "authby: strongSwan ignores it beside leftauth or rightauth, so {side} uses a certificate"
+                "authby: strongSwan ignores this option if leftauth or rightauth is set, so \
+                 {side} uses a certificate"
             ));
             return Way::Certificate;
         }
         let mut each = methods.split(['|', ',']).map(str::trim);
         if each.clone().count() > 1 && each.any(|method| method == "secret") {
-            source.remark(format!("authby = {methods}: only the pre-shared key is imported"));
+            source.remark(format!(
+                "authby = {methods}: only the pre-shared key is imported, so peers cannot use the \
+                other authentication methods in this list"
+            ));
             return Way::Key;
         }
         // To strongSwan these words all mean any kind of public key.
@@ -358,7 +393,13 @@ impl Conn<'_> {
                 |value: &&str| *value != "%cert" && *value != "%none" && end.way.has_certificate();
             if let Some(value) = self.of(side, key).filter(is_used) {
                 let value: String = value.chars().take(KEY_SHOWN).collect();
-                source.stop(Obstacle::Certificates, format!("{side}{key} = {value}"));
+                source.stop(
+                    Obstacle::Certificates,
+                    format!(
+                        "{side}{key} = {value}: raw public keys and keys that are selected by \
+                         CKAID are not supported; use certificate files"
+                    ),
+                );
             }
         }
         end.certificates =
@@ -386,13 +427,20 @@ impl Conn<'_> {
             if let Some(value) =
                 self.of(side, name).filter(|value| !is_off(value) && list.is_none())
             {
-                source.stop(Obstacle::VirtualAddresses, format!("{side}{name} = {value}"));
+                source.stop(
+                    Obstacle::VirtualAddresses,
+                    format!(
+                        "{side}{name} = {value}: Holdfast cannot request a virtual IP address \
+                         from its peer"
+                    ),
+                );
             }
         }
         if let Some(value) = self.of(local, "sourceip").filter(|value| !is_off(value)) {
             if self.is_libreswan() {
                 source.remark(format!(
-                    "{local}sourceip = {value}: ignored, because it only sets the source of the host's own packets"
+                    "{local}sourceip = {value}: ignored, because this option only sets the source \
+                     address of the host's own packets"
                 ));
             } else if list.is_some() {
                 source.remark(format!(
@@ -401,13 +449,21 @@ impl Conn<'_> {
                 ));
             }
         }
-        let Some(list) = list else { return };
         let lists = [
             self.of(remote, "dns"),
             self.get("modecfgdns"),
             self.get("modecfgdns1"),
             self.get("modecfgdns2"),
         ];
+        let Some(list) = list else {
+            if let Some(servers) = lists.into_iter().flatten().next() {
+                source.remark(format!(
+                    "DNS server {servers}: left out, because Holdfast sends DNS servers only with \
+                     an address from a pool"
+                ));
+            }
+            return;
+        };
         let mut dns: Vec<IpAddr> = Vec::new();
         for item in lists
             .into_iter()
@@ -417,26 +473,34 @@ impl Conn<'_> {
         {
             match item.parse() {
                 Ok(address) => dns.push(address),
-                Err(_) => source
-                    .remark(format!("DNS server {item}: left out, because it is not an address")),
+                Err(_) => source.remark(format!(
+                    "DNS server {item}: left out, because it is not an IP address"
+                )),
             }
         }
+        let joined = items(list).collect::<Vec<_>>().join(", ");
         for item in items(list) {
-            let Some(addresses) = ranges::pool(item) else {
-                source.stop(Obstacle::VirtualAddresses, format!("{remote}{pool} = {item}"));
-                continue;
-            };
-            let new =
-                || Pool { name: item.to_owned(), addresses: vec![addresses], dns: dns.clone() };
+            let addresses = ranges::pool(item);
+            if addresses.is_none() {
+                source.stop(
+                    Obstacle::VirtualAddresses,
+                    format!(
+                        "{remote}{pool} = {item}: only address ranges and prefixes can be \
+                         imported; add a [[pool]] with name = \"{joined}\", and uncomment the section"
+                    ),
+                );
+            }
+            // A refused pool is recorded without addresses, so that it is not also reported as missing.
+            let addresses = addresses.into_iter().collect();
+            let new = || Pool { name: item.to_owned(), addresses, dns: dns.clone() };
             if estate.pools.entry(item.to_owned()).or_insert_with(new).dns != dns {
                 source.remark(format!(
-                    "pool {item}: it has the DNS servers of the first connection that uses it"
+                    "the pool {item} is shared with an earlier connection that has different DNS servers; clients of \
+                     both connections get the earlier connection's DNS servers"
                 ));
             }
         }
-        if items(list).all(|item| estate.pools.contains_key(item)) {
-            source.pools = Some(items(list).collect::<Vec<_>>().join(", "));
-        }
+        source.pools = Some(joined);
     }
 
     fn algorithms(&self, source: &mut Source) {
@@ -463,11 +527,21 @@ impl Conn<'_> {
             _ => {}
         }
         if self.is_libreswan()
+            && self.get("pfs").is_some_and(is_off)
+            && proposals::remove_groups(&mut source.options.esp)
+        {
+            source.remark(
+                "pfs = no: the Diffie-Hellman groups of ESP are left out, because libreswan \
+                 ignored them",
+            );
+        }
+        if self.is_libreswan()
             && self.get("pfs").is_none_or(is_on)
             && !proposals::require_pfs(&source.options.esp)
         {
             source.wider.push(
-                "pfs = yes: rekeys without PFS are accepted; name a group in esp_proposals"
+                "pfs = yes: rekeying without PFS is accepted; to require PFS, add a \
+                 Diffie-Hellman group to each of esp_proposals"
                     .to_owned(),
             );
         }
@@ -480,6 +554,8 @@ impl Conn<'_> {
         source.limit_child(&get, &LIMITS, &mut options);
         if self.is_libreswan() || get("dpdaction").is_some_and(|action| !is_off(action)) {
             options.liveness_s = source.liveness(&get, "dpddelay");
+        } else if get("dpdaction").is_some() {
+            options.liveness_s = Some(0);
         }
         source.options = options;
     }

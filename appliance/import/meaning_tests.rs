@@ -12,7 +12,17 @@ const REFUSED: &str = "# cannot be used yet: ";
 const SECRETS: &str = ": PSK key\nann %any% : EAP a\nbob %any% : XAUTH b\n";
 
 /// Imports the first of some files, beside the certificates of a gateway with two CAs.
-fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, ImportError> {
+pub(super) fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, ImportError> {
+    let folder = gateway_files(files);
+    let import = import(&folder.path().join(files[0].0), choices)?;
+    if import.usable() > 0 {
+        configured(&import);
+    }
+    Ok(import)
+}
+
+/// Writes some files beside the certificates of a gateway with two CAs.
+pub(super) fn gateway_files(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let [hosts, keys, cas] = match files[0].0 {
         "ipsec.conf" => ["ipsec.d/certs", "ipsec.d/private", "ipsec.d/cacerts"],
@@ -35,15 +45,11 @@ fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, Impor
         fs::write(&path, text).unwrap();
         fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
     }
-    let import = import(&folder.path().join(files[0].0), choices)?;
-    if import.usable() > 0 {
-        configured(&import);
-    }
-    Ok(import)
+    folder
 }
 
 /// Returns an `ipsec.conf` from a text in which `;` separates the lines.
-fn conf(lines: &str) -> String {
+pub(super) fn conf(lines: &str) -> String {
     let line = |line: &str| {
         let is_header = ["conn ", "ca ", "config "].iter().any(|it| line.starts_with(it));
         format!("{}{line}\n", if is_header { "" } else { "\t" })
@@ -51,11 +57,11 @@ fn conf(lines: &str) -> String {
     lines.split("; ").map(line).collect()
 }
 
-fn ipsec(lines: &str) -> Import {
+pub(super) fn ipsec(lines: &str) -> Import {
     try_import(&[("ipsec.conf", &conf(lines))], &Choices::default()).unwrap()
 }
 
-fn swanctl(connections: &str, rest: &str) -> Import {
+pub(super) fn swanctl(connections: &str, rest: &str) -> Import {
     let text = format!(
         "connections {{ {connections} }}\n{rest}\npools {{ p {{ addrs = 10.9.0.0/24 }} }}\n\
          secrets {{ ike {{ secret = key }}\n eap {{ id = ann\n secret = a }} }}"
@@ -65,7 +71,7 @@ fn swanctl(connections: &str, rest: &str) -> Import {
 
 /// Asserts that lines with these beginnings are in the result or, after `!`, are not.
 #[track_caller]
-fn expect(import: &Import, expected: &[&str]) {
+pub(super) fn expect(import: &Import, expected: &[&str]) {
     for line in expected {
         let (start, is_wanted) =
             line.strip_prefix('!').map_or((*line, true), |start| (start, false));
@@ -79,8 +85,8 @@ fn expect(import: &Import, expected: &[&str]) {
     }
 }
 
-const SITE: &str = "conn a; keyexchange=ikev2; authby=secret; leftsubnet=10.1.0.0/16; rightsubnet=10.2.0.0/16; auto=add";
-const PEOPLE: &str = "conn a; keyexchange=ikev2; leftcert=gateway.pem; leftid=gateway.example.org; \
+pub(super) const SITE: &str = "conn a; keyexchange=ikev2; authby=secret; leftsubnet=10.1.0.0/16; rightsubnet=10.2.0.0/16; auto=add";
+pub(super) const PEOPLE: &str = "conn a; keyexchange=ikev2; leftcert=gateway.pem; leftid=gateway.example.org; \
                       leftsubnet=10.1.0.0/16; rightsourceip=10.9.0.0/24; auto=add";
 const AS_WRITTEN: &str = "local_ts = [\"10.1.0.0/16\"]";
 const SWAPPED: &str = "local_ts = [\"10.2.0.0/16\"]";
@@ -123,7 +129,7 @@ fn mirrored_connections_have_the_same_gateway() {
             AS_WRITTEN,
             "remote_addresses = [\"203.0.113.9\"]",
             "!remote_addresses = [\"203.0.113.1\"]",
-            "# this includes b",
+            "# the original connection b was merged into this",
         ],
     );
 }
@@ -131,9 +137,9 @@ fn mirrored_connections_have_the_same_gateway() {
 #[test]
 fn a_tie_between_the_dialects_is_reported_as_a_guess() {
     for (line, expected) in [
-        ("right=%any", "# The file is read as strongSwan reads it, which is a guess"),
-        ("esp=aes128gcm16!", "# The file is read as strongSwan reads it;"),
-        ("dpdaction=restart_by_peer", "# The file is read as libreswan reads it;"),
+        ("right=%any", "# The file is interpreted as a strongSwan configuration, which is a guess"),
+        ("esp=aes128gcm16!", "# The file is interpreted as a strongSwan configuration;"),
+        ("dpdaction=restart_by_peer", "# The file is interpreted as a libreswan configuration;"),
     ] {
         expect(&ipsec(&format!("{SITE}; {line}")), &[expected]);
     }
@@ -154,7 +160,12 @@ fn source_addresses_at_both_ends_of_a_site_are_a_sign_of_libreswan() {
     let remark = "# leftsourceip = 10.1.0.1: ignored";
     expect(
         &ipsec(&lines),
-        &["# The file is read as libreswan", "remote_ts = [\"10.2.0.0/16\"]", "!pool", remark],
+        &[
+            "# The file is interpreted as a libreswan",
+            "remote_ts = [\"10.2.0.0/16\"]",
+            "!pool",
+            remark,
+        ],
     );
     let choices = Choices { dialect: Some(Dialect::StrongSwan), ..Choices::default() };
     expect(&try_import(&[("ipsec.conf", &conf(&lines))], &choices).unwrap(), &["pool = ", remark]);
@@ -194,11 +205,11 @@ fn a_connection_with_a_pool_waits_for_its_peer() {
 
 #[test]
 fn one_device_for_each_identity_is_reported_where_there_is_a_pool() {
-    let implied = "# uniqueids is yes by default: an identity could";
+    let implied = "# uniqueids is yes by default: the original gateway allowed one";
     expect(&ipsec(PEOPLE), &[implied, "!WIDER "]);
     for value in ["yes", "replace", "keep"] {
         let import = ipsec(&format!("{PEOPLE}; config setup; uniqueids={value}"));
-        expect(&import, &[&format!("WIDER uniqueids = {value}: an identity could")]);
+        expect(&import, &[&format!("WIDER uniqueids = {value}: the original gateway allowed one")]);
     }
     for lines in [
         format!("{PEOPLE}; config setup; uniqueids=no"),
@@ -220,7 +231,7 @@ fn one_device_for_each_identity_is_reported_where_there_is_a_pool() {
 
 #[test]
 fn a_gateway_that_used_only_eap_tls_gets_a_remark() {
-    let remark = "# the gateway authenticated with EAP-TLS alone; clients need auth = pubkey";
+    let remark = "# the previous gateway authenticated itself with EAP-TLS only; if any Holdfast";
     expect(&ipsec(&format!("{PEOPLE}; leftauth=eap-tls; rightauth=eap-tls")), &[remark]);
     expect(&ipsec(&format!("{PEOPLE}; rightauth=eap-tls")), &[&format!("!{remark}")]);
 }
@@ -280,11 +291,11 @@ fn restrictions_in_an_ipsec_conf_are_translated_or_marked() {
         ("leftprotoport=17/1701".into(), &["REFUSED leftprotoport = 17/1701: L2TP"]),
         (
             "rightgroups=a; leftgroups=b".into(),
-            &["WIDER rightgroups = a: groups are not checked", "!WIDER left"],
+            &["WIDER rightgroups = a: Holdfast does not check group membership", "!WIDER left"],
         ),
         ("rigthid=x".into(), &["# rigthid: unknown option"]),
         ("ikelifetime=soon".into(), &["# ikelifetime = soon: this value cannot be read"]),
-        ("rightauth=eap-tls".into(), &["auth = \"eap-tls\"", "[[authority]]"]),
+        ("rightauth=eap-tls".into(), &["auth = \"eap-tls\"", "[[ca]]"]),
         (
             eap.into(),
             &["name = \"ann\"", "name = \"bob\"", "!name = \"any", "!remote_id", "!WIDER "],
@@ -328,7 +339,10 @@ fn libreswan_defaults_and_keywords_keep_their_meaning() {
     let text = conf(&format!("{SITE}; ikev2=insist; left=192.0.2.1; right=203.0.113.9"));
     let files =
         [("ipsec.conf", text.as_str()), ("ipsec.secrets", "192.0.2.1 203.0.113.77 : PSK other\n")];
-    expect(&try_import(&files, &Choices::default()).unwrap(), &["REFUSED no key for 203.0.113.9"]);
+    expect(
+        &try_import(&files, &Choices::default()).unwrap(),
+        &["REFUSED no pre-shared key for 203.0.113.9"],
+    );
 }
 
 #[test]
@@ -353,7 +367,7 @@ fn restrictions_in_a_swanctl_conf_are_translated_or_marked() {
         (
             "auth = eap-mschapv2; groups = admins",
             "",
-            &["WIDER remote: groups = admins: groups are not checked"],
+            &["WIDER remote: groups = admins: Holdfast does not check group membership"],
         ),
         (
             "auth = eap-tls; cacerts = ours.pem",
@@ -416,19 +430,30 @@ fn connections_are_joined_only_if_they_served_the_same_peers() {
     let two_sites = swanctl(&(north.clone() + &site("south", "203.0.113.77", "1", "3")), "");
     expect(
         &two_sites,
-        &["name = \"south\"", "remote_addresses = [\"203.0.113.9\"]", "WIDER peers of south get"],
+        &[
+            "name = \"south\"",
+            "remote_addresses = [\"203.0.113.9\"]",
+            "WIDER peers of connection south are assigned",
+        ],
     );
     let same_site = swanctl(&(north.clone() + &site("more", "203.0.113.9", "1", "3")), "");
     expect(&same_site, &["remote_ts = [\"10.2.0.0/16\", \"10.3.0.0/16\"]", "!WIDER 2 connections"]);
     expect(
         &swanctl(&(north + &site("more", "203.0.113.9", "4", "3")), ""),
-        &["WIDER 2 connections are one"],
+        &["WIDER 2 connections were merged"],
     );
 
     let groups = ipsec(&format!(
         "{PEOPLE}; rightgroups=admins; conn b; also=a; rightgroups=guests; leftsubnet=10.4.0.0/16"
     ));
-    expect(&groups, &[AS_WRITTEN, "WIDER peers of b get", "REFUSED peers that initiate get a"]);
+    expect(
+        &groups,
+        &[
+            AS_WRITTEN,
+            "WIDER peers of connection b are assigned",
+            "REFUSED peers that initiate are assigned to connection a",
+        ],
+    );
 }
 
 #[test]
@@ -460,7 +485,7 @@ fn every_option_is_listed_once_and_each_that_matters_is_reported() {
         let is_ipsec = matches!(place, Place::Conn | Place::End | Place::Setup | Place::Ca);
         assert!(!(is_ipsec && name.contains('_')), "{name} can never be found");
         let mut source = Source::new("a");
-        for value in ["yes", "no", "ah", "insist", "force", "relaxed", "1.3"] {
+        for value in ["yes", "no", "ah", "insist", "force", "relaxed", "1.3", "ipv6", "pass"] {
             options::Setting::new(place, name, value).report(&mut source);
         }
         let is_silent =
@@ -499,4 +524,178 @@ fn input_above_a_limit_is_refused_with_the_limit() {
             "{error}"
         );
     }
+}
+
+#[test]
+fn sql_databases_are_reported_without_their_passwords() {
+    let text = conf(SITE);
+    for plugin in ["sql", "attr-sql"] {
+        let daemon = |value: &str| {
+            format!("charon {{ plugins {{ {plugin} {{ load = yes\n database = {value}\n }} }} }}")
+        };
+        let report = format!("# left out: charon.plugins.{plugin}.database: the import does not");
+        // The database may hold every connection, so the file may have none.
+        for main in [("ipsec.conf", text.as_str()), ("swanctl.conf", "")] {
+            let daemon = daemon("mysql://vpn:hunter2@localhost/ipsec");
+            let files = [main, ("strongswan.conf", &daemon)];
+            let import = try_import(&files, &Choices::default()).unwrap();
+            expect(&import, &[&report]);
+            assert!(!format!("{}{import:?}", *import.text).contains("hunter2"));
+        }
+        let files = [("ipsec.conf", text.as_str()), ("strongswan.conf", &daemon(""))];
+        expect(&try_import(&files, &Choices::default()).unwrap(), &[&format!("!{report}")]);
+    }
+}
+
+#[test]
+fn a_wildcard_name_of_the_certificate_is_never_suggested_as_local_id() {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let names = ["*.example.org", "vpn.example.org"].map(str::to_owned);
+    let certificate = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
+    let pem = certificate.pem() + &key.serialize_pem();
+    for id in ["", "@*.example.org", "other.example.org"] {
+        let text = conf(&format!("{PEOPLE}; leftcert=wild.pem; leftid={id}"));
+        let folder = gateway_files(&[
+            ("ipsec.conf", &text),
+            ("ipsec.d/certs/wild.pem", &pem),
+            ("ipsec.d/private/wild.pem", &pem),
+        ]);
+        let import = import(&folder.path().join("ipsec.conf"), &Choices::default()).unwrap();
+        expect(&import, &["# the gateway's certificate has the wildcard name "]);
+        let mut lines = import.text.lines();
+        let line = lines.find(|line| line.starts_with("# [ike] needs local_id"));
+        let is_right = |line: &str| line.contains("\"vpn.example.org\"") && !line.contains('*');
+        assert!(line.is_some_and(is_right), "{}", *import.text);
+    }
+}
+
+#[test]
+fn a_missing_libreswan_certificate_is_reported_with_its_export_command() {
+    let text = conf(&format!("{PEOPLE}; left=%defaultroute; right=%any; leftcert=\"Ann's VPN\""));
+    let command = "`pk12util -o gateway.p12 -n 'Ann'\\''s VPN' -d sql:/var/lib/ipsec/nss`";
+    for dialect in [Dialect::Libreswan, Dialect::StrongSwan] {
+        let choices = Choices { dialect: Some(dialect), ..Choices::default() };
+        let import = try_import(&[("ipsec.conf", &text)], &choices).unwrap();
+        assert_eq!(import.connections[0].obstacle(), Some(Obstacle::Certificates));
+        let has_command = import.text.contains(command);
+        assert_eq!(has_command, dialect == Dialect::Libreswan, "{}", *import.text);
+    }
+}
+
+#[test]
+fn a_private_key_is_found_in_der_and_in_pkcs12() {
+    let key = openssl::pkey::PKey::private_key_from_pem(GATEWAY.as_bytes()).unwrap();
+    let bundle = |passphrase: &str| {
+        let mut builder = openssl::pkcs12::Pkcs12::builder();
+        builder.pkey(&key);
+        builder.cert(&openssl::x509::X509::from_pem(GATEWAY.as_bytes()).unwrap());
+        builder.build2(passphrase).unwrap().to_der().unwrap()
+    };
+    let text = conf("conn a; leftcert=gateway.pem; right=%any; rightsubnet=10.2.0.0/16; auto=add");
+    let folder = gateway_files(&[("ipsec.conf", &text)]);
+    let with = |bytes: Vec<u8>| {
+        fs::write(folder.path().join("ipsec.d/private/gateway.pem"), bytes).unwrap();
+        import(&folder.path().join("ipsec.conf"), &Choices::default()).unwrap()
+    };
+    for bytes in
+        [key.private_key_to_der().unwrap(), key.private_key_to_pkcs8().unwrap(), bundle("")]
+    {
+        expect(&with(bytes), &["key_file = ", "[[connection]]", "!REFUSED "]);
+    }
+    let locked = with(bundle("swordfish"));
+    assert!(locked.text.contains("may be one that has a passphrase"), "{}", *locked.text);
+}
+
+#[test]
+fn a_section_with_a_refused_pool_names_a_pool_and_no_remote_ts() {
+    for list in ["%dhcp", "10.9.0.0/24, %radius"] {
+        let import = ipsec(&format!(
+            "conn a; keyexchange=ikev2; authby=secret; leftsubnet=10.1.0.0/16; right=%any; \
+             rightsourceip={list}; auto=add"
+        ));
+        let pool = format!("# pool = \"{list}\"");
+        expect(&import, &[&pool, "REFUSED rightsourceip = %", "!REFUSED pools", "![[pool]]"]);
+        assert!(import.text.contains(&format!("add a [[pool]] with name = \"{list}\"")));
+        assert!(!import.text.contains("remote_ts"), "{}", *import.text);
+    }
+}
+
+#[test]
+fn a_passphrase_is_reported_for_a_certificate_that_is_chosen_by_identity() {
+    let text = "connections { a { local { id = gateway.example.org\n }\n remote { }\n \
+                children { a { } } } }";
+    let key = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
+    let files = [("swanctl.conf", text), ("private/gateway.pem", key)];
+    let import = try_import(&files, &Choices::default()).unwrap();
+    expect(&import, &["REFUSED the private key of the certificate ", "!REFUSED no gateway cert"]);
+    let fault = "x509/gateway.pem may be one that has a passphrase";
+    assert!(import.text.contains(fault), "{}", *import.text);
+}
+
+#[test]
+fn libreswan_accepts_any_identity_for_fromcert_with_a_pre_shared_key() {
+    let read = |id: &str, dialect| {
+        let text = conf(&format!("{SITE}; left=%defaultroute; right=%any; {id}=%fromcert"));
+        let choices = Choices { dialect: Some(dialect), ..Choices::default() };
+        try_import(&[("ipsec.conf", &text)], &choices).unwrap()
+    };
+    expect(
+        &read("rightid", Dialect::Libreswan),
+        &["# rightid = %fromcert: imported as any identity", "psk = ", "!remote_id", "!REFUSED "],
+    );
+    expect(&read("leftid", Dialect::Libreswan), &["REFUSED local identity: "]);
+    expect(&read("rightid", Dialect::StrongSwan), &["REFUSED remote identity: "]);
+}
+
+#[test]
+fn a_repeated_user_is_named_and_the_other_users_of_the_entry_are_imported() {
+    let text = conf(&format!("{PEOPLE}; rightauth=eap-mschapv2"));
+    let secrets = "username phone1 : EAP one\nusername phone2 : EAP two\n";
+    let files = [("ipsec.conf", &*text), ("ipsec.secrets", secrets)];
+    let import = try_import(&files, &Choices::default()).unwrap();
+    expect(&import, &["name = \"phone1\"", "name = \"phone2\""]);
+    let why = "ipsec.secrets:2: user \"username\": an earlier user has the same name";
+    assert!(matches!(&import.left_out[..], [only] if only.contains(why)), "{:?}", import.left_out);
+}
+
+/// Imports the connections `a` and `b` to two sites, each with further lines.
+fn two_sites(a: &str, b: &str) -> Import {
+    let common = "keyexchange=ikev2; authby=secret; auto=add; left=%defaultroute";
+    ipsec(&format!(
+        "conn a; {common}; right=203.0.113.1; {a}; conn b; {common}; right=203.0.113.2; {b}"
+    ))
+}
+
+#[test]
+fn a_second_tunnel_to_the_same_network_gets_a_remark_about_metric() {
+    let remark =
+        "# the connection a has the same remote_ts; if this tunnel is its backup, set metric = 1";
+    let to = |network: &str| format!("leftsubnet=10.1.0.0/16; rightsubnet={network}");
+    for network in ["10.2.0.0/16", "0.0.0.0/0"] {
+        let import = two_sites(&to(network), &to(network));
+        expect(&import, &[remark, "!# the connection b has the same"]);
+        assert_eq!(import.text.matches(remark).count(), 1);
+    }
+    expect(&two_sites(&to("10.2.0.0/16"), &to("10.3.0.0/16")), &[&format!("!{remark}")]);
+}
+
+#[test]
+fn traffic_between_peers_is_reported_where_local_ts_names_their_addresses() {
+    let hub = |local: &str| {
+        two_sites(
+            &format!("leftsubnet={local}; rightsubnet=10.2.0.0/16"),
+            "leftsubnet=10.1.0.0/16; rightsubnet=10.3.0.0/16",
+        )
+    };
+    let remark = "# local_ts covers 10.3.0.0/16 (remote_ts of the connection b), but Holdfast does \
+                  not forward directly between tunnels; set inside_gateway";
+    for local in ["10.3.0.0/16", "10.0.0.0/8"] {
+        expect(&hub(local), &[remark, "!# local_ts covers 10.2."]);
+    }
+    for local in ["10.1.0.0/16", "0.0.0.0/0"] {
+        expect(&hub(local), &["!# local_ts covers"]);
+    }
+    let clients = ipsec(&PEOPLE.replace("10.1.0.0/16", "10.0.0.0/8"));
+    expect(&clients, &["# local_ts covers 10.9.0.0/24 (addresses from a [[pool]])"]);
+    expect(&ipsec(PEOPLE), &["!# local_ts covers"]);
 }

@@ -10,12 +10,14 @@
 //!
 //! Contract:
 //! * every option is translated, listed as harmless in [`options`], or reported;
+//! * every default that differs from Holdfast's is translated or reported (see [`defaults`]);
 //! * whatever is not a comment in the result passes the checks of [`crate::config`], with the same keys;
 //! * no error and no remark contains a secret, though a section that cannot be used is a comment with its key;
 //! * text from the files can neither end a comment nor control a terminal.
 
 mod certificates;
 mod daemon;
+mod defaults;
 mod estate;
 mod files;
 mod identity;
@@ -25,6 +27,7 @@ mod options;
 mod plan;
 mod proposals;
 mod ranges;
+mod routing;
 mod scanner;
 mod secrets;
 mod sections;
@@ -39,6 +42,7 @@ mod write;
 pub use sides::Dialect;
 pub use source::{Obstacle, Reason};
 
+use crate::plural::counted;
 use certificates::{Certificates, Folders};
 use daemon::Daemon;
 use estate::Estate;
@@ -86,6 +90,8 @@ pub struct Import {
     pub notes: Vec<String>,
     /// The number of connections for which the file leaves open which end is the gateway.
     pub guessed: usize,
+    /// The program as whose file an `ipsec.conf` was read, if the file leaves that open.
+    pub guessed_dialect: Option<Dialect>,
     /// Whether the sections name IPv6, which `[addresses]` must serve then.
     pub needs_ipv6: bool,
 }
@@ -143,7 +149,7 @@ pub enum ImportError {
         limit: String,
     },
     /// There is nothing in it.
-    #[error("{0}: there is no connection in it")]
+    #[error("{0}: the file contains no connections")]
     Empty(PathBuf),
 }
 
@@ -164,19 +170,20 @@ impl Import {
         Obstacle::ALL.into_iter().map(count).filter(|(_, count)| *count > 0).collect()
     }
 
-    /// "14 of 37 connections came through; not: 12 with certificates, ..."
+    /// Returns a line such as "14 of 37 connections imported; not imported: 23 using IKEv1".
     #[must_use]
     pub fn summary(&self) -> String {
         let obstacles = self.obstacles().into_iter();
         let obstacles: Vec<String> =
             obstacles.map(|(kind, count)| format!("{count} {}", kind.of_many())).collect();
         let (usable, all) = (self.usable(), self.connections.len());
-        let plural = if all == 1 { "" } else { "s" };
-        let through = format!("{usable} of {all} connection{plural} came through");
-        if obstacles.is_empty() {
-            through
-        } else {
-            format!("{through}; not: {}", obstacles.join(", "))
+        let mut summary = format!("{usable} of {} imported", counted(all, "connection"));
+        if !obstacles.is_empty() {
+            summary = format!("{summary}; not imported: {}", obstacles.join(", "));
+        }
+        match self.guessed_dialect.map(Dialect::name) {
+            Some(name) => format!("{summary}; the file is assumed to be {name}'s (see --dialect)"),
+            None => summary,
         }
     }
 }
@@ -193,13 +200,13 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
         .ok()
         .and_then(|it| it.parent().map(Path::to_owned))
         .unwrap_or_default();
-    let mut reading =
-        Reading { path, folder, files, estate: Estate::default(), all: Source::new("") };
+    let (estate, all) = (Estate::default(), Source::new(""));
+    let mut reading = Reading { path, folder, files, estate, all, guessed_dialect: None };
     let sources = match is_ipsec(&text, path) {
         true => reading.ipsec_conf(&text, choices),
         false => reading.swanctl_conf(&text),
     };
-    let Reading { mut files, mut estate, all, .. } = reading;
+    let Reading { mut files, mut estate, all, guessed_dialect, .. } = reading;
     files.within_limits()?;
     let mut sources = sources?;
     if sources.is_empty() && files.left_out.is_empty() {
@@ -211,6 +218,8 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
         } else {
             source.wider.extend(all.wider.iter().take(REPEATED_MAX).cloned());
             source.report_devices(all.uniqueness.as_ref());
+            source.report_restarts();
+            defaults::report_sha1(source);
         }
         source.options.is_never_unique |= all.options.is_never_unique;
         source.strict_revocation =
@@ -219,8 +228,9 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
     }
     files.within_limits()?;
     let keys = Keys::new(&estate.keys, all.dialect == Some(Dialect::Libreswan));
-    let keys =
-        keys.ok_or_else(|| too_large(path, keys::PATTERNS_MAX, "keys with wildcard identities"))?;
+    let keys = keys.ok_or_else(|| {
+        too_large(path, keys::PATTERNS_MAX, "pre-shared keys with wildcard identities")
+    })?;
     let sections = plan::sections(&mut sources, &keys);
     let mut sections =
         sections.map_err(|limit| ImportError::TooLarge { path: path.to_owned(), limit })?;
@@ -229,7 +239,11 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
         all.wider.into_iter().skip(REPEATED_MAX).map(|it| format!("allows more than before: {it}")),
     );
     notes.extend(verify::verify(&mut sections, &mut estate, &mut files.left_out));
-    Ok(result(&sources, &sections, &estate, path, [notes, files.left_out]))
+    routing::report(&mut sections, &estate);
+    if !choices.from_peer {
+        notes.extend(defaults::paragraph(&sources, all.dialect));
+    }
+    Ok(result(&sources, &sections, &estate, (path, guessed_dialect), [notes, files.left_out]))
 }
 
 fn too_large(path: &Path, limit: usize, unit: &str) -> ImportError {
@@ -244,7 +258,7 @@ fn result(
     sources: &[Source],
     sections: &[plan::Section],
     estate: &Estate,
-    path: &Path,
+    (path, guessed_dialect): (&Path, Option<Dialect>),
     [mut notes, mut left_out]: [Vec<String>; 2],
 ) -> Import {
     unique(&mut notes);
@@ -258,6 +272,7 @@ fn result(
         text: Zeroizing::default(),
         wider: usable.iter().filter(|section| !section.wider.is_empty()).count(),
         guessed: sources.iter().filter(|source| source.is_side_guessed).count(),
+        guessed_dialect,
         needs_ipv6: addresses.any(|address| address.contains(':')),
         connections: outcomes(sources, sections),
         left_out,
@@ -323,11 +338,12 @@ struct Reading<'a> {
     estate: Estate,
     /// The stand-in for every connection, at which global options are recorded.
     all: Source,
+    guessed_dialect: Option<Dialect>,
 }
 
 impl Reading<'_> {
     fn swanctl_conf(&mut self, text: &str) -> Result<Vec<Source>, ImportError> {
-        let Self { path, folder, files, estate, all } = self;
+        let Self { path, folder, files, estate, all, .. } = self;
         let root = settings::parse(text, path, files)?;
         if root.section("connections").is_some_and(|it| it.sections().count() > SOURCES_MAX) {
             return Err(too_large(path, SOURCES_MAX, "connections"));
@@ -344,30 +360,36 @@ impl Reading<'_> {
 
     /// Reads an `ipsec.conf` and the secrets beside it: `ipsec.secrets`, or a file with its own name.
     fn ipsec_conf(&mut self, text: &str, choices: &Choices) -> Result<Vec<Source>, ImportError> {
-        let Self { path, folder, files, estate, all } = self;
+        let Self { path, folder, files, estate, all, guessed_dialect } = self;
         let sections = sections::parse(text, path, files)?;
         if sections.count(Kind::Conn) > SOURCES_MAX {
             return Err(too_large(path, SOURCES_MAX, "connections"));
         }
         let known = choices.dialect.or_else(|| Dialect::of(&sections));
-        let dialect = known.unwrap_or(Dialect::StrongSwan);
+        let dialect = known.unwrap_or_else(|| Dialect::guess(&sections));
+        *guessed_dialect = known.is_none().then_some(dialect);
         all.dialect = Some(dialect);
         if choices.dialect.is_none() {
             let (own, other) = (dialect.name(), dialect.other().name());
             let option = other.to_lowercase();
             let doubt = if known.is_none() {
-                ", which is a guess because its options fit both programs equally"
+                ", which is a guess that affects the algorithms, PFS and which side is the gateway"
             } else {
                 ""
             };
             all.remark(format!(
-                "The file is read as {own} reads it{doubt}; for {other}, import with --dialect {option}."
+                "The file is interpreted as a {own} configuration{doubt}; if it comes from {other}, \
+                 import with --dialect {option}."
             ));
         }
         let resolved = |kind| {
             let resolved = sections.resolved(kind, dialect);
             resolved.ok_or_else(|| {
-                too_large(path, EXPANDED_BYTES_MAX >> 20, "MiB of options, with inherited ones")
+                too_large(
+                    path,
+                    EXPANDED_BYTES_MAX >> 20,
+                    "MiB of options, including inherited ones",
+                )
             })
         };
         let setup: sections::Settings =
@@ -398,12 +420,17 @@ impl Reading<'_> {
         let sources = reader.connections(&resolved(Kind::Conn)?);
         let needs_key = |source: &Source| [source.local.way, source.remote.way].contains(&Way::Key);
         if estate.keys.is_empty() && sources.iter().any(needs_key) {
-            files.left_out.push(format!("{}: no pre-shared key", beside.display()));
+            files.left_out.push(format!(
+                "{}: no pre-shared key was found, although a connection needs one",
+                beside.display()
+            ));
         }
         Ok(sources)
     }
 }
 
+#[cfg(test)]
+mod default_tests;
 #[cfg(test)]
 mod meaning_tests;
 #[cfg(test)]

@@ -76,7 +76,7 @@ pub(super) fn read(
             }
             continue;
         }
-        let added = entry(words).and_then(|secret| {
+        let added = entry(words).map_err(str::to_owned).and_then(|secret| {
             match secret {
                 Secret::Key(key) => estate.keys.push(key),
                 Secret::Password(key) => estate.add_users(&key.owners, key.psk.as_bytes())?,
@@ -144,7 +144,7 @@ fn entry(mut words: impl Iterator<Item = Word>) -> Result<Secret, &'static str> 
     let mut owners = Vec::new();
     loop {
         let Some(Word { text, is_quoted }) = words.next() else {
-            return Err("an entry without a colon before its secret");
+            return Err("the entry has no colon before its secret");
         };
         // The colon may hang on the last identity, or on the kind behind it.
         match text.strip_suffix(':').filter(|_| !is_quoted) {

@@ -4,6 +4,7 @@
 //! concludes what it can from the files, and says so where it has to guess.
 
 use super::identity;
+use super::ipsec::is_loaded;
 use super::options::{self, Place, Program};
 use super::sections::{Kind, Sections, Settings};
 use super::source::{is_name, items};
@@ -15,9 +16,9 @@ use std::net::IpAddr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "lower")]
 pub enum Dialect {
-    /// strongSwan with `starter`.
+    /// Read the file as strongSwan (starter) does.
     StrongSwan,
-    /// Libreswan.
+    /// Read the file as libreswan does.
     Libreswan,
 }
 
@@ -72,6 +73,43 @@ impl Dialect {
             Ordering::Equal => None,
         }
     }
+
+    /// Returns the likelier program for a file that both accept, from the habits of their users.
+    pub(super) fn guess(sections: &Sections) -> Self {
+        let connections = sections.resolved(Kind::Conn, Self::Libreswan).unwrap_or_default();
+        let mut loaded = connections.iter().map(|it| &it.settings).filter(|it| is_loaded(it));
+        // libreswan would refuse such a connection, or take its right end as the gateway.
+        if loaded.any(|it| {
+            !it.contains_key("right") || it.get("left").is_none_or(|it| it.starts_with("%any"))
+        }) {
+            return Self::StrongSwan;
+        }
+        let habits: BTreeSet<(&str, bool)> = sections
+            .lines()
+            .filter_map(|(_, key, value)| Some((key, is_libreswan_habit(key, value)?)))
+            .collect();
+        let for_libreswan = habits.iter().filter(|(_, is_libreswan)| *is_libreswan).count();
+        if for_libreswan.saturating_mul(2) > habits.len() {
+            Self::Libreswan
+        } else {
+            Self::StrongSwan
+        }
+    }
+}
+
+/// Returns which program's users tend to write a line that both accept, or `None` if all of them do.
+fn is_libreswan_habit(key: &str, value: &str) -> Option<bool> {
+    match key {
+        "ike" | "esp" if value.contains("sha2_") => Some(true),
+        // strongSwan has ignored these options since release 5.0.
+        "pfs" | "leftnexthop" | "rightnexthop" | "nat-traversal" | "virtual-private" => Some(true),
+        "leftrsasigkey" | "rightrsasigkey" if value == "%cert" => Some(true),
+        // libreswan has accepted a version here only since release 5.0.
+        "keyexchange" => Some(value == "ike"),
+        // libreswan names a certificate by its nickname, not by its file.
+        "leftcert" | "rightcert" if value.contains('.') => Some(false),
+        _ => None,
+    }
 }
 
 /// Returns whether both ends have a subnet and one address to send from. To strongSwan that address would be a pool.
@@ -86,6 +124,11 @@ fn is_interface(host: &str) -> bool {
     host.strip_prefix('%').is_some_and(|name| {
         !name.contains(['.', ':']) && !name.starts_with("any") && name != "defaultroute"
     })
+}
+
+/// Returns whether a word names a Diffie-Hellman group as only libreswan does, such as `dh14`.
+fn is_numbered_group(word: &str) -> bool {
+    word.strip_prefix("dh").is_some_and(|number| number.parse::<u8>().is_ok())
 }
 
 /// Returns `None` for a value that both programs accept.
@@ -108,6 +151,9 @@ fn is_libreswan_value(key: &str, name: &str, value: &str) -> Option<bool> {
         {
             Some(true)
         }
+        "ike" | "esp" if value.split(['-', ',']).any(is_numbered_group) => Some(true),
+        "ike" | "esp" if value.contains("gcm16") || value.contains("-prf") => Some(false),
+        "authby" if value == "null" || value.contains("rsa-sha") => Some(true),
         "dpdaction" if value == "restart_by_peer" => Some(true),
         "auto" if matches!(value, "up" | "ondemand" | "keep") => Some(true),
         "subnet" if value.starts_with("vhost:") || value.starts_with("vnet:") => Some(true),
@@ -196,7 +242,8 @@ impl<'a> Gateway<'a> {
         self.guessed.extend(host(settings, local).map(str::to_owned));
         let end = settings.get(local).map_or("%any", String::as_str);
         let note = format!(
-            "{local} = {end} is taken as this gateway, because {why}; if {remote} is, import with --local {remote}"
+            "{local} = {end} is assumed to be this gateway, because {why}; if {remote} is the \
+             gateway, import with --local {remote}"
         );
         (sides, Some(note))
     }
@@ -221,27 +268,30 @@ impl<'a> Gateway<'a> {
         let of_two_hosts =
             |sides: Option<Sides>| sides.filter(|_| host(settings, "left").is_some());
         let clues = [
-            (only(|side| is_in(&self.certain, side)), "it is the gateway elsewhere in the file"),
+            (
+                only(|side| is_in(&self.certain, side)),
+                "that host is the gateway elsewhere in the file",
+            ),
             (
                 only(has_pool).map(|sides| Sides { local: sides.remote, remote: sides.local }),
                 "the other end gets an address from a pool",
             ),
             (
                 only(|side| get(side, "cert").is_some_and(|list| items(list).any(&mut *has_key))),
-                "the private key of its certificate is here",
+                "the private key of its certificate was found",
             ),
             (
                 only(|side| host(settings, side).is_some_and(|it| self.guessed.contains(it))),
-                "it was taken as the gateway in an earlier connection",
+                "that host was assumed to be the gateway in an earlier connection",
             ),
             (
                 of_two_hosts(only(|side| is_in(&self.everywhere, side))),
-                "it is an end of every connection",
+                "that host is an end of every connection",
             ),
             (of_two_hosts(only(is_private)), "only this end has a private address"),
         ];
         let found = clues.into_iter().find_map(|(sides, why)| Some((sides?, why)));
-        found.unwrap_or((LEFT, "that is the convention"))
+        found.unwrap_or((LEFT, "left is the local end by convention"))
     }
 }
 

@@ -87,9 +87,7 @@ pub(super) fn verify(
                 "credential" => {
                     it.credential.as_ref() == needed.own.get(*number).map(|own| &own.name)
                 }
-                "authority" => {
-                    needed.authorities.get(*number).is_some_and(|ca| it.trusts(&ca.name))
-                }
+                "ca" => needed.authorities.get(*number).is_some_and(|ca| it.trusts(&ca.name)),
                 "radius" => it.ways.1 == Way::Relay,
                 _ => false,
             };
@@ -122,7 +120,7 @@ pub(super) fn verify(
             kept.filter(|(place, _)| !users.contains(place)).map(|(_, user)| user).collect();
     }
     vec![
-        "config check finds more faults than are noted here; run it on the complete file"
+        "config check finds more errors than are listed here; run it on the complete file"
             .to_owned(),
     ]
 }

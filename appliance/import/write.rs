@@ -105,7 +105,7 @@ fn estate(text: &mut String, needed: &Needed<'_>) {
             ("certificate_file", file(&authority.certificate)),
         ];
         values.extend(authority.crl.as_ref().map(|crl| ("crl_file", file(crl))));
-        table("authority", &values);
+        table("ca", &values);
     }
     for pool in &needed.pools {
         let dns: Vec<String> = pool.dns.iter().map(IpAddr::to_string).collect();
@@ -114,6 +114,9 @@ fn estate(text: &mut String, needed: &Needed<'_>) {
             ("addresses", Zeroizing::new(list(&pool.addresses))),
         ];
         values.extend((!dns.is_empty()).then(|| ("dns", Zeroizing::new(list(&dns)))));
+        let reserved = pool.reserved();
+        values
+            .extend((!reserved.is_empty()).then(|| ("reserved", Zeroizing::new(list(&reserved)))));
         table("pool", &values);
     }
     for user in needed.users {
@@ -139,40 +142,59 @@ fn needs(import: &Import, sections: &[Section]) -> Vec<String> {
     let mut common = usable().flat_map(|it| &it.local_addresses).map(IpAddr::to_string).collect();
     super::proposals::unique(&mut common);
     if !ids.is_empty() && ids != common {
-        needs.push(format!("[ike] needs local_id = {}: peers ask for it.", list(&ids)));
+        needs.push(format!(
+            "[ike] needs local_id = {}, because peers expect the gateway to identify itself that \
+             way.",
+            list(&ids)
+        ));
     }
     if !common.is_empty() {
-        needs.push(format!("[addresses]: peers look for the gateway at {}.", common.join(", ")));
+        needs.push(format!(
+            "[addresses]: peers look for the gateway at {}, so that should be a common address.",
+            common.join(", ")
+        ));
     }
-    if usable().any(|section| !section.local_ts.is_empty()) {
+    if usable().any(|section| !section.local_ts.is_empty() && !section.options.transport) {
         needs.push(
-            "[addresses] needs a service address within local_ts: peers reach no other.".to_owned(),
+            "[addresses] needs a service address within local_ts, and inside_gateway if peers must \
+             also reach hosts that are not targets."
+                .to_owned(),
         );
     }
     if usable().any(|section| section.pool.is_some()) {
         needs.push(
-            "[addresses] needs a service address beside the common one: phones reach no other."
+            "[addresses] needs a service address other than the common address, because phones do \
+             not send traffic for the common address through the tunnel."
                 .to_owned(),
         );
     }
     if usable().any(|section| section.options.transport) {
         needs.push(
-            "[addresses] has no service then: in transport mode peers talk to the common address."
+            "[addresses]: if you set service, include the common address, because peers in \
+             transport mode talk to that address."
                 .to_owned(),
         );
     }
     if import.needs_ipv6 {
-        needs.push("[addresses] needs an IPv6 address in service, and inside_ipv6.".to_owned());
+        needs.push(
+            "[addresses] needs an IPv6 address in service, and the option inside_ipv6, because \
+             the tunnels carry IPv6."
+                .to_owned(),
+        );
     }
     let addresses = || usable().flat_map(|section| &section.options.remote_addresses);
     if addresses().any(IpAddr::is_ipv6) {
-        needs.push("[addresses] needs common_ipv6: peers are at addresses of IPv6.".to_owned());
+        needs.push(
+            "[addresses] needs common_ipv6, because some peers have IPv6 addresses.".to_owned(),
+        );
     }
     let mut proposals = usable().map(|section| &section.options.ike);
     let first = proposals.next();
     if proposals.any(|other| Some(other) != first) {
         needs.push(
-            "ike_proposals differ: a peer that offers more than its own may be refused.".to_owned(),
+            "The connections have different ike_proposals, so a peer that also offers another \
+             connection's algorithms may be refused."
+                .to_owned(),
         );
     }
     needs
@@ -217,6 +239,7 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     };
     add("auth", word(theirs != Way::Key, way(theirs)));
     add("local_auth", word(ours != theirs && !ours.is_eap(), way(ours)));
+    // Scripts that were written against earlier releases look for this name of `cas`.
     add("authorities", texts(&section.authorities));
     add("remote_id", section.remote.as_ref().map(|id| quoted(id).to_string()));
     add("psk", section.psk.as_ref().map(|psk| key(psk.as_bytes()).to_string()));
@@ -239,7 +262,7 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     add("child_lifetime_packets", number(options.child_lifetime_packets));
     add("child_lifetime_bytes", number(options.child_lifetime_bytes));
     add("ike_lifetime_s", number(options.ike_lifetime_s));
-    add("liveness_s", number(options.liveness_s));
+    add("dpd_interval_s", number(options.liveness_s));
     add("replay_window_packets", number(options.replay_window));
     add("unique", word(options.is_never_unique, "\"never\""));
     let addresses: Vec<String> = options.remote_addresses.iter().map(IpAddr::to_string).collect();

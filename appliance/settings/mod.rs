@@ -16,7 +16,7 @@
 mod edited;
 mod translator;
 
-use crate::config::shared::Document;
+use crate::config::shared::{Document, shown_name};
 use crate::config::{Config, ConfigError, Problem, Warning};
 use crate::daemon::{open_store, shared_config};
 use crate::pki::Credentials;
@@ -165,7 +165,7 @@ impl SettingsReader {
     /// Gives the thread something to do. Never waits.
     pub fn give(&mut self, task: Task) {
         let Err(TrySendError::Full(task)) = self.tasks.try_send(task) else { return };
-        let why = "too many changes at once".to_owned();
+        let why = "too many configuration changes are waiting; try again in a moment".to_owned();
         self.overruns.extend(match task {
             Task::Read(purpose, _) => Some(News::Read(purpose, Err(why))),
             Task::LookAtFile(_) => Some(News::File(Err(why))),
@@ -259,9 +259,10 @@ fn look_at_file(
             Removals::Only(names) => names.contains(name),
         });
     let edits = taken.edits_of(file, in_force, &held).map_err(|names| {
+        let names: Vec<String> = names.iter().map(|name| shown_name(name)).collect();
         format!(
-            "{} changed for all members since this file was last read: write it as `holdfast config show` has it, \
-             or change it by a command",
+            "this member's configuration file changes settings that were also changed cluster-wide since the daemon \
+             last read the file ({}); copy their current values from `holdfast config show` into the file, or make the change with `holdfast config apply`",
             in_one_line(names.iter().map(String::as_str))
         )
     })?;
@@ -274,7 +275,8 @@ fn look_at_file(
 
 fn note(outcome: io::Result<()>) {
     if let Err(error) = outcome {
-        tracing::warn!(event = "configuration", %error, "what was read of the file is not noted");
+        tracing::warn!(event = "configuration", %error, "cannot record in the data directory which edits of the \
+            configuration file have been applied; check the directory's free space and permissions");
     }
 }
 
@@ -285,7 +287,8 @@ fn read(
     settings: &SettingMap,
     config: Result<Config, String>,
 ) -> Result<SharedConfig, String> {
-    const WITNESS: &str = "a witness has no such configuration";
+    const WITNESS: &str =
+        "this member is a witness, which does not use the cluster-wide configuration";
     let (started, used) = origin.started.traffic.as_ref().zip(used).ok_or(WITNESS)?;
     let Config { cluster, traffic, .. } = config?;
     let config = traffic.ok_or(WITNESS)?;
@@ -299,13 +302,12 @@ fn read(
         return Ok(shared_config(&cluster, &config, later));
     }
     // Until the next start the rest is to fit what this process speaks for.
-    let stays = |name: &str| name.starts_with("addresses.") || name.starts_with("ike.");
     let mut present: SettingMap = settings
         .iter()
-        .filter(|(name, _)| !stays(name))
+        .filter(|(name, _)| !needs_restart(name))
         .map(|(n, s)| (n.clone(), s.clone()))
         .collect();
-    let before = origin.started_settings.iter().filter(|(name, _)| stays(name));
+    let before = origin.started_settings.iter().filter(|(name, _)| needs_restart(name));
     present.extend(before.map(|(name, setting)| (name.clone(), setting.clone())));
     let now = origin.document.config(&present).ok().and_then(|config| config.traffic);
     let Some(now) = now else {
@@ -314,6 +316,11 @@ fn read(
         return Ok(SharedConfig { at_next_start: later, ..used.clone() });
     };
     Ok(shared_config(&cluster, &now, later))
+}
+
+/// Returns whether a change of a cluster-wide setting takes effect only when a member starts.
+pub(crate) fn needs_restart(setting: &str) -> bool {
+    setting.starts_with("addresses.") || setting.starts_with("ike.")
 }
 
 /// The first problems in one line. Their places are those of a text that nobody has.

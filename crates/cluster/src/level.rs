@@ -17,20 +17,23 @@ pub const LEVEL: u32 = ACCESS_RULES;
 /// What operators get with the levels above `from`, up to `to`.
 pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
     let levels = [
-        (MEMBERSHIP, "members that come and go"),
-        (ALGORITHMS, "more algorithms of ESP"),
+        (MEMBERSHIP, "adding and removing members"),
+        (ALGORITHMS, "more ESP algorithms"),
         (TRANSPORT, "transport mode, IPv6 in tunnels"),
         (IPV6_OUTSIDE, "peers over IPv6"),
-        (VOLUME, "lifetimes in octets"),
-        (REDIRECTION, "peers that move"),
-        (CONTINUITY, "members put back to an earlier state"),
-        (SETTINGS, "one configuration for all"),
-        (ACCESS, "addresses from pools"),
-        (CLIENTS, "algorithms of more clients"),
-        (ACCOUNTS, "RADIUS accounts, ML-KEM for Child SAs"),
+        (VOLUME, "SA lifetimes in bytes"),
+        (REDIRECTION, "peers that change their address"),
+        (CONTINUITY, "safe restore of members from a backup"),
+        (SETTINGS, "cluster-wide configuration"),
+        (ACCESS, "address pools"),
+        (CLIENTS, "more key exchange groups, ML-KEM, HMAC-SHA1"),
+        (ACCOUNTS, "RADIUS accounting, ML-KEM for Child SAs"),
         (COMMON_ADDRESSES, "several common addresses"),
         (SAFE_OPERATIONS, "drain deadlines, safer configuration changes"),
-        (ACCESS_RULES, "most specific connection wins, revocation ends sessions"),
+        (
+            ACCESS_RULES,
+            "peers get the connection that matches them most specifically, revoking a certificate closes its SAs",
+        ),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }

@@ -176,7 +176,7 @@ impl Ike {
     ) -> Option<String> {
         claims(connection, remote).iter().find_map(|range| {
             if let Some(other) = self.narrower_connection(sa, connection, range) {
-                return Some(format!("{range} is for connection {}", other.name));
+                return Some(format!("{range} is reserved for connection {}", other.name));
             }
             let holders = self.holders(sa, connection, range);
             let holder = self.sas.get(&holders.first()?.ike)?;
@@ -271,7 +271,8 @@ impl Ike {
         let identity = sa.authenticated.identity();
         self.config.connections.iter().find(|other| {
             width(other, range).is_some_and(|width| width < own_width)
-                && !(other.admits(identity) && other.shares_proof_with(connection))
+                && !(other.admits(identity, self.record_format)
+                    && other.shares_proof_with(connection))
         })
     }
 
@@ -290,8 +291,9 @@ impl Ike {
         let shares = |other: &Connection| {
             other.name != connection.name && other.shares_proof_with(connection)
         };
-        !connection.is_keyed()
-            || connection.remote_identity.is_some() && !self.config.connections.iter().any(shares)
+        let remote_id = connection.remote_id(self.record_format);
+        let is_for_one = remote_id.is_some_and(|it| !matches!(it, crate::Identity::Pattern(_)));
+        !connection.is_keyed() || is_for_one && !self.config.connections.iter().any(shares)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::eap::Stage;
 use crate::half_open::HalfOpen;
 use crate::protect::{DirectionKeys, IvSource};
 use crate::refused::{RefusedPeer, Remark, shortened};
-use crate::sa::{IkeSa, Path};
+use crate::sa::{IkeSa, Path, Pending, Phase};
 use crate::{Ike, IkeSpi, Refusal};
 
 /// The event that ends a login.
@@ -39,8 +39,15 @@ type Cause = (Refusal, &'static str, &'static str);
 
 const DISTRUST: Cause = (
     Refusal::GatewayUntrusted,
-    "no further step after the gateway's own proof",
-    "a client that trusts the gateway's CA or key, and expects the gateway's name",
+    "no further login step after the gateway authenticated itself",
+    "a client that trusts the gateway's CA or pre-shared key and expects the gateway's identity",
+);
+
+const SILENCE: Cause = (
+    Refusal::GatewayUntrusted,
+    "no IKE or ESP packet after its IKE_AUTH request, until DPD timed out",
+    "a client that trusts the gateway's CA or pre-shared key and expects the gateway's identity (the likely fault); \
+     the IKE_AUTH response may also have been lost, or the client went offline",
 );
 
 impl Ike {
@@ -100,7 +107,22 @@ impl Ike {
 
     /// Reports a client that rejects our proof after its IKE SA was established.
     pub(crate) fn report_distrust(&mut self, sa: &IkeSa) {
-        let (reason, offered, accepted) = DISTRUST;
+        self.report_established(sa, DISTRUST);
+    }
+
+    /// Reports a client whose last request from us has timed out, if it seems to have discarded our IKE_AUTH response.
+    pub(crate) fn report_unconfirmed(&mut self, sa: &IkeSa) {
+        let is_dpd =
+            sa.outstanding.as_ref().is_some_and(|it| matches!(it.pending, Pending::Liveness));
+        // The workers were asked for the ESP counters before the last retransmission. A Child SA that has ended took
+        // its counters with it, so nothing is known about its packets.
+        let is_esp_known = sa.phase == Phase::Established && !sa.children.is_empty();
+        if sa.is_unconfirmed && is_dpd && is_esp_known {
+            self.report_established(sa, SILENCE);
+        }
+    }
+
+    fn report_established(&mut self, sa: &IkeSa, (reason, offered, accepted): Cause) {
         self.count_and_remark(RefusedPeer {
             peer: sa.path.remote,
             identity: Some(sa.authenticated.identity().clone()),
@@ -152,7 +174,9 @@ impl Ike {
         };
         let tried = self.config.connections.iter().filter(|it| match (stage, &identity) {
             (Some(_), _) => it.offer().is_some(),
-            (None, identity) => identity.as_ref().is_some_and(|identity| it.admits(identity)),
+            (None, identity) => {
+                identity.as_ref().is_some_and(|identity| it.admits(identity, self.record_format))
+            }
         });
         let connection = shortened(tried.map(|it| &*it.name).collect::<Vec<_>>().join(", "));
         let (reason, offered, accepted) = cause(half_open, ending);
@@ -169,27 +193,35 @@ fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
     match (ending, progress) {
         (Ending::Refused(reason @ Refusal::AuthenticationFailed, _), _) => (
             reason,
-            "a login that was withdrawn meanwhile, or an AUTH payload made with another key than EAP's",
+            "credentials that were changed or removed during the login, or an AUTH payload that was not made with the EAP session key (MSK)",
             "",
         ),
         (Ending::Refused(reason @ Refusal::UnknownIdentity, _), _) => (
             reason,
             "a valid login",
-            "a user for whom a connection has a fitting auth and remote_id",
+            "a user who matches the auth and remote_id options of a connection",
         ),
         (Ending::Refused(reason @ Refusal::NameUnproven, _), _) => (
             reason,
-            "a name that the RADIUS server did not confirm",
-            "a confirmed name, or trust_user_name = true in [[radius]]",
+            "a user name that the RADIUS server did not confirm",
+            "a confirmed user name, or any name if trust_user_name = true is set in [[radius]]",
         ),
         (Ending::Refused(reason, _), _) => (reason, "", reason.acceptable()),
         (Ending::Eap(failure), _) => cause_of_failure(failure),
-        (Ending::Evicted, _) => (Refusal::HalfOpenEvicted, "", "fewer unfinished logins at a time"),
-        (Ending::OwnerChanged, _) => (Refusal::LoginInterrupted, "", "a new login"),
+        (Ending::Evicted, _) => (
+            Refusal::HalfOpenEvicted,
+            "",
+            "a new login when fewer logins are in progress; this login was dropped because the table of half-open IKE SAs was full",
+        ),
+        (Ending::OwnerChanged, _) => (
+            Refusal::LoginInterrupted,
+            "",
+            "a new login; a failover or switchover interrupted this login, so the client must connect again",
+        ),
         _ if half_open.held.is_some() => (
             Refusal::AddressContested,
             "a valid login",
-            "an inner address that no other IKE SA holds",
+            "a login for an inner address that is free; another IKE SA still held this client's address",
         ),
         (_, Progress::Failing(failure)) => cause_of_failure(failure),
         (_, Progress::AwaitsIdentity) | (Ending::Left { rejects_us: true }, Progress::Tls) => {
@@ -199,7 +231,7 @@ fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
         (Ending::Timeout, _) if half_open.claimed.is_none() => (
             Refusal::HalfOpenTimeout,
             "IKE_SA_INIT only",
-            "an IKE_AUTH request, which needs UDP port 4500 and often IP fragments",
+            "an IKE_AUTH request; check that firewalls pass UDP port 4500 and IP fragments",
         ),
         (Ending::Timeout, _) => (Refusal::HalfOpenTimeout, "an unfinished login", ""),
     }
@@ -211,25 +243,35 @@ const fn cause_of_failure(failure: Failure) -> Cause {
         Failure::Malformed | Failure::Unexpected => {
             (Refusal::InvalidSyntax, "a malformed or unexpected EAP message", "")
         }
-        Failure::Method => {
-            (Refusal::AuthenticationMethod, "another EAP method", "a method of its connection")
+        Failure::Method => (
+            Refusal::AuthenticationMethod,
+            "an EAP method that the gateway does not offer",
+            "an EAP method that the auth option of the connection allows",
+        ),
+        Failure::Password => {
+            (FAILED, "a wrong user name or password", "the name and password of a configured user")
         }
-        Failure::Password => (FAILED, "a wrong name or password", "those of a user"),
         Failure::Rejected => (FAILED, "a login that the RADIUS server rejected", ""),
-        Failure::NoKey => (FAILED, "an EAP method without a key", "a method that yields an MSK"),
+        Failure::NoKey => (
+            FAILED,
+            "an EAP method that derives no session key",
+            "an EAP method that derives a session key (MSK)",
+        ),
         Failure::Rounds => (FAILED, "too many EAP messages", ""),
-        Failure::Guesses => {
-            (Refusal::PasswordsGuessed, "one more password", "the right one, a minute later")
-        }
+        Failure::Guesses => (
+            Refusal::PasswordsGuessed,
+            "another password after too many wrong passwords",
+            "the correct password, but only after a wait of one minute",
+        ),
         Failure::NoAnswer => (
             Refusal::NoServerAnswer,
             "",
-            "a timely answer of a RADIUS server; servers also ignore an unknown client address and a wrong secret",
+            "a RADIUS response before the timeout; check that the server is reachable, lists this member as a client and has the same shared secret",
         ),
         Failure::InvalidAnswer => (
             Refusal::ServerAnswerInvalid,
             "",
-            "a RADIUS answer with the configured secret and a Message-Authenticator",
+            "a RADIUS response that uses the configured shared secret and has a Message-Authenticator attribute",
         ),
         Failure::Certificate(fault) => {
             let reason = match fault {

@@ -32,6 +32,10 @@ use choice::Choice;
 pub use pool::AddressPool;
 pub(crate) use table::Leases;
 
+/// The origins of an assigned address, as `holdfast refusals` shows them.
+const BY_SERVER: &str = "assigned by the RADIUS server";
+const BY_POOL: &str = "the user's fixed address in the pool";
+
 /// The notification that tells a peer why it gets no lease, and therefore no Child SA.
 pub(crate) type NoLease = NotifyType;
 
@@ -55,12 +59,25 @@ struct Login<'a> {
 
 impl Connection {
     /// This connection for a peer that has these addresses and no others.
-    pub(crate) fn for_lease(mut self, lease: &[IpAddr]) -> Self {
-        if self.pool.is_some() {
-            let hosts = lease.iter().copied().map(AddressRange::only);
-            self.remote_ts = hosts.map(TrafficSelector::any_of).collect();
+    pub(crate) fn for_lease(&self, lease: &[IpAddr]) -> Self {
+        let hosts = lease.iter().copied().map(AddressRange::only).map(TrafficSelector::any_of);
+        // The fields are cloned one by one, because `remote_ts` has an entry for each of a pool's many ranges.
+        Self {
+            remote_ts: if self.pool.is_some() { hosts.collect() } else { self.remote_ts.clone() },
+            name: self.name.clone(),
+            remote_identity: self.remote_identity.clone(),
+            previous_remote_id: self.previous_remote_id.clone(),
+            remote_auth: self.remote_auth.clone(),
+            psk: self.psk.clone(),
+            other_keys: self.other_keys.clone(),
+            local_ts: self.local_ts.clone(),
+            pool: self.pool.clone(),
+            ike_proposals: self.ike_proposals.clone(),
+            esp_proposals: self.esp_proposals.clone(),
+            rekey_groups: self.rekey_groups.clone(),
+            remote_addresses: self.remote_addresses.clone(),
+            ..*self
         }
-        self
     }
 
     /// The addresses that a peer has from the pool, as the selectors of its Child SAs tell.
@@ -143,9 +160,10 @@ impl Ike {
                 Choice::Address(address) => lease.push(address),
                 Choice::AssignedTaken(address) => {
                     let owner = self.describe_owner(pool, address);
-                    self.report_assignment(sa, Refusal::AddressTaken, address, owner);
+                    self.report_assignment(sa, Refusal::AddressTaken, (address, BY_SERVER), owner);
                     return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
                 }
+                Choice::FixedTaken { substitute, .. } => lease.extend(substitute),
                 Choice::Pending | Choice::Exhausted => {}
             }
         }
@@ -154,15 +172,23 @@ impl Ike {
             let substitute = lease.iter().find(|other| other.is_ipv6() == address.is_ipv6());
             // A server may send addresses that are meant for another gateway. Only `reserved` says that this pool
             // relies on them.
-            let allowed = substitute.filter(|_| pool.reserved.is_empty());
+            let allowed = substitute.filter(|_| !pool.reserves_for_users());
             if substitute.is_none() && !lease.is_empty() {
                 continue;
             }
-            let mut accepted = format!("an address of pool {}", pool.name);
+            let mut accepted = format!("an address in pool {}", pool.name);
             accepted.extend(allowed.map(|other| format!("; the user got {other} instead")));
-            self.report_assignment(sa, Refusal::AddressOutsidePool, address, accepted);
+            self.report_assignment(sa, Refusal::AddressOutsidePool, (address, BY_SERVER), accepted);
             if allowed.is_none() {
                 return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
+            }
+        }
+        // Only now is it certain that the user gets the substitute.
+        for choice in choices {
+            if let Choice::FixedTaken { fixed, substitute } = *choice {
+                let mut owner = self.describe_owner(pool, fixed);
+                owner.extend(substitute.map(|other| format!("; the user got {other} instead")));
+                self.report_assignment(sa, Refusal::AddressTaken, (fixed, BY_POOL), owner);
             }
         }
         if lease.is_empty() {
@@ -173,7 +199,7 @@ impl Ike {
         Ok(lease)
     }
 
-    /// Says who keeps an address of a pool from the user to whom a RADIUS server assigned it.
+    /// Says who keeps an address of a pool from the user to whom it is assigned.
     fn describe_owner(&self, pool: &AddressPool, address: IpAddr) -> String {
         let holder = self.holders_of(address).next().or_else(|| self.claimant_of(address));
         match (holder, pool.fixed.iter().find(|(_, fixed)| *fixed == address)) {
@@ -186,12 +212,12 @@ impl Ike {
         }
     }
 
-    /// Reports that a user did not get the address that the RADIUS server assigned.
+    /// Reports that a user did not get the address that the RADIUS server or `fixed` assigns.
     fn report_assignment(
         &mut self,
         sa: &IkeSa,
         reason: Refusal,
-        address: IpAddr,
+        (address, origin): (IpAddr, &str),
         accepted: String,
     ) {
         self.counters.count(reason);
@@ -200,7 +226,7 @@ impl Ike {
             identity: Some(sa.authenticated.identity().clone()),
             connection: sa.authenticated.connection().to_owned(),
             reason,
-            offered: format!("{address}, assigned by the RADIUS server"),
+            offered: format!("{address}, {origin}"),
             accepted,
         }));
     }

@@ -189,9 +189,7 @@ impl<'a> Rules<'a> {
     ) -> Vec<Candidate<'a>> {
         let is_reached = |connection: &Connection| at.is_none_or(|at| connection.is_at(at));
         if !self.is_current() {
-            let admits = |it: &&Connection| {
-                is_reached(it) && it.remote_identity.as_ref().is_none_or(|id| id == identity)
-            };
+            let admits = |it: &&Connection| is_reached(it) && it.admits(identity, self.format);
             let fitting = self.connections.iter().filter(admits);
             return fitting.map(|it| (Breadth::default(), it)).collect();
         }

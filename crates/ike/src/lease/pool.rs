@@ -30,9 +30,9 @@ impl AddressPool {
     /// Returns selectors for all addresses of the pool.
     #[must_use]
     pub fn selectors(&self) -> Vec<TrafficSelector> {
-        let elsewhere = self.fixed.iter().map(|(_, address)| *address);
-        let elsewhere =
-            elsewhere.filter(|own| !self.ranges.iter().any(|range| range.contains(*own)));
+        let index = RangeIndex::of(&self.ranges);
+        let fixed = self.fixed.iter().map(|(_, address)| *address);
+        let elsewhere = fixed.filter(|address| !index.contains(*address));
         let ranges = self.ranges.iter().copied().chain(elsewhere.map(AddressRange::only));
         ranges.map(TrafficSelector::any_of).collect()
     }
@@ -40,6 +40,12 @@ impl AddressPool {
     pub(super) fn contains(&self, address: IpAddr) -> bool {
         self.ranges.iter().any(|range| range.contains(address))
             || self.fixed.iter().any(|(_, fixed)| *fixed == address)
+    }
+
+    /// Returns whether `reserved` has an entry that is more than the address of one of the pool's DNS servers.
+    pub(super) fn reserves_for_users(&self) -> bool {
+        let is_dns = |range| self.dns.iter().any(|dns| AddressRange::only(*dns) == range);
+        !self.reserved.iter().copied().all(is_dns)
     }
 
     /// Returns the fixed addresses of an identity. The identity of an EAP user is a name in its normal form.
@@ -58,16 +64,49 @@ impl AddressPool {
     /// Returns the addresses of one IP version that are not reserved.
     pub(super) fn unreserved(&self, is_v6: bool) -> Ranges {
         let of_version = |range: &&AddressRange| range.first().is_ipv6() == is_v6;
-        let mut ends: Vec<_> = self.ranges.iter().filter(of_version).map(|it| it.ends()).collect();
-        for (from, to) in self.reserved.iter().filter(of_version).map(|it| it.ends()) {
-            let remains = |(first, last): (u128, u128)| {
-                let below = (first < from).then(|| (first, last.min(from - 1)));
-                let above = (to < last).then(|| (first.max(to + 1), last));
-                below.into_iter().chain(above)
-            };
-            ends = ends.into_iter().flat_map(remains).collect();
+        let reserved = RangeIndex::of(self.reserved.iter().filter(of_version));
+        let mut ends = Vec::new();
+        for range in self.ranges.iter().filter(of_version) {
+            let (first, last) = range.ends();
+            let mut next = Some(first);
+            for (from, to) in reserved.reaching(range.first()).take_while(|(from, _)| *from <= last)
+            {
+                ends.extend(next.filter(|next| *next < from).map(|next| (next, from - 1)));
+                next = to.checked_add(1);
+            }
+            ends.extend(next.filter(|next| *next <= last).map(|next| (next, last)));
         }
         Ranges { is_v6, ends }
+    }
+}
+
+/// Ranges in the order of their first addresses, for a binary search. The ranges may overlap, so each entry has its first
+/// address and the highest last address of all ranges up to it.
+struct RangeIndex(Vec<(IpAddr, (bool, u128))>);
+
+impl RangeIndex {
+    fn of<'a>(ranges: impl IntoIterator<Item = &'a AddressRange>) -> Self {
+        let entry = |it: &AddressRange| (it.first(), (it.first().is_ipv6(), it.ends().1));
+        let mut entries: Vec<_> = ranges.into_iter().map(entry).collect();
+        entries.sort_unstable();
+        let mut highest = (false, 0);
+        for (_, last) in &mut entries {
+            highest = highest.max(*last);
+            *last = highest;
+        }
+        Self(entries)
+    }
+
+    /// Returns both ends of the entries that end at or after `address`, in ascending order.
+    fn reaching(&self, address: IpAddr) -> impl Iterator<Item = (u128, u128)> {
+        let ended = self.0.partition_point(|(_, highest)| *highest < number_of(address));
+        self.0.iter().skip(ended).map(|(first, (_, highest))| (number_of(*first).1, *highest))
+    }
+
+    fn contains(&self, address: IpAddr) -> bool {
+        let started = self.0.partition_point(|(first, _)| *first <= address);
+        let entry = started.checked_sub(1).and_then(|place| self.0.get(place));
+        entry.is_some_and(|(_, highest)| number_of(address) <= *highest)
     }
 }
 
@@ -133,7 +172,69 @@ pub(super) fn address_of(is_v6: bool, number: u128) -> IpAddr {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, Instant};
+
     use super::*;
+
+    fn pool_of(ranges: Vec<AddressRange>, fixed: impl Iterator<Item = IpAddr>) -> AddressPool {
+        let fixed = fixed.map(|address| (Identity::from(address), address)).collect();
+        AddressPool { ranges, fixed, ..AddressPool::default() }
+    }
+
+    #[test]
+    fn a_fixed_address_gets_a_selector_only_if_it_is_outside_all_ranges() {
+        let v4 = |first: u32, last: u32| AddressRange::V4(first.into(), last.into());
+        let v6 = |first: u128, last: u128| AddressRange::V6(first.into(), last.into());
+        let ranges = vec![v6(14, 15), v4(12, 12), v4(2, 9), v4(3, 4), v6(5, 6), v4(8, 10)];
+        let all = || (0..18).flat_map(|n| [address_of(false, n), address_of(true, n)]);
+        let outside = all().filter(|address| !ranges.iter().any(|it| it.contains(*address)));
+        let expected = ranges.iter().copied().chain(outside.map(AddressRange::only));
+        let expected: Vec<_> = expected.map(TrafficSelector::any_of).collect();
+        assert_eq!(pool_of(ranges, all()).selectors(), expected);
+    }
+
+    /// Comparing each fixed address with each range would take 40 billion steps.
+    #[test]
+    fn the_selectors_of_a_large_pool_are_found_quickly() {
+        let numbers = || (0..200_000).map(|n: u128| n * 2);
+        let ranges = numbers().map(|n| AddressRange::only(address_of(false, n))).collect();
+        let pool = pool_of(ranges, numbers().map(|n| address_of(false, n + 1)));
+        let start = Instant::now();
+        assert_eq!(pool.selectors().len(), 400_000);
+        assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
+    }
+
+    /// Rebuilding the ranges for each reserved entry would take 20 billion steps.
+    #[test]
+    fn the_unreserved_addresses_of_a_large_pool_are_found_quickly() {
+        let every =
+            |step| (0..200_000).step_by(step).map(|n| AddressRange::only(address_of(false, n)));
+        let pool = AddressPool {
+            ranges: every(1).collect(),
+            reserved: every(2).collect(),
+            ..AddressPool::default()
+        };
+        let start = Instant::now();
+        assert_eq!(pool.unreserved(false).ends.len(), 100_000);
+        assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
+    }
+
+    #[test]
+    fn reserved_ranges_may_be_unordered_and_nested_and_end_at_the_last_address() {
+        let range = |first: u128, last: u128| AddressRange::V6(first.into(), last.into());
+        let pool = AddressPool {
+            ranges: vec![range(20, u128::MAX), range(0, 12)],
+            reserved: vec![
+                range(30, u128::MAX),
+                range(3, 4),
+                range(2, 8),
+                range(40, 50),
+                range(12, 21),
+            ],
+            ..AddressPool::default()
+        };
+        assert_eq!(pool.unreserved(true).ends, [(22, 29), (0, 1), (9, 11)]);
+    }
 
     #[test]
     fn every_order_of_a_pool_has_each_unreserved_address_once() {

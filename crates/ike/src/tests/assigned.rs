@@ -76,6 +76,44 @@ fn a_fixed_address_needs_a_proven_name() {
 }
 
 #[test]
+fn a_fixed_address_that_another_peer_holds_is_reported_with_its_holder() {
+    let ann: Identity = "ann@example.org".parse().unwrap();
+    let anns_device = |n| ClientConfig { identity: ann.clone(), ..at(n) };
+    let cases = [(8, vec![inner(8)], "; the user got 10.9.0.8 instead"), (7, vec![], "")];
+    for (last, lease, ending) in cases {
+        let before = AddressPool { ranges: vec![range(7, last)], ..pool() };
+        let mut crowd = Crowd::new(gateway(before.clone()));
+        assert_eq!(crowd.log_in(wishing(at(1), inner(7))), [inner(7)]);
+        let after = AddressPool { fixed: vec![(ann.clone(), inner(7))], ..before };
+        crowd.gateway.set_connections(gateway(after).connections);
+        assert_eq!(crowd.log_in(anns_device(2)), lease);
+        let [row] = crowd.refusals(Refusal::AddressTaken)[..] else {
+            panic!("{:?}", crowd.remarks)
+        };
+        assert_eq!(row.identity.as_ref(), Some(&ann));
+        assert_eq!(row.offered, "10.9.0.7, the user's fixed address in the pool");
+        let holder = "10.9.0.7 is held by client@example.org at 198.51.100.1";
+        assert_eq!(row.accepted, format!("{holder}{ending}"));
+        // A login that gets its fixed address adds no row.
+        crowd.log_out(1);
+        assert_eq!(crowd.log_in(anns_device(3)), [inner(7)]);
+        assert_eq!(crowd.refusals(Refusal::AddressTaken).len(), 1);
+    }
+}
+
+#[test]
+fn a_user_who_gets_no_address_is_not_reported_to_have_a_substitute() {
+    let fixed = vec![(Identity::Fqdn("ann".to_owned()), inner(7))];
+    let mut crowd = with_server(AddressPool { fixed, reserved: vec![range(1, 3)], ..pool() });
+    assert_eq!(log_in(&mut crowd, "ann", at(1), Terms::default()), [inner(7)]);
+    assert!(log_in(&mut crowd, "ann", at(2), assigning(200)).is_empty());
+    assert_eq!(crowd.refusals(Refusal::AddressOutsidePool).len(), 1);
+    assert!(crowd.refusals(Refusal::AddressTaken).is_empty());
+    assert_eq!(log_in(&mut crowd, "ann", at(3), Terms::default()).len(), 1);
+    assert_eq!(crowd.refusals(Refusal::AddressTaken).len(), 1);
+}
+
+#[test]
 fn fixed_names_match_users_in_the_normal_form_and_other_identities_exactly() {
     let entries = [("OFFICE\\Bob", 7), ("JÜRG", 8), ("OFFICE\\Ann@Example.org", 9)];
     let fixed = entries.map(|(name, n)| (name.parse().unwrap(), inner(n))).to_vec();
@@ -110,9 +148,13 @@ fn reserved_addresses_go_only_to_users_for_whom_they_are_assigned_or_fixed() {
 
 #[test]
 fn an_assigned_address_outside_the_pool_is_reported_and_replaced_only_without_reserved() {
-    for reserved in [vec![], vec![range(1, 9)]] {
-        let is_replaced = reserved.is_empty();
-        let mut crowd = with_server(AddressPool { reserved, ..pool() });
+    for (reserved, is_replaced) in [
+        (vec![], true),
+        (vec![range(1, 1)], true),
+        (vec![range(1, 9)], false),
+        (vec![range(1, 1), range(2, 2)], false),
+    ] {
+        let mut crowd = with_server(AddressPool { reserved, dns: vec![inner(1)], ..pool() });
         let lease = log_in(&mut crowd, "bob", at(1), assigning(200));
         assert_eq!(lease.len(), usize::from(is_replaced));
         let [row] = crowd.refusals(Refusal::AddressOutsidePool)[..] else { panic!("no row") };

@@ -88,8 +88,10 @@ impl Member {
         if let Some(other) = address.filter(|address| *address != common) {
             return OperatorReply::Refused(RefusedReply {
                 kind: RefusedKind::Usage,
-                message: format!("this cluster holds no store of {other}"),
-                next_action: format!("leave --address out, or name {common}"),
+                message: format!(
+                    "this cluster stores no SAs for the address {other}: SAs are stored under the main common address"
+                ),
+                next_action: format!("omit --address, or use --address {common}"),
             });
         }
         let state = self.replica.state();
