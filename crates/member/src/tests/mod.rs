@@ -14,6 +14,7 @@ mod hearing;
 mod held_back;
 mod ipv6;
 mod laws;
+mod line_rate;
 mod listing;
 mod logins;
 mod members;

@@ -51,6 +51,13 @@ impl Peer {
         self.answers.len() as u64
     }
 
+    /// Returns how many of the requests that were sent after `since` have no answer.
+    #[must_use]
+    pub fn unanswered_since(&self, since: Nanos) -> u64 {
+        let requests = self.sent.iter().filter(|(_, at)| **at > since);
+        requests.filter(|(id, _)| !self.answers.contains_key(id)).count() as u64
+    }
+
     /// Whether a request sent at or after `since` was answered.
     #[must_use]
     pub fn was_answered_since(&self, since: Nanos) -> bool {
