@@ -57,7 +57,7 @@ fn sas(algorithm: AeadAlgorithm) -> Vec<Row> {
 
 /// What a worker keeps ready for each pair and each flow, and what a policy for a host takes.
 fn places() -> Vec<Row> {
-    let few = WorkerLimits { sas: 64, flows: 64 };
+    let few = WorkerLimits { sas: 64, flows: 64, ..WorkerLimits::default() };
     let none = kept(|| worker(few));
     let pairs = kept(|| worker(WorkerLimits { sas: MANY as usize, ..few })) - none;
     let flows = kept(|| worker(WorkerLimits { flows: MANY as usize, ..few })) - none;

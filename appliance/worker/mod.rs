@@ -170,7 +170,8 @@ struct Controls {
 /// # Errors
 /// See [`WorkerError`]. DPDK cannot be started a second time in the same process.
 pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSet, WorkerError> {
-    let Ports { eal, pool, outside, inside, local, local_queues, queues } = ports::open(plan)?;
+    let Ports { eal, pool, held, outside, inside, local, local_queues, queues } =
+        ports::open(plan)?;
     let station = local.as_ref().map(|(_, station)| *station);
     let mut local_queues = local_queues.into_iter();
     let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
@@ -200,6 +201,7 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
             tables: tables.reader(),
             lease: plan.lease.clone(),
             flows: plan.dpdk.flows,
+            held,
         };
         let options = ThreadOptions {
             worker: number,

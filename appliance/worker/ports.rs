@@ -4,6 +4,7 @@ use super::lookout::Ask;
 use super::{WorkerError, WorkerPlan};
 use crate::config;
 use crate::os::interface_mtu;
+use holdfast_datapath::{HELD_PACKETS_MAX, HELD_PACKETS_MIN};
 use holdfast_dpdk_wrap::{
     Device, DpdkError, Eal, EalConfig, Hugepages, Mempool, MempoolOptions, Port, PortOptions,
     PortStatistics, QueuePair, SocketDrops, Started, Steering, Stopped, packet_sockets,
@@ -23,12 +24,17 @@ const FILE_PREFIX: &str = "holdfast";
 /// Of Ethernet without jumbo frames, in bytes: a packet that fits is put together in an ordinary buffer.
 const MTU_USUAL: u16 = 1_500;
 
+/// Without hugepages, DPDK does not let a buffer cross the boundary of a page of this size.
+const SMALL_PAGE_BYTES: u64 = 4_096;
+
 /// Both ports, started.
 #[derive(Debug)]
 pub(super) struct Ports {
     pub(super) eal: Eal,
     /// The packet buffers of all ports.
     pub(super) pool: Mempool,
+    /// The number of buffers that each worker may hold while it waits for a commit or a change of owner.
+    pub(super) held: usize,
     pub(super) outside: OpenPort,
     /// `None` when it is a network of the outside port.
     pub(super) inside: Option<OpenPort>,
@@ -173,8 +179,10 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let inside_port = inside.as_ref().map(|device| open_port(eal, device)).transpose()?;
     let numa_node = outside_port.numa_node();
     warn_of_far_cpus(&plan.dpdk.cpus, numa_node);
-    let pool = Mempool::new(eal, "packets", &MempoolOptions { numa_node, ..pool_options })?;
     let long = Mempool::new(eal, "long packets", &MempoolOptions { numa_node, ..long_options })?;
+    let spare = spare_buffers([&pool_options, &long_options], plan.dpdk.memory_mb, workers);
+    let (pool, spare) = packet_pool(eal, &MempoolOptions { numa_node, ..pool_options }, spare)?;
+    let held = (spare as usize / usize::from(workers)).max(HELD_PACKETS_MIN);
     let outside_options = options_of(plan.outside.mtu, &outside);
     let (outside, outside_queues) = start(outside_port, &outside, &outside_options, pool)?;
     outside.steer(workers, plan.nat_traversal_port);
@@ -194,7 +202,32 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let outside_queues = outside_queues.into_iter().map(|queue| queue.with_long_buffers(long));
     let inside_queues = inside_queues.into_iter().map(Some).chain(iter::repeat_with(|| None));
     let queues = outside_queues.zip(inside_queues).collect();
-    Ok(Ports { eal, pool, outside, inside: inside_open, local: way, local_queues, queues })
+    Ok(Ports { eal, pool, held, outside, inside: inside_open, local: way, local_queues, queues })
+}
+
+/// Creates the packet pool with `spare` additional buffers, or without them if the memory does not suffice. Returns the
+/// pool and the number of additional buffers that it has.
+fn packet_pool(eal: Eal, needed: &MempoolOptions, spare: u32) -> Result<(Mempool, u32), DpdkError> {
+    let buffers = needed.buffers.saturating_add(spare);
+    match Mempool::new(eal, "packets", &MempoolOptions { buffers, ..*needed }) {
+        Err(error) if spare > 0 => {
+            tracing::warn!(%error, "DPDK could not allocate all of dpdk.memory_mb, so fast tunnels may lose packets \
+                while they wait for replication; reserve more hugepages or lower dpdk.memory_mb");
+            Ok((Mempool::new(eal, "packets", needed)?, 0))
+        }
+        pool => Ok((pool?, spare)),
+    }
+}
+
+/// Returns how many holding buffers fit into `memory_mb` beside the two pools that the queues need. As in
+/// [`check_memory`], a quarter of the memory is left to the drivers.
+fn spare_buffers([pool, long]: [&MempoolOptions; 2], memory_mb: u32, workers: u16) -> u32 {
+    let each = |pool: &MempoolOptions| {
+        MempoolOptions { buffers: 1, ..*pool }.memory_bytes().next_multiple_of(SMALL_PAGE_BYTES)
+    };
+    let needed = each(pool) * u64::from(pool.buffers) + each(long) * u64::from(long.buffers);
+    let spare = ((u64::from(memory_mb) << 20) / 4 * 3).saturating_sub(needed) / each(pool);
+    u32::try_from(spare.min(HELD_PACKETS_MAX as u64 * u64::from(workers))).unwrap_or(u32::MAX)
 }
 
 fn port_options(queues: u16, dpdk: &config::Dpdk) -> PortOptions {
@@ -378,6 +411,14 @@ mod tests {
             let needed = memory_bytes(&port, ports, mtu) / 3 * 4;
             assert!(needed < u64::from(EalConfig::MEMORY_MB_DEFAULT) << 20, "{ports} {mtu:?}");
         }
+    }
+
+    #[test]
+    fn memory_that_the_queues_do_not_need_becomes_holding_buffers() {
+        let port = PortOptions::default();
+        let pools = [&pool_of(&port, 2, None), &long_pool_for(&port, None)];
+        let spare = [16, 64, 128, 1 << 20].map(|memory_mb| spare_buffers(pools, memory_mb, 1));
+        assert_eq!(spare, [0, 7_809, 20_097, 524_288]);
     }
 
     #[test]

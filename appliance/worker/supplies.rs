@@ -28,6 +28,8 @@ pub(super) struct Supplies {
     pub(super) lease: LeaseCell,
     /// How many connections it remembers.
     pub(super) flows: usize,
+    /// The number of its holding buffers.
+    pub(super) held: usize,
 }
 
 impl<P: Port> Polled for Worker<P> {
@@ -94,7 +96,7 @@ impl Supplies {
             counters: Arc::clone(&counters),
             handoff: self.handoff,
             aead: Box::new(Engine),
-            limits: WorkerLimits { flows: self.flows, ..WorkerLimits::default() },
+            limits: WorkerLimits { flows: self.flows, held: self.held, ..WorkerLimits::default() },
         });
         let worker = match local {
             Some((queue, station)) => worker.with_local(queue, station),

@@ -96,7 +96,7 @@ pub(crate) fn parts<P: Port>(
 ) -> (WorkerParts<P>, Controls) {
     // There is room for a quarter as many over IPv6.
     let flows = load.flows as usize * if load.tunnel == Tunnel::CarriesV6 { 8 } else { 2 };
-    let limits = WorkerLimits { sas: load.sas.max(64) as usize, flows };
+    let limits = WorkerLimits { sas: load.sas.max(64) as usize, flows, ..WorkerLimits::default() };
     let (parts, mut controls) = WorkerParts::alone(outside, inside, aead, limits);
     controls.lease.set(Nanos::MAX);
     controls.publisher.publish(Arc::new(tables(load)));

@@ -82,10 +82,9 @@ pub use control::tables::{
     VirtualRouter, Way, next_hop,
 };
 pub use holdfast_ipsec::DropReason;
-pub use nodes::ahead::AHEAD_PACKETS_MAX;
 pub use nodes::others::Nested;
 pub use state::flows::{FLOWS, FLOWS_LISTED_MAX, FlowInfo, OTHER_IDLE_S, TCP_IDLE_S, WAYS};
-pub use state::kept::HELD_FRAMES_MAX;
+pub use state::holding::{HELD_PACKETS_MAX, HELD_PACKETS_MIN};
 pub use state::mark::{
     MARK_KEY_LEN, MARK_OVERHEAD, MARK_OVERHEAD_V6, MarkEnds, MarkKey, MarkRefusal, Marker,
     mark_overhead, open_mark,

@@ -2,6 +2,7 @@
 
 pub(crate) mod fair_share;
 pub(crate) mod flows;
+pub(crate) mod holding;
 pub(crate) mod kept;
 pub(crate) mod key;
 pub(crate) mod mark;

@@ -17,6 +17,7 @@ use crate::nodes::io::{Guard, Io};
 use crate::nodes::reassembly::Reassembly;
 use crate::nodes::report::ReportsLeft;
 use crate::state::flows::{FLOWS, FlowInfo};
+use crate::state::holding::HELD_PACKETS_MIN;
 use crate::state::sad::{SAS_PER_WORKER, Sad};
 use arrayvec::ArrayVec;
 use holdfast_crypto::AeadBurst;
@@ -44,11 +45,13 @@ pub struct WorkerLimits {
     pub sas: usize,
     /// Flows, rounded up to a power of two.
     pub flows: usize,
+    /// Packet buffers that may wait for a horizon or for a change of owner. One peer gets at most half of them.
+    pub held: usize,
 }
 
 impl Default for WorkerLimits {
     fn default() -> Self {
-        Self { sas: SAS_PER_WORKER, flows: FLOWS }
+        Self { sas: SAS_PER_WORKER, flows: FLOWS, held: HELD_PACKETS_MIN }
     }
 }
 
@@ -149,6 +152,8 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) sad: Sad,
     /// What waits for its horizon.
     pub(crate) ahead: Ahead<P::Buf>,
+    /// See [`WorkerLimits::held`].
+    pub(crate) holding_budget: usize,
     /// Connections over IPv4, and over IPv6.
     pub(crate) v4: Connections<P::Buf, PackedFlow>,
     pub(crate) v6: Connections<P::Buf, PackedFlowV6>,
@@ -181,12 +186,13 @@ impl<P: Port> Worker<P> {
                 io: Io::new(parts.outside, parts.inside, parts.counters, guard),
                 events: EventSink::new(parts.events),
                 sad: Sad::new(parts.limits.sas, spi_mask.count_ones()),
-                ahead: Ahead::new(),
+                ahead: Ahead::new(parts.limits.held, parts.limits.sas, spi_mask.count_ones()),
+                holding_budget: parts.limits.held,
                 v4: Connections::new(parts.limits.flows),
                 v6: Connections::new(parts.limits.flows / FLOWS_PER_FLOW_V6),
                 reassembly: Reassembly::new(),
                 handoff: parts.handoff,
-                handover: Handover::new(),
+                handover: Handover::new(parts.limits.held),
                 aead: parts.aead,
                 spi_mask,
                 unknown_spi: Pace::default(),
@@ -229,6 +235,7 @@ impl<P: Port> Worker<P> {
         let is_commanded = !commands.is_empty() || nodes.sad.is_clearing();
         let mut packets = if is_commanded { nodes.take_commands(judge, commands) } else { 0 };
         let mut context = judge();
+        packets += nodes.treat_ahead(&context);
         nodes.take_stance(&mut context);
         nodes.give_up_reassembly(&context);
         nodes.give_up_fragments(&context);
@@ -280,7 +287,10 @@ impl<P: Port> Worker<P> {
 
     /// True when a packet of another worker or a command waits: not the moment to sleep.
     pub fn has_work(&self) -> bool {
-        !self.commands.is_empty() || !self.nodes.handoff.is_empty() || self.nodes.handover.is_busy()
+        !self.commands.is_empty()
+            || !self.nodes.handoff.is_empty()
+            || self.nodes.handover.is_busy()
+            || self.nodes.ahead.is_releasing()
     }
 }
 
@@ -303,7 +313,6 @@ impl<P: Port> Nodes<P> {
 
     /// Does what a handover asks for, and judges the packets of this poll.
     fn take_stance(&mut self, context: &mut Context<'_>) {
-        self.treat_ahead(context);
         if self.handover.stance != Stance::Serving {
             self.attend(context);
             (context.lease, context.voice) = self.handover.judge(context.lease);
@@ -366,8 +375,7 @@ impl<P: Port> Nodes<P> {
                 None
             }
             WorkerCommand::Horizon { spi, horizon } => {
-                self.sad.extend_horizon(spi, horizon);
-                self.ahead.note_raised();
+                self.raise_horizon(spi, horizon);
                 None
             }
             WorkerCommand::Redirect { id, remote, encapsulation } => {
@@ -384,6 +392,8 @@ impl<P: Port> Nodes<P> {
                 Some(Retired::Frame(frame))
             }
             WorkerCommand::Suspend { number, to, until } => {
+                // Decrypted packets cannot be passed on, so those that have their horizon leave before the stop.
+                self.release_ahead(context, usize::MAX);
                 self.handover.suspend(number, to, until);
                 None
             }

@@ -135,7 +135,7 @@ impl Bench {
     fn new(handoff: Handoff<PoolBuf>) -> Self {
         let parameters = parameters(SPI);
         let (outside, inside) = (PoolPort::new(OUTSIDE_MAC), PoolPort::new(INSIDE_MAC));
-        let limits = WorkerLimits { sas: 64, flows: 1 << 18 };
+        let limits = WorkerLimits { sas: 64, flows: 1 << 18, ..WorkerLimits::default() };
         let (parts, mut controls) = WorkerParts::alone(outside, inside, Box::new(Engine), limits);
         let parts = WorkerParts { handoff, ..parts };
         controls.lease.set(Nanos::MAX);

@@ -131,7 +131,7 @@ fn parameters() -> ChildSaParameters {
 fn owner() -> Worker<MemoryPort> {
     const MTU: u16 = 1_500;
     let [outside, inside] = [OUTSIDE_MAC, INSIDE_MAC].map(|mac| MemoryPort::new(mac, MTU));
-    let limits = WorkerLimits { sas: 8, flows: 64 };
+    let limits = WorkerLimits { sas: 8, flows: 64, ..WorkerLimits::default() };
     let (parts, mut controls) = WorkerParts::alone(outside, inside, Box::new(Portable), limits);
     controls.lease.set(Nanos::from_secs(1 << 30));
     let mut worker = Worker::new(parts);

@@ -101,6 +101,12 @@ pub const PENDING_READY_SMALL: usize = 3;
 /// A grant entry waits this long for company: few entries at any packet rate, little delay.
 pub const GRANT_BATCH_MS: u64 = 2;
 
+/// A request is urgent if the SA's numbers last for less than this time.
+pub const GRANT_URGENT_MS: u64 = 5;
+
+/// The least time between a grant entry and an urgent one. It bounds the entries that peers can cause to 4000 a second.
+pub const GRANT_URGENT_PAUSE_US: u64 = 250;
+
 /// A grant that was asked for is asked for again after this long, should it have been lost.
 pub const GRANT_RETRY_MS: u64 = 100;
 

@@ -26,7 +26,7 @@ use crate::member::Member;
 use crate::sas::accounts::Accounts;
 use crate::sas::activity::Activity;
 use crate::sas::carrying::Carrying;
-use crate::sas::grants::{Grants, horizon_packets, outbound_packets};
+use crate::sas::grants::{Grants, horizon_packets, is_urgent, outbound_packets, top_up_packets};
 use crate::sas::hearing::Hearing;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Census, Continuity, Renewals};
@@ -193,7 +193,7 @@ impl Member {
     /// Higher inbound numbers may be accepted.
     pub(crate) fn on_horizon_moved(&mut self, now: Nanos, ours: bool, spi: Spi, horizon: u64) {
         self.sas.activity.note(now, spi);
-        self.sas.grants.answered(spi, Direction::Inbound);
+        self.sas.grants.horizon_moved(spi, horizon);
         if ours {
             let worker = spi.worker(self.config.spi_mask());
             self.command(worker, WorkerCommand::Horizon { spi, horizon });
@@ -240,7 +240,12 @@ impl Member {
         let wear = life.wear(&carried, spi).max(numbers_worn(granted, esn));
         let packets = life.grant(&carried, granted, outbound_packets(rate_pps, esn));
         self.mind_volume(now, spi, wear);
-        self.want_numbers(now, (spi, Direction::Outbound), (life, carried), packets);
+        if let Some(item) = self.grant_item((spi, Direction::Outbound), (life, carried), packets) {
+            self.sas.grants.want_item(now, item);
+            if is_urgent(rate_pps, granted.saturating_sub(used)) {
+                self.sas.grants.hurry();
+            }
+        }
     }
 
     /// `received` is the highest number that authenticated, the worker's horizon, and the octets of the packets
@@ -263,11 +268,26 @@ impl Member {
         let carried = carried.with_ahead(right_edge);
         // No successor is elected before the promises given to this owner have ended.
         let ahead_ms = self.config.timing.promise_ns() / 1_000_000;
-        let wanted = horizon_packets(rate_pps, ahead_ms, right_edge, child.horizon);
-        let packets = life.grant(&carried, child.horizon, wanted);
+        let (committed, esn) = (child.horizon, child.parameters.esn);
+        let planned = self.sas.grants.planned_horizon(now, spi);
+        let base = planned.map_or(committed, |planned| planned.max(committed));
+        let wanted = match planned {
+            None => horizon_packets(rate_pps, ahead_ms, right_edge, base),
+            Some(_) if right_edge > committed => {
+                top_up_packets(rate_pps, ahead_ms, right_edge, base)
+            }
+            Some(_) => 0,
+        };
+        let packets = life.grant(&carried, base, wanted);
         self.sas.grants.note_pace(now, spi, right_edge);
         self.mind_volume(now, spi, life.wear(&carried, spi));
-        self.want_numbers(now, (spi, Direction::Inbound), (life, carried), packets);
+        if let Some(item) = self.grant_item((spi, Direction::Inbound), (life, carried), packets) {
+            let horizon = numbers::extend_horizon(base, packets.into(), esn);
+            self.sas.grants.want_horizon(now, item, horizon);
+            if is_urgent(rate_pps, committed.saturating_sub(right_edge)) {
+                self.sas.grants.hurry();
+            }
+        }
     }
 
     pub(crate) fn on_child_installed(&mut self, now: Nanos, ours: bool, spi: Spi) {

@@ -84,12 +84,12 @@ pub enum WorkerCommand {
         /// The whole frame with its Ethernet header.
         frame: Box<[u8]>,
     },
-    /// Keep the frames that arrive, up to [`crate::HELD_FRAMES_MAX`]: this member is about to own.
+    /// Keep the frames that arrive, in up to half of the holding buffers: this member is about to own.
     Hold {
         /// What is still kept then is dropped.
         until: Nanos,
     },
-    /// Serve the SAs that are installed and keep the frames of others, up to [`crate::HELD_FRAMES_MAX`],
+    /// Serve the SAs that are installed and keep the frames of others, as far as there is room,
     /// each until its SA is installed; those SAs are asked for by [`WorkerEvent::Missing`]. This member
     /// owns and is loading its SAs; [`WorkerCommand::Serve`] follows the last one.
     Fill {

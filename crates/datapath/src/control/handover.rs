@@ -87,10 +87,10 @@ pub(crate) struct Handover<B> {
 }
 
 impl<B> Handover<B> {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(budget: usize) -> Self {
         Self {
             stance: Stance::Serving,
-            kept: Kept::new(),
+            kept: Kept::new(budget),
             treating: false,
             missing_left: 0,
             reporting: None,
@@ -173,6 +173,11 @@ impl<B> Handover<B> {
 }
 
 impl<P: Port> Nodes<P> {
+    /// Returns how many buffers of the budget are neither kept here nor waiting for a horizon.
+    pub(crate) fn free_holding_buffers(&self) -> usize {
+        self.holding_budget.saturating_sub(self.handover.kept.len() + self.ahead.len())
+    }
+
     /// What is due before packets are looked at. `context` judges packets by the lease alone.
     pub(crate) fn attend(&mut self, context: &Context<'_>) {
         self.handover.treating = false;
@@ -271,7 +276,9 @@ impl<P: Port> Nodes<P> {
             Stance::Forwarding { to, .. } if !self.handover.kept.has_arrived() => {
                 self.pass_frame(context, side, buf, to);
             }
-            _ if self.handover.kept.is_full() => context.drop_packet(DropReason::HoldFull),
+            _ if self.handover.kept.is_full(self.free_holding_buffers()) => {
+                context.drop_packet(DropReason::HoldFull);
+            }
             _ => {
                 context.counters.add(Metric::Held, 1);
                 self.handover.kept.push(side, context.now, buf);
@@ -292,13 +299,14 @@ impl<P: Port> Nodes<P> {
         if !matches!(self.handover.stance, Stance::Filling { .. }) {
             return self.give_up(context, missing);
         }
+        let free = self.free_holding_buffers();
         let Self { handover: Handover { kept, missing_left, .. }, events, .. } = self;
         let id = missing.id();
         let asked = kept.was_asked(id) || ask(events, missing_left, id, context);
         if asked {
             kept.note_asked(id);
         }
-        if kept.is_full() {
+        if !kept.may_await(free) {
             return context.drop_packet(DropReason::HoldFull);
         }
         context.counters.add(Metric::Awaiting, 1);

@@ -10,8 +10,9 @@
 //! already; the replay window judges them once their horizon is there, like any other, and none of them
 //! goes on before.
 //!
-//! Packets of one SA stay in order: what is kept is treated before what a port gives in the same poll, and all
-//! of it whose time has come.
+//! The packets of one SA stay in order. A long queue is released over several polls, so that the ports are still served
+//! and the transmit ring does not overflow. Meanwhile the SA's own horizon rises only as far as the released packets, so
+//! newer packets queue up behind the older ones without an extra check on the fast path.
 
 use crate::capture::Captured;
 use crate::control::counters::Metric;
@@ -20,6 +21,7 @@ use crate::control::lease::LeaseState;
 use crate::nodes::distribute::OnwardBurst;
 use crate::nodes::inbound::Arriving;
 use crate::nodes::io::Io;
+use crate::state::holding::{Queues, share_of};
 use crate::state::runs::Runs;
 use crate::state::sad::Sad;
 use crate::state::spi_table::Place;
@@ -27,18 +29,21 @@ use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::{AeadShape, DropReason, Spi};
 use holdfast_packet::{BURST, Nanos, PacketBuf, Port};
-use std::collections::VecDeque;
 
-/// Packets kept: at a million a second those of a millisecond, in which most commits are done; and a quarter of the
-/// smallest packet pool.
-pub const AHEAD_PACKETS_MAX: usize = 1_024;
+/// While no more than this many packets wait, one poll releases all that are ready.
+const SHORT_BACKLOG_PACKETS: usize = 1_024;
+
+/// The bursts that one poll releases from a longer backlog: more than a poll receives, so that the backlog shrinks.
+const RELEASED_BURSTS_PER_POLL: usize = 4;
+
+/// The queues that one poll checks for expired packets and unanswered requests.
+const QUEUES_VISITED_PER_POLL: usize = 32;
 
 /// Later than that a sender has given up on a packet, or sent it again.
 const KEPT_MS: u64 = 100;
 
 #[derive(Debug)]
 struct Early<B> {
-    spi: Spi,
     since: Nanos,
     packet: Arriving<B>,
     /// As it came, for an operator who looks on.
@@ -52,82 +57,74 @@ struct Ready<B> {
     copy: Option<Box<Captured>>,
 }
 
-/// The packets kept, in the order they came.
+/// The authentic packets that wait for a horizon.
 #[derive(Debug)]
 pub(crate) struct Ahead<B> {
-    packets: VecDeque<Early<B>>,
-    /// A horizon was raised since they were looked through.
-    raised: bool,
+    queues: Queues<Early<B>>,
 }
 
 impl<B: PacketBuf> Ahead<B> {
-    /// Room for all there may be.
-    pub(crate) fn new() -> Self {
-        Self { packets: VecDeque::with_capacity(AHEAD_PACKETS_MAX), raised: false }
+    /// Allocates room for `packets` packets of `sas` SAs.
+    pub(crate) fn new(packets: usize, sas: usize, worker_bits: u32) -> Self {
+        Self { queues: Queues::new(packets, sas, worker_bits) }
     }
 
-    /// A horizon was raised.
-    pub(crate) const fn note_raised(&mut self) {
-        self.raised = true;
+    pub(crate) const fn len(&self) -> usize {
+        self.queues.len()
+    }
+
+    /// Returns whether packets wait whose horizon is already committed.
+    pub(crate) fn is_releasing(&self) -> bool {
+        self.queues.first_raised().is_some()
     }
 
     /// Keeps a copy with the packet that came last.
     pub(crate) fn watch_newest(&mut self, copy: Box<Captured>) {
-        if let Some(newest) = self.packets.back_mut() {
+        if let Some(newest) = self.queues.newest_mut() {
             newest.copy = Some(copy);
         }
     }
 
     /// The copies of all packets.
     pub(crate) fn take_copies(&mut self) -> impl Iterator<Item = Box<Captured>> {
-        self.packets.iter_mut().filter_map(|early| early.copy.take())
+        self.queues.iter_mut().filter_map(|early| early.copy.take())
     }
 
-    /// The SA of these packets goes; gives how many go with it, and their copies to `end`.
-    fn forget(&mut self, spi: Spi, mut end: impl FnMut(Box<Captured>)) -> u64 {
-        let before = self.packets.len();
-        self.packets.retain_mut(|early| {
-            let stays = early.spi != spi;
-            if !stays {
-                early.copy.take().into_iter().for_each(&mut end);
-            }
-            stays
-        });
-        before.saturating_sub(self.packets.len()) as u64
-    }
-
-    /// Drops the packets kept since before `oldest`; gives how many they are, and their copies to `end`.
-    fn expire(&mut self, oldest: Nanos, mut end: impl FnMut(Box<Captured>)) -> u64 {
-        let before = self.packets.len();
-        while let Some(early) = self.packets.pop_front_if(|early| early.since < oldest) {
-            early.copy.into_iter().for_each(&mut end);
+    /// Drops the packets of an SA that arrived before `oldest`, passes their copies to `end`, and returns their number.
+    fn expire(&mut self, spi: Spi, oldest: Nanos, mut end: impl FnMut(Box<Captured>)) -> u64 {
+        let mut count = 0;
+        while self.queues.front(spi).is_some_and(|early| early.since < oldest) {
+            self.queues.pop(spi).and_then(|early| early.copy).into_iter().for_each(&mut end);
+            count += 1;
         }
-        before.saturating_sub(self.packets.len()) as u64
+        count
     }
 
-    /// Takes a burst out. `left` is how many have not been looked at; the order stays once there are none.
-    fn next_burst(&mut self, sad: &Sad, left: &mut usize) -> Ready<B> {
+    /// Takes out a burst of packets whose horizons are committed, and raises the horizons of their SAs to admit them.
+    fn next_burst(&mut self, sad: &mut Sad) -> Ready<B> {
         let mut ready = Ready { places: Runs::new(), burst: ArrayVec::new(), copy: None };
-        while *left > 0 && !ready.burst.is_full() {
-            let Some(early) = self.packets.pop_front() else { break };
-            let place = sad.find_inbound(early.spi.get());
-            let sa = place.and_then(|place| sad.inbound(place)).map(|inbound| &inbound.sa);
-            let is_ready =
-                sa.is_some_and(|sa| early.packet.sequence().is_some_and(|it| it <= sa.horizon()));
-            if !is_ready {
-                self.packets.push_back(early);
-            } else if early.copy.is_some() && !ready.burst.is_empty() {
-                self.packets.push_front(early);
-                break;
-            } else {
+        while let Some((spi, horizon)) = self.queues.first_raised() {
+            let place = sad.find_inbound(spi.get());
+            let Some(inbound) = place.and_then(|place| sad.inbound_mut(place)) else {
+                self.queues.end_turn(true);
+                continue;
+            };
+            while let Some(early) = self.queues.front(spi)
+                && let Some(sequence) = early.packet.sequence().filter(|it| *it <= horizon)
+            {
+                let is_watched = early.copy.is_some() || ready.copy.is_some();
+                if ready.burst.is_full() || is_watched && !ready.burst.is_empty() {
+                    self.queues.end_turn(false);
+                    return ready;
+                }
+                let Some(early) = self.queues.pop(spi) else { break };
+                inbound.sa.extend_horizon(sequence);
                 ready.places.extend(place, 1);
                 ready.burst.push(early.packet);
                 ready.copy = early.copy;
             }
-            *left -= 1;
-            if ready.copy.is_some() {
-                break;
-            }
+            inbound.sa.extend_horizon(horizon);
+            self.queues.end_turn(true);
         }
         ready
     }
@@ -150,11 +147,14 @@ impl<P: Port> Nodes<P> {
         place: Place,
         packet: &mut Arriving<P::Buf>,
     ) -> bool {
+        let free = self.free_holding_buffers();
         let Self { ahead, sad, events, .. } = self;
         let (Some(inbound), Some(sequence)) = (sad.inbound_mut(place), packet.sequence()) else {
             return false;
         };
-        if sequence <= inbound.sa.horizon() || ahead.packets.len() >= AHEAD_PACKETS_MAX {
+        let spi = inbound.sa.spi();
+        let share = || share_of(context.tables.flow_seed, inbound.sa.remote());
+        if sequence <= inbound.sa.horizon() || !ahead.queues.admit(spi, free, share) {
             return false;
         }
         let before = inbound.sa.highest_authenticated();
@@ -162,42 +162,85 @@ impl<P: Port> Nodes<P> {
         // Where the peer is, the next packet that is accepted tells.
         inbound.note(context.now, before, |_| None, events, context.counters);
         context.counters.add(Metric::Ahead, 1);
-        let (spi, since) = (inbound.sa.spi(), context.now);
-        ahead.packets.push_back(Early { spi, since, packet: packet.take(), copy: None });
+        ahead.queues.push(spi, Early { since: context.now, packet: packet.take(), copy: None });
         true
     }
 
     /// The inbound SA of this SPI goes, or another takes its place.
     pub(crate) fn forget_ahead(&mut self, context: &Context<'_>, spi: Spi) {
-        let gone = self.ahead.forget(spi, too_early(&mut self.io));
+        self.ahead.queues.void_horizon(spi);
+        let gone = self.ahead.expire(spi, Nanos::MAX, too_early(&mut self.io));
         context.counters.drop_packets(DropReason::HorizonExceeded, gone);
     }
 
-    /// Treats what was kept and has its horizon now. `context` judges packets by the lease alone.
-    pub(crate) fn treat_ahead(&mut self, context: &Context<'_>) {
-        if self.ahead.packets.is_empty() {
-            return;
+    /// Applies a committed horizon: at once, or step by step as the SA's waiting packets are released.
+    pub(crate) fn raise_horizon(&mut self, spi: Spi, horizon: u64) {
+        let Some(inbound) = self.sad.inbound_by_spi(spi) else { return };
+        inbound.note_committed(horizon);
+        if !self.ahead.queues.raise(spi, horizon) {
+            inbound.sa.extend_horizon(horizon);
         }
+    }
+
+    /// Releases waiting packets whose horizons are committed, and returns their number. `context` judges packets by the
+    /// lease alone.
+    #[inline]
+    pub(crate) fn treat_ahead(&mut self, context: &Context<'_>) -> usize {
+        if self.ahead.queues.count() == 0 {
+            return 0;
+        }
+        let is_short = self.ahead.len() <= SHORT_BACKLOG_PACKETS;
+        let most = if is_short { usize::MAX } else { RELEASED_BURSTS_PER_POLL * BURST };
+        self.release_ahead(context, most)
+    }
+
+    /// Releases about `most` waiting packets. A worker that may not accept packets drops all of them instead.
+    #[inline(never)]
+    pub(crate) fn release_ahead(&mut self, context: &Context<'_>, most: usize) -> usize {
         let stopped =
             matches!(self.handover.stance, Stance::Forwarding { .. } | Stance::Holding { .. });
-        let oldest = if stopped || context.lease != LeaseState::Valid {
-            Nanos::MAX
+        if stopped || context.lease != LeaseState::Valid {
+            self.drop_all_ahead(context);
         } else {
-            Nanos(context.now.0.saturating_sub(KEPT_MS * 1_000_000))
-        };
-        let late = self.ahead.expire(oldest, too_early(&mut self.io));
-        context.counters.drop_packets(DropReason::HorizonExceeded, late);
-        if !std::mem::take(&mut self.ahead.raised) {
-            return;
+            self.io.mark_leased();
+            self.visit_queues(context);
         }
-        let mut left = self.ahead.packets.len();
-        while left > 0 {
-            let Ready { places, burst, copy } = self.ahead.next_burst(&self.sad, &mut left);
+        let mut released = 0;
+        while released < most && self.ahead.is_releasing() {
+            let Ready { places, burst, copy } = self.ahead.next_burst(&mut self.sad);
+            released += burst.len();
             match copy {
+                None if burst.is_empty() => {}
                 None => self.go_on(context, &places, burst),
                 Some(copy) => {
                     self.watch(context, copy, |nodes| nodes.go_on(context, &places, burst));
                 }
+            }
+        }
+        released
+    }
+
+    fn drop_all_ahead(&mut self, context: &Context<'_>) {
+        for _ in 0..self.ahead.queues.count() {
+            let Some(spi) = self.ahead.queues.visit_next() else { continue };
+            let gone = self.ahead.expire(spi, Nanos::MAX, too_early(&mut self.io));
+            context.counters.drop_packets(DropReason::HorizonExceeded, gone);
+        }
+    }
+
+    /// Drops expired packets of the next queues, and repeats the requests of their SAs. Without this, the end of a burst
+    /// would wait for a later packet to request its horizon.
+    fn visit_queues(&mut self, context: &Context<'_>) {
+        let oldest = Nanos(context.now.0.saturating_sub(KEPT_MS * 1_000_000));
+        for _ in 0..self.ahead.queues.count().min(QUEUES_VISITED_PER_POLL) {
+            let Some(spi) = self.ahead.queues.visit_next() else { continue };
+            let late = self.ahead.expire(spi, oldest, too_early(&mut self.io));
+            context.counters.drop_packets(DropReason::HorizonExceeded, late);
+            if self.ahead.queues.front(spi).is_some()
+                && let Some(inbound) = self.sad.inbound_by_spi(spi)
+            {
+                let committed = self.ahead.queues.raised_to(spi).unwrap_or(0);
+                inbound.ask_if_beyond(committed, context.now, &mut self.events, context.counters);
             }
         }
     }

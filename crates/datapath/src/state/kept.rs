@@ -14,6 +14,7 @@
 //! to the front of `arrived`, in their order; and while anything is in `arrived` nothing from a port is
 //! treated: it goes behind.
 
+use crate::state::holding::may_hold;
 use crate::state::sad::Sad;
 use arrayvec::ArrayVec;
 use holdfast_ipsec::Spi;
@@ -21,9 +22,9 @@ use holdfast_packet::{BURST, Nanos, Side};
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
-/// Frames a worker keeps for the ownership that is about to come and for SAs that are being loaded: at
-/// 10000 packets/s a hundred milliseconds, and a quarter of the smallest packet pool.
-pub const HELD_FRAMES_MAX: usize = 1_024;
+/// The most frames that wait for an SA to be loaded. The worker searches all of them whenever an SA is loaded or turns
+/// out not to exist, so this limit does not grow with the budget of holding buffers.
+const AWAITING_FRAMES_MAX: usize = 4_096;
 
 /// SAs of which is remembered that they were asked for; two in one place are asked for again.
 const ASKED_SLOTS: usize = 256;
@@ -82,11 +83,11 @@ pub(crate) struct Kept<B> {
 }
 
 impl<B> Kept<B> {
-    /// Room for all there may be.
-    pub(crate) fn new() -> Self {
+    /// Allocates room for the share that these frames can get of `budget` holding buffers.
+    pub(crate) fn new(budget: usize) -> Self {
         Self {
-            arrived: VecDeque::with_capacity(HELD_FRAMES_MAX),
-            waiting: VecDeque::with_capacity(HELD_FRAMES_MAX),
+            arrived: VecDeque::with_capacity(budget.div_ceil(2)),
+            waiting: VecDeque::with_capacity(AWAITING_FRAMES_MAX.min(budget)),
             installed: false,
             unasked: false,
             asked: [None; ASKED_SLOTS],
@@ -106,8 +107,14 @@ impl<B> Kept<B> {
         !self.arrived.is_empty()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.len() >= HELD_FRAMES_MAX
+    /// Returns whether no further frame may be kept while `free` holding buffers are free.
+    pub(crate) fn is_full(&self, free: usize) -> bool {
+        !may_hold(self.len(), free)
+    }
+
+    /// Returns whether a further frame may wait for its SA while `free` holding buffers are free.
+    pub(crate) fn may_await(&self, free: usize) -> bool {
+        !self.is_full(free) && self.waiting.len() < AWAITING_FRAMES_MAX
     }
 
     /// Forgets what was asked for.
@@ -121,7 +128,7 @@ impl<B> Kept<B> {
     }
 
     /// Keeps a frame until an SA is there, with whether the controller was told; to be asked first whether
-    /// there is [room](Self::is_full).
+    /// there is [room](Self::may_await).
     pub(crate) fn await_sa(
         &mut self,
         (side, since): (Side, Nanos),

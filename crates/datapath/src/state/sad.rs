@@ -38,7 +38,7 @@ pub(crate) struct Inbound {
 impl Inbound {
     fn new(sa: Box<InboundSa>) -> Self {
         Self {
-            ask_from: ask_from(&sa),
+            ask_from: ask_from(&sa, sa.horizon()),
             in_udp: sa.encapsulation() != Encapsulation::Esp,
             sa,
             refused: Refused::default(),
@@ -49,10 +49,24 @@ impl Inbound {
         }
     }
 
-    fn extend(&mut self, horizon: u64) {
-        self.sa.extend_horizon(horizon);
-        self.ask_from = ask_from(&self.sa);
+    /// Plans the next request after a horizon was committed. The caller raises the SA's own horizon.
+    pub(crate) fn note_committed(&mut self, horizon: u64) {
+        self.ask_from = ask_from(&self.sa, horizon.max(self.sa.horizon()));
         self.asking.answered();
+    }
+
+    /// Requests a higher horizon if a request is due and a packet lies beyond both the SA's horizon and `committed`.
+    pub(crate) fn ask_if_beyond(
+        &mut self,
+        committed: u64,
+        now: Nanos,
+        events: &mut EventSink,
+        counters: &Counters,
+    ) {
+        let is_beyond = self.sa.highest_authenticated() > committed.max(self.sa.horizon());
+        if is_beyond && self.asking.is_due(now) {
+            self.ask(now, events, counters);
+        }
     }
 
     /// After an authentic packet, with the highest number that was authentic before it: asks for a higher
@@ -182,9 +196,9 @@ impl Inbound {
 }
 
 /// Less than half of the way from the highest authentic number to the horizon is left from here on.
-fn ask_from(sa: &InboundSa) -> u64 {
-    let span = sa.horizon().saturating_sub(sa.highest_authenticated());
-    (sa.horizon() - span / 2).saturating_add(1)
+fn ask_from(sa: &InboundSa, horizon: u64) -> u64 {
+    let span = horizon.saturating_sub(sa.highest_authenticated());
+    (horizon - span / 2).saturating_add(1)
 }
 
 /// An outbound SA with the state of its range in one cache line, and in another its way to the peer.
@@ -398,10 +412,8 @@ impl Sad {
         }
     }
 
-    pub(crate) fn extend_horizon(&mut self, spi: Spi, horizon: u64) {
-        if let Some(inbound) = self.inbound.get_mut(spi) {
-            inbound.extend(horizon);
-        }
+    pub(crate) fn inbound_by_spi(&mut self, spi: Spi) -> Option<&mut Inbound> {
+        self.inbound_mut(self.find_inbound(spi.get())?)
     }
 
     /// The peer of a pair is elsewhere now.

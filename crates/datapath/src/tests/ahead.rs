@@ -1,8 +1,8 @@
 //! Packets that come before the horizon that lets them in is committed.
 
 use super::bench::*;
-use crate::{AHEAD_PACKETS_MAX, DropReason, Metric, Refused, WorkerCommand};
-use holdfast_ipsec::Encapsulation;
+use crate::{DropReason, Metric, Refused, WorkerCommand, WorkerEvent};
+use holdfast_ipsec::{ChildSaParameters, Encapsulation};
 use holdfast_packet::{BURST, Nanos, Side, ethernet, frame, ipv4};
 use std::net::Ipv4Addr;
 
@@ -118,4 +118,65 @@ fn nothing_goes_on_without_its_horizon_its_sa_or_the_lease() {
         bench.poll();
         assert!(bench.sent(Side::Inside).is_empty());
     }
+}
+
+/// Returns a worker with a backlog of 1500 packets of two peers. The peer of the bench sent ports 0 to 999.
+fn long_backlog() -> Bench {
+    let mut bench = begun();
+    let remote = Ipv4Addr::new(198, 51, 100, 77).into();
+    let other = ChildSaParameters { remote, ..parameters(1, Encapsulation::Esp) };
+    bench.install_inbound(&other, 0, 0);
+    bench.peer.jump_to(HORIZON + 1);
+    let own = requests(&mut bench, 0..1_000);
+    assert!(arrive(&mut bench, &own).is_empty());
+    let mut peer = Peer::new(&other);
+    let others: Vec<_> = (0..500).map(|port| peer.seal(&request(port))).collect();
+    assert!(arrive(&mut bench, &others).is_empty());
+    assert_eq!(bench.metric(Metric::Ahead), 1_500);
+    bench
+}
+
+#[test]
+fn a_long_backlog_is_released_over_several_polls_and_newer_packets_stay_behind_it() {
+    let mut bench = long_backlog();
+    commit(&mut bench, 10_000);
+    let newer = requests(&mut bench, 1_000..1_010);
+    let mut released = ports(&bench.inbound(&newer));
+    assert_eq!(released.len(), 4 * BURST);
+    while bench.worker.has_work() {
+        released.extend(ports(&bench.inbound(&[])));
+    }
+    assert_eq!(released, Vec::from_iter(0..1_010));
+    assert_eq!(bench.info().horizon, 10_000);
+    assert_eq!(bench.drops().len(), 0, "{:?}", bench.drops());
+}
+
+#[test]
+fn a_worker_releases_packets_that_have_their_horizon_before_it_is_suspended() {
+    let mut bench = long_backlog();
+    commit(&mut bench, 10_000);
+    let until = bench.now.plus_ms(50);
+    bench.command(WorkerCommand::Suspend { number: 1, to: OTHER, until });
+    assert_eq!(arrive(&mut bench, &[]), Vec::from_iter(0..1_000));
+}
+
+#[test]
+fn a_committed_horizon_does_not_apply_to_a_later_sa_with_the_same_spi() {
+    let mut bench = long_backlog();
+    commit(&mut bench, 10_000);
+    bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, HORIZON);
+    assert!(arrive(&mut bench, &[]).is_empty());
+    assert_eq!(bench.info().horizon, HORIZON);
+}
+
+#[test]
+fn the_end_of_a_burst_requests_its_horizon_without_a_further_packet() {
+    let mut bench = begun();
+    let burst = requests(&mut bench, 0..500);
+    arrive(&mut bench, &burst);
+    bench.events();
+    commit(&mut bench, 400);
+    bench.poll();
+    let is_request = |event: &_| matches!(event, WorkerEvent::HorizonLow { right_edge: 500, .. });
+    assert!(bench.events().iter().any(is_request));
 }

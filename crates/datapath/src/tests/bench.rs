@@ -19,6 +19,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
+/// The holding buffers of a worker.
+const HELD_PACKETS: usize = crate::HELD_PACKETS_MIN;
+/// The share of the holding buffers that one peer can get.
+pub(super) const AHEAD_PACKETS_MAX: usize = HELD_PACKETS / 2;
+/// The share of the holding buffers that frames can get during a change of owner.
+pub(super) const HELD_FRAMES_MAX: usize = HELD_PACKETS / 2;
+
 pub(super) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 pub(super) const PEER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
 pub(super) const COMMON_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 0x100);
@@ -311,7 +318,7 @@ impl Bench {
             counters: Arc::new(Counters::new()),
             handoff,
             aead: Box::new(Portable),
-            limits: WorkerLimits { sas: 64, flows: 1024 },
+            limits: WorkerLimits { sas: 64, flows: 1024, held: HELD_PACKETS },
         });
         lease.set(Nanos::from_secs(1_000));
         let peer = Peer::new(&parameters(0, Encapsulation::Esp));

@@ -34,7 +34,7 @@ fn parameters_of(algorithm: AeadAlgorithm, encapsulation: Encapsulation) -> Chil
 fn bench(parameters: &ChildSaParameters) -> Bench {
     let mut bench = Bench::with_sas(parameters);
     let (outside, inside) = (MemoryPort::new(OUTSIDE_MAC, MTU), MemoryPort::new(INSIDE_MAC, MTU));
-    let limits = WorkerLimits { sas: 64, flows: 1_024 };
+    let limits = WorkerLimits { sas: 64, flows: 1_024, ..WorkerLimits::default() };
     let (parts, mut controls) = WorkerParts::alone(outside, inside, Box::new(Engine), limits);
     controls.lease.set(Nanos::from_secs(1_000));
     controls.publisher.publish(Arc::new(bench.tables.clone()));

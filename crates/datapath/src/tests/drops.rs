@@ -1,7 +1,7 @@
 //! Every reason a packet is dropped for, from the bytes that cause it.
 
 use super::bench::*;
-use crate::{DropReason, HELD_FRAMES_MAX, WorkerCommand};
+use crate::{DropReason, WorkerCommand};
 use holdfast_ipsec::{Encapsulation, OutboundSa, SequenceRange, TrafficSelector};
 use holdfast_packet::{Nanos, Side, arp, frame, icmp, ipv4, ndp};
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! A new owner serves each SA from the moment it is installed, and loses nothing of the others.
 
 use super::bench::*;
-use crate::{DropReason, HELD_FRAMES_MAX, Handoff, Metric, WorkerCommand, WorkerEvent};
+use crate::{DropReason, Handoff, Metric, WorkerCommand, WorkerEvent};
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, OutboundSa, SequenceRange, Spi};
 use holdfast_packet::{Nanos, Side, frame, ipv4};
 use std::net::Ipv4Addr;

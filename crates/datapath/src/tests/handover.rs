@@ -1,7 +1,7 @@
 //! The ownership moves on purpose: nothing is lost, and nothing is used twice.
 
 use super::bench::*;
-use crate::{DropReason, HELD_FRAMES_MAX, Handoff, Metric, StoppedSa, WorkerCommand, WorkerEvent};
+use crate::{DropReason, Handoff, Metric, StoppedSa, WorkerCommand, WorkerEvent};
 use holdfast_ipsec::{Encapsulation, ReplayEdge};
 use holdfast_packet::{MacAddr, Nanos, Side, arp, ethernet, frame};
 use std::cell::Cell;

@@ -18,6 +18,13 @@
 //! in about the time of the outage and its end. A slower one would take 64 to 128 packets for it, which
 //! at 10 a second is up to 13 seconds: that is why an SA whose horizon moved in the last 13 seconds is
 //! renewed at once after a takeover, and any other when its peer is heard (see `renewals`).
+//!
+//! # While packets wait
+//!
+//! An SA normally has one request in the log. A flow that starts from idle outruns its first request, which was sized
+//! from a few packets. While packets wait at the worker, a further request therefore follows as soon as the horizon in
+//! the log is less than `r * T / 2` ahead of them. It moves the horizon to `r * T` ahead and no further, so the
+//! ambiguous zone does not grow.
 
 use crate::limits;
 use holdfast_cluster::{
@@ -26,6 +33,7 @@ use holdfast_cluster::{
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 /// Fewest outbound numbers asked for.
 const OUTBOUND_PACKETS_MIN: u64 = 1 << 10;
@@ -61,6 +69,18 @@ pub(crate) fn horizon_packets(rate_pps: u64, ahead_ms: u64, right_edge: u64, hor
     narrow(wanted)
 }
 
+/// Returns how many numbers to add to a horizon that is `planned` but not committed, while packets wait for it.
+pub(crate) fn top_up_packets(rate_pps: u64, ahead_ms: u64, right_edge: u64, planned: u64) -> u32 {
+    let ahead = u64::from(horizon_packets(rate_pps, ahead_ms, 0, 0));
+    let missing = right_edge.saturating_add(ahead).saturating_sub(planned);
+    if missing > ahead / 2 { narrow(missing) } else { 0 }
+}
+
+/// Returns whether the numbers that an SA has `left` would run out during the pause between two batches and a commit.
+pub(crate) fn is_urgent(rate_pps: u64, left: u64) -> bool {
+    left <= rate_pps.saturating_mul(limits::GRANT_URGENT_MS) / 1_000
+}
+
 fn narrow(packets: u64) -> u32 {
     u32::try_from(packets).unwrap_or(u32::MAX)
 }
@@ -88,16 +108,34 @@ impl Pace {
     }
 }
 
+/// A request that waits for the next batch.
+#[derive(Debug, Clone, Copy)]
+struct Wanted {
+    item: GrantItem,
+    /// The horizon that the request leads to, if a worker asked for one.
+    horizon: Option<u64>,
+}
+
+/// The latest request of an SA that is in the log.
+#[derive(Debug, Clone, Copy)]
+struct Asked {
+    at: Nanos,
+    /// See [`Wanted::horizon`].
+    horizon: Option<u64>,
+}
+
 /// What is wanted and what was asked for.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grants {
-    wanted: BTreeMap<(Spi, Direction), GrantItem>,
-    asked: BTreeMap<(Spi, Direction), Nanos>,
+    wanted: BTreeMap<(Spi, Direction), Wanted>,
+    asked: BTreeMap<(Spi, Direction), Asked>,
     /// Outbound numbers yet to be given up.
     giving_up: BTreeMap<Spi, u64>,
     /// How fast the peers of busy SAs count.
     paces: BTreeMap<Spi, Pace>,
     flush_at: Nanos,
+    /// The earliest time for a batch with an urgent request.
+    urgent_at: Nanos,
 }
 
 impl Grants {
@@ -108,11 +146,39 @@ impl Grants {
 
     /// An SA runs low. Asked for once at a time.
     pub(crate) fn want_item(&mut self, now: Nanos, item: GrantItem) {
-        let key = (item.spi, item.direction);
-        let pending =
-            self.asked.get(&key).is_some_and(|asked| now.ms_since(*asked) < limits::GRANT_RETRY_MS);
-        if !pending && !mutated(Mutation::GrantsForgotten) {
-            self.wanted.insert(key, item);
+        if self.pending(now, item.spi, item.direction).is_none() {
+            self.insert(Wanted { item, horizon: None });
+        }
+    }
+
+    /// Requests a `horizon` by adding `item` to the [planned](Self::planned_horizon) or else the committed horizon.
+    pub(crate) fn want_horizon(&mut self, now: Nanos, item: GrantItem, horizon: u64) {
+        let pending = self.pending(now, item.spi, item.direction);
+        if pending.is_none_or(|asked| asked.horizon.is_some()) {
+            self.insert(Wanted { item, horizon: Some(horizon) });
+        }
+    }
+
+    fn insert(&mut self, wanted: Wanted) {
+        if !mutated(Mutation::GrantsForgotten) {
+            self.wanted.insert((wanted.item.spi, wanted.item.direction), wanted);
+        }
+    }
+
+    fn pending(&self, now: Nanos, spi: Spi, direction: Direction) -> Option<&Asked> {
+        let asked = self.asked.get(&(spi, direction));
+        asked.filter(|asked| now.ms_since(asked.at) < limits::GRANT_RETRY_MS)
+    }
+
+    /// Returns the horizon that an SA will have once its requests in the log are committed.
+    pub(crate) fn planned_horizon(&self, now: Nanos, spi: Spi) -> Option<u64> {
+        self.pending(now, spi, Direction::Inbound)?.horizon
+    }
+
+    /// Lets the next batch leave without the usual pause.
+    pub(crate) fn hurry(&mut self) {
+        if !self.wanted.is_empty() {
+            self.flush_at = self.flush_at.min(self.urgent_at);
         }
     }
 
@@ -170,22 +236,33 @@ impl Grants {
         if self.wanted.is_empty() || now < self.flush_at {
             return Vec::new();
         }
-        self.wanted.values().take(GRANTS_MAX).copied().collect()
+        self.wanted.values().take(GRANTS_MAX).map(|wanted| wanted.item).collect()
     }
 
     /// The batch was proposed.
     pub(crate) fn proposed(&mut self, now: Nanos, batch: &[GrantItem]) {
         for item in batch {
             let key = (item.spi, item.direction);
-            self.wanted.remove(&key);
-            self.asked.insert(key, now);
+            let horizon = self.wanted.remove(&key).and_then(|wanted| wanted.horizon);
+            self.asked.insert(key, Asked { at: now, horizon });
         }
+        self.urgent_at = now.plus_us(limits::GRANT_URGENT_PAUSE_US);
         self.flush_at = now.plus_ms(limits::GRANT_BATCH_MS);
     }
 
     /// The batch could not be proposed: later.
     pub(crate) fn postpone(&mut self, now: Nanos) {
         self.flush_at = now.plus_ms(limits::PROPOSE_RETRY_MS);
+        self.urgent_at = self.flush_at;
+    }
+
+    /// Notes a committed horizon. It answers the SA's requests unless a higher one is still in the log.
+    pub(crate) fn horizon_moved(&mut self, spi: Spi, horizon: u64) {
+        if let Entry::Occupied(asked) = self.asked.entry((spi, Direction::Inbound))
+            && asked.get().horizon.is_none_or(|planned| planned <= horizon)
+        {
+            asked.remove();
+        }
     }
 
     /// The answer to what was asked for, whatever it was.
@@ -272,6 +349,26 @@ mod tests {
         assert!(grants.gives_up(Nanos::from_ms(20), spi(256), 34_464));
         assert_eq!(asks(&mut grants, 30), 1_024, "numbers behind the gap, to send with");
         assert!(!grants.gives_up(Nanos::from_ms(30), spi(256), 1_024));
+    }
+
+    #[test]
+    fn an_urgent_request_skips_the_batching_pause_but_not_a_busy_log() {
+        let mut grants = Grants::default();
+        let now = Nanos::from_ms(10);
+        grants.proposed(now, &[]);
+        grants.want(now, spi(256), Direction::Inbound, 64);
+        grants.hurry();
+        assert_eq!(grants.due(), Some(now.plus_us(limits::GRANT_URGENT_PAUSE_US)));
+        grants.postpone(now);
+        grants.hurry();
+        assert_eq!(grants.due(), Some(now.plus_ms(limits::PROPOSE_RETRY_MS)));
+    }
+
+    #[test]
+    fn a_planned_horizon_is_topped_up_to_one_step_ahead_and_no_further() {
+        assert_eq!(top_up_packets(20_000, 25, 1_000, 1_250), 0);
+        assert_eq!(top_up_packets(20_000, 25, 1_000, 1_200), 300);
+        assert_eq!(top_up_packets(20_000, 25, 1_000, 400), 1_100);
     }
 
     #[test]

@@ -18,7 +18,7 @@
 use crate::event::MemberEvent;
 use crate::member::Member;
 use holdfast_cluster::{ChildRecord, Direction, GrantItem, level};
-use holdfast_datapath::AHEAD_PACKETS_MAX;
+use holdfast_datapath::HELD_PACKETS_MAX;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,10 +77,10 @@ impl Carried {
         }
     }
 
-    /// Numbers up to `last` were received besides, ahead of their horizon. So many of them as a worker keeps may
+    /// Numbers up to `last` were received besides, ahead of their horizon. So many of them as a worker can keep may
     /// still be accepted, and count then; the others are gone.
     pub(crate) fn with_ahead(self, last: u64) -> Self {
-        let gone = last.saturating_sub(self.packets).saturating_sub(AHEAD_PACKETS_MAX as u64);
+        let gone = last.saturating_sub(self.packets).saturating_sub(HELD_PACKETS_MAX as u64 / 2);
         Self { packets: self.packets.saturating_add(gone), ..self }
     }
 }
@@ -173,19 +173,16 @@ impl Member {
         })
     }
 
-    /// Asks for numbers as [`Volume::grant`] allows them, and tells the records what was carried.
-    pub(crate) fn want_numbers(
-        &mut self,
-        now: Nanos,
+    /// Returns the request for `packets` numbers, if that is any. The request tells the records what was carried.
+    pub(crate) fn grant_item(
+        &self,
         (spi, direction): (Spi, Direction),
         (life, carried): (Volume, Carried),
         packets: u32,
-    ) {
+    ) -> Option<GrantItem> {
         let told = life.bytes > 0 && self.level() >= level::VOLUME;
         let bytes = if told { carried.bytes } else { 0 };
-        if packets > 0 {
-            self.sas.grants.want_item(now, GrantItem { spi, direction, packets, bytes });
-        }
+        (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
     }
 
     /// Has an SA replaced by what it has carried. One that is spent gets no more numbers, but stays until

@@ -6,6 +6,8 @@
 //!   Draining      IKE under way is committed and sent;
 //!       |         new IKE messages wait here; the
 //!       |         workers have all SAs
+//!   Raising       horizons of busy SAs are moved ahead,
+//!       |         so no packet waits at a worker
 //!   Offered       ------------ Offer ------------------>  fit and warm? then its workers keep
 //!       |         <----------- Answer ------------------  what arrives
 //!   Suspending    workers stop, pass frames on, report
@@ -48,6 +50,7 @@ use std::collections::{BTreeSet, VecDeque};
 #[derive(Debug)]
 enum Phase {
     Draining,
+    Raising { index: u64 },
     Offered,
     Suspending { missing: BTreeSet<u32>, items: Vec<SettleItem> },
     Settling { waiting: VecDeque<Vec<SettleItem>>, last: Option<ProposalId> },
@@ -82,7 +85,7 @@ impl Handover {
 
     /// Numbers are settled or about to be: nothing more is asked for.
     pub(crate) fn is_settling(&self) -> bool {
-        !matches!(self.phase, Phase::Draining | Phase::Offered)
+        !matches!(self.phase, Phase::Draining | Phase::Raising { .. } | Phase::Offered)
     }
 
     fn enter(&mut self, phase: Phase, until: Nanos) {
@@ -147,6 +150,9 @@ impl Member {
                 if self.exchanges.are_done()
                     && (!self.sas.are_filling() || mutated(Mutation::OfferedWhileFilling)) =>
             {
+                self.raise_then_offer(now);
+            }
+            Some(Phase::Raising { index }) if self.replica.state().applied() >= *index => {
                 self.offer(now);
             }
             Some(Phase::Settling { last: None, .. }) => self.propose_settlement(now),
@@ -186,9 +192,9 @@ impl Member {
     }
 
     /// Moves the horizons of busy SAs so far ahead that the successor accepts what arrives until its own
-    /// grants are committed. In the log this lies before the numbers settled, which is all it takes.
-    fn move_horizons_ahead(&mut self, now: Nanos) {
-        let Some(owner) = self.ownership.owner() else { return };
+    /// grants are committed. Returns the entry, if one was proposed.
+    fn move_horizons_ahead(&mut self, now: Nanos) -> Option<ProposalId> {
+        let owner = self.ownership.owner()?;
         let state = self.replica.state();
         let more_ms = state.children().len() / limits::HANDOVER_CHILDREN_PER_MS;
         let ahead = self.sas.ahead(limits::HANDOVER_AHEAD_MS.saturating_add(more_ms as u64));
@@ -197,14 +203,25 @@ impl Member {
             GrantItem { spi, direction: Direction::Inbound, packets, bytes: 0 }
         };
         let grants: Vec<GrantItem> = ahead.map(item).collect();
-        if !grants.is_empty() {
-            // Without it the successor refuses some packets more.
-            let _ = self.replica.propose(now, &Command::Grant { owner, grants });
+        if grants.is_empty() {
+            return None;
+        }
+        // Without the entry, more packets wait at the successor.
+        self.replica.propose(now, &Command::Grant { owner, grants }).ok()
+    }
+
+    /// Delays the offer until the raised horizons are committed. A worker that stops must drop the packets that still wait
+    /// for a horizon, because they are already decrypted.
+    fn raise_then_offer(&mut self, now: Nanos) {
+        match (self.move_horizons_ahead(now), &mut self.succession.handover) {
+            (Some(ProposalId { index, .. }), Some(handover)) => {
+                handover.enter(Phase::Raising { index }, now.plus_ms(limits::HANDOVER_AHEAD_MS));
+            }
+            _ => self.offer(now),
         }
     }
 
     fn offer(&mut self, now: Nanos) {
-        self.move_horizons_ahead(now);
         let Some(handover) = &mut self.succession.handover else { return };
         handover.enter(Phase::Offered, now.plus_ms(limits::HANDOVER_OFFER_MS));
         let (to, number) = (handover.to, handover.number);
@@ -391,6 +408,7 @@ impl Member {
                 };
                 self.resume(now, why);
             }
+            Phase::Raising { .. } => self.offer(now),
             Phase::Offered => {
                 let text = format!("member {} did not answer the switchover request", handover.to);
                 self.resume(now, &text);
@@ -430,7 +448,7 @@ impl Member {
     pub(crate) fn handover_role_lost(&mut self, now: Nanos) {
         let Some(handover) = &mut self.succession.handover else { return };
         match handover.phase {
-            Phase::Draining | Phase::Offered => {
+            Phase::Draining | Phase::Raising { .. } | Phase::Offered => {
                 self.fail_handover(now, "this member is no longer the leader");
             }
             // Somebody takes over where the workers stopped, or behind it.

@@ -13,9 +13,9 @@ use crate::{
 use holdfast_cluster::{Command, MemberId, StateChange, TargetId};
 use holdfast_crypto::Portable;
 use holdfast_datapath::{
-    COMMAND_RING, Counters, EVENT_RING, EventReceiver, Handoff, LeaseCell, MemberAddresses, Metric,
-    RingSender, Stations, TablesPublisher, Worker, WorkerCommand, WorkerLimits, WorkerParts,
-    event_rings, ring,
+    COMMAND_RING, Counters, EVENT_RING, EventReceiver, HELD_PACKETS_MIN, Handoff, LeaseCell,
+    MemberAddresses, Metric, RingSender, Stations, TablesPublisher, Worker, WorkerCommand,
+    WorkerLimits, WorkerParts, event_rings, ring,
 };
 use holdfast_eap::radius::Accounting;
 use holdfast_ike::testing::certificates;
@@ -27,7 +27,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// Small tables, so that hundreds of worlds fit into memory.
-const LIMITS: WorkerLimits = WorkerLimits { sas: 256, flows: 1 << 10 };
+const LIMITS: WorkerLimits = WorkerLimits { sas: 256, flows: 1 << 10, held: HELD_PACKETS_MIN };
 
 /// The IP packet size of both networks.
 const MTU: u16 = 1_500;
@@ -120,16 +120,17 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// Boots a node for the first time, from a disk that holds so many Child SAs.
+    /// Boots a node for the first time, from a disk that holds so many Child SAs. Each worker gets `held` holding buffers.
     pub(crate) fn boot(
         config: &MemberConfig,
         (mut disk, children): (Disk, usize),
+        held: usize,
         random: &mut Random,
         now: Nanos,
     ) -> Result<Self, MemberError> {
         let clock = Clock::any(random);
         let recovered = disk.crash();
-        let limits = WorkerLimits { sas: LIMITS.sas + children, ..LIMITS };
+        let limits = WorkerLimits { sas: LIMITS.sas + children, held, ..LIMITS };
         Self::start(config, (disk, limits), recovered, random, (clock, now), 1)
     }
 

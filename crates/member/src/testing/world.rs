@@ -171,7 +171,8 @@ impl World {
             }
             let config = world.config_of(id);
             let disk = (Disk::holding(stored.clone()), children);
-            let mut node = Node::boot(&config, disk, &mut world.random, world.now)?;
+            let mut node =
+                Node::boot(&config, disk, world.setup.held_packets, &mut world.random, world.now)?;
             node.set_load_us(world.setup.load_us);
             world.nodes.insert(id, node);
         }

@@ -14,12 +14,15 @@ const FAST_US: u64 = 5;
 /// The packet interval of 50000 packets per second, for scenarios that need a long run.
 const MODERATE_US: u64 = 20;
 
+/// The holding buffers of a worker: about as many as `memory_mb = 128` provides.
+const HELD_PACKETS: usize = 20_000;
+
 /// Packet counts by drop reason. Requests that the peer got no answer to count as `unanswered`.
 type Losses = BTreeMap<&'static str, u64>;
 
 /// Returns a cluster with one idle tunnel, whose disks take `sync_us` to sync.
 fn idle_tunnel(setup: Setup, sync_us: u64) -> World {
-    let mut world = connected(Setup { sync_us: 0, ..setup });
+    let mut world = connected(Setup { sync_us: 0, held_packets: HELD_PACKETS, ..setup });
     for member in [1, 2, 3].map(MemberId) {
         world.set_disk(member, DiskHealth::Slow(sync_us));
     }

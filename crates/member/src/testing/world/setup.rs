@@ -10,7 +10,8 @@ use crate::{Addresses, Delivery, MemberConfig, SuccessionPolicy, TargetConfig, T
 use holdfast_cluster::{Incarnation, MemberId, Mutation, SettingMap, TargetId, set_mutation};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::{
-    AddressesV6, FurtherCommon, MemberAddresses, OutsideV6, Prefix, Spread, Stations, TunnelRules,
+    AddressesV6, FurtherCommon, HELD_PACKETS_MIN, MemberAddresses, OutsideV6, Prefix, Spread,
+    Stations, TunnelRules,
 };
 use holdfast_eap::{Offer, PasswordHash};
 use holdfast_ike::{
@@ -57,6 +58,8 @@ pub struct Setup {
     pub witnesses: u64,
     /// Workers of each member; a power of two.
     pub workers: u32,
+    /// The holding buffers of each worker.
+    pub held_packets: usize,
     /// How many peers, at most [`PEERS_MAX`].
     pub peers: u8,
     /// How many targets.
@@ -141,6 +144,7 @@ impl Default for Setup {
             members: 3,
             witnesses: 0,
             workers: 1,
+            held_packets: HELD_PACKETS_MIN,
             peers: 1,
             targets: 3,
             timing: Timing::DEFAULT,

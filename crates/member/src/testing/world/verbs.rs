@@ -59,7 +59,8 @@ impl World {
         for lan in [&mut self.outside, &mut self.inside] {
             lan.attach(Attachment::Member(id));
         }
-        let mut node = Node::boot(&config, (Disk::default(), 0), &mut self.random, self.now)?;
+        let (disk, held) = ((Disk::default(), 0), self.setup.held_packets);
+        let mut node = Node::boot(&config, disk, held, &mut self.random, self.now)?;
         node.set_load_us(self.setup.load_us);
         self.nodes.insert(id, node);
         Ok(())
