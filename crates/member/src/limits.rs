@@ -557,6 +557,10 @@ pub const HEALTH_HOLD_REVIEWS: u32 = 20;
 /// Time without a lease between two reviews that counts as a gap.
 pub const HEALTH_LAPSE_MS: u64 = 25;
 
+/// Expiries of the lease between two reviews that count as a gap, however short they are. A lossy link causes many short
+/// ones, and each of them drops packets.
+pub const HEALTH_LEASE_EXPIRIES: u32 = 2;
+
 /// Reviews for which health checks must fail here and pass elsewhere: members notice a dead service up to 2 s apart.
 pub const HEALTH_CHECKS_DIFFER_REVIEWS: u32 = 10;
 

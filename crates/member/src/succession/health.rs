@@ -59,6 +59,10 @@ struct Leading {
     accounted_until: Option<Nanos>,
     /// Time without a lease since the last review.
     lapsed_ns: u64,
+    /// How often the lease ran out since the last review.
+    expiries: u32,
+    /// The lease was valid when it was last accounted for.
+    had_lease: bool,
     /// Rises with each review in which the lease had gaps, and falls with each one in which it had none.
     lapses: u32,
 }
@@ -297,6 +301,11 @@ impl Member {
             std::mem::replace(&mut leading.accounted_until, needs_lease.then_some(covered));
         let lapsed_ns = before.map_or(0, |before| now.since(before));
         leading.lapsed_ns = leading.lapsed_ns.saturating_add(lapsed_ns);
+        let has_lease = needs_lease && covered > now;
+        let has_expired = lapsed_ns > 0 || needs_lease && !has_lease;
+        if std::mem::replace(&mut leading.had_lease, has_lease) && has_expired {
+            leading.expiries = leading.expiries.saturating_add(1);
+        }
     }
 
     fn review_replication(&mut self, now: Nanos) {
@@ -319,8 +328,10 @@ impl Member {
             return;
         }
         leading.commits.review(status.last, status.commit);
-        let had_gaps =
-            std::mem::take(&mut leading.lapsed_ns) >= limits::HEALTH_LAPSE_MS * 1_000_000;
+        let lapsed_ns = std::mem::take(&mut leading.lapsed_ns);
+        let expiries = std::mem::take(&mut leading.expiries);
+        let had_gaps = lapsed_ns >= limits::HEALTH_LAPSE_MS * 1_000_000
+            || expiries >= limits::HEALTH_LEASE_EXPIRIES;
         let lapses = if had_gaps { leading.lapses + 1 } else { leading.lapses.saturating_sub(1) };
         leading.lapses = lapses.min(limits::HEALTH_STUCK_REVIEWS);
         let mut before = std::mem::take(&mut leading.followers);
