@@ -7,7 +7,8 @@ use crate::os::interface_mtu;
 use holdfast_datapath::{HELD_PACKETS_MAX, HELD_PACKETS_MIN};
 use holdfast_dpdk_wrap::{
     Device, DpdkError, Eal, EalConfig, Hugepages, Mempool, MempoolOptions, Port, PortOptions,
-    PortStatistics, QueuePair, SocketDrops, Started, Steering, Stopped, packet_sockets,
+    PortStatistics, QueuePair, SocketDrops, Started, Steering, Stopped, free_hugepages_mb,
+    packet_sockets,
 };
 use holdfast_packet::{BURST, MacAddr, Port as _};
 use rustix::net::netdevice::name_to_index;
@@ -26,6 +27,10 @@ const MTU_USUAL: u16 = 1_500;
 
 /// Without hugepages, DPDK does not let a buffer cross the boundary of a page of this size.
 const SMALL_PAGE_BYTES: u64 = 4_096;
+
+/// The most holding buffers of all workers together where the pool is locked into ordinary memory, or is registered with
+/// the kernel once for each queue: 64 MiB.
+const SPARE_BUFFERS_MODEST: u32 = 1 << 14;
 
 /// Both ports, started.
 #[derive(Debug)]
@@ -166,6 +171,7 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let below = plan.dpdk.devices.iter().map(|text| text.parse());
     let mut all: Vec<Device> = below.collect::<Result<_, _>>()?;
     all.extend(devices.into_iter().flatten().cloned());
+    let most_spare = most_spare_buffers(has_hugepages(&plan.dpdk), &all, workers);
     let eal = Eal::start(&EalConfig {
         hugepages: match plan.dpdk.hugepages {
             config::Hugepages::Auto => Hugepages::Auto,
@@ -180,9 +186,9 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let numa_node = outside_port.numa_node();
     warn_of_far_cpus(&plan.dpdk.cpus, numa_node);
     let long = Mempool::new(eal, "long packets", &MempoolOptions { numa_node, ..long_options })?;
-    let spare = spare_buffers([&pool_options, &long_options], plan.dpdk.memory_mb, workers);
+    let spare = spare_buffers([&pool_options, &long_options], plan.dpdk.memory_mb).min(most_spare);
     let (pool, spare) = packet_pool(eal, &MempoolOptions { numa_node, ..pool_options }, spare)?;
-    let held = (spare as usize / usize::from(workers)).max(HELD_PACKETS_MIN);
+    let held = held_per_worker(spare, workers);
     let outside_options = options_of(plan.outside.mtu, &outside);
     let (outside, outside_queues) = start(outside_port, &outside, &outside_options, pool)?;
     outside.steer(workers, plan.nat_traversal_port);
@@ -221,13 +227,35 @@ fn packet_pool(eal: Eal, needed: &MempoolOptions, spare: u32) -> Result<(Mempool
 
 /// Returns how many holding buffers fit into `memory_mb` beside the two pools that the queues need. As in
 /// [`check_memory`], a quarter of the memory is left to the drivers.
-fn spare_buffers([pool, long]: [&MempoolOptions; 2], memory_mb: u32, workers: u16) -> u32 {
+fn spare_buffers([pool, long]: [&MempoolOptions; 2], memory_mb: u32) -> u32 {
     let each = |pool: &MempoolOptions| {
         MempoolOptions { buffers: 1, ..*pool }.memory_bytes().next_multiple_of(SMALL_PAGE_BYTES)
     };
     let needed = each(pool) * u64::from(pool.buffers) + each(long) * u64::from(long.buffers);
     let spare = ((u64::from(memory_mb) << 20) / 4 * 3).saturating_sub(needed) / each(pool);
-    u32::try_from(spare.min(HELD_PACKETS_MAX as u64 * u64::from(workers))).unwrap_or(u32::MAX)
+    u32::try_from(spare).unwrap_or(u32::MAX)
+}
+
+/// Returns whether DPDK would use hugepages if it started now.
+fn has_hugepages(dpdk: &config::Dpdk) -> bool {
+    matches!(dpdk.hugepages, config::Hugepages::Auto)
+        && free_hugepages_mb(Path::new("/sys/kernel/mm/hugepages")) >= u64::from(dpdk.memory_mb)
+}
+
+/// Returns the limit on the holding buffers of all workers together, however large `memory_mb` is.
+fn most_spare_buffers(has_hugepages: bool, devices: &[Device], workers: u16) -> u32 {
+    let has_af_xdp = devices.iter().any(|device| device.buffers_per_queue().is_some());
+    if has_hugepages && !has_af_xdp {
+        u32::try_from(HELD_PACKETS_MAX * usize::from(workers)).unwrap_or(u32::MAX)
+    } else {
+        SPARE_BUFFERS_MODEST
+    }
+}
+
+/// Returns how many buffers each worker may hold. Without spare ones, it borrows what [`pool_for`] reserves for a full
+/// handoff ring; more could leave a receive ring without buffers.
+fn held_per_worker(spare: u32, workers: u16) -> usize {
+    (spare as usize / usize::from(workers)).max(HELD_PACKETS_MIN / 2)
 }
 
 fn port_options(queues: u16, dpdk: &config::Dpdk) -> PortOptions {
@@ -417,8 +445,24 @@ mod tests {
     fn memory_that_the_queues_do_not_need_becomes_holding_buffers() {
         let port = PortOptions::default();
         let pools = [&pool_of(&port, 2, None), &long_pool_for(&port, None)];
-        let spare = [16, 64, 128, 1 << 20].map(|memory_mb| spare_buffers(pools, memory_mb, 1));
-        assert_eq!(spare, [0, 7_809, 20_097, 524_288]);
+        let spare = [16, 64, 128].map(|memory_mb| spare_buffers(pools, memory_mb));
+        assert_eq!(spare, [0, 7_809, 20_097]);
+    }
+
+    #[test]
+    fn holding_buffers_stay_modest_without_hugepages_and_with_af_xdp() {
+        let most = |has_hugepages, device: &str| {
+            most_spare_buffers(has_hugepages, &[device.parse().unwrap()], 4)
+        };
+        assert_eq!(most(true, "0000:41:00.0"), 4 * 32_768);
+        assert_eq!(most(false, "0000:41:00.0"), 16_384);
+        assert_eq!(most(true, "net_af_xdp0,iface=out0"), 16_384);
+    }
+
+    #[test]
+    fn without_spare_buffers_a_worker_holds_only_what_the_pool_can_lend() {
+        assert!(held_per_worker(0, 4) <= holdfast_datapath::HANDOFF_RING);
+        assert_eq!(held_per_worker(16_384, 2), 8_192);
     }
 
     #[test]
