@@ -112,7 +112,14 @@ impl Sa {
         if self.horizon.saturating_sub(self.in_edge) < self.span / 2 && !self.in_asked {
             self.in_asked = true;
             let (right_edge, horizon) = (self.in_edge, self.horizon);
-            let event = WorkerEvent::HorizonLow { spi, right_edge, horizon, bytes: 0, rate_pps };
+            let event = WorkerEvent::HorizonLow {
+                spi,
+                right_edge,
+                horizon,
+                waiting: 0,
+                bytes: 0,
+                rate_pps,
+            };
             events.push((self.worker, event));
         }
         events

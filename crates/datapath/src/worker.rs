@@ -45,7 +45,8 @@ pub struct WorkerLimits {
     pub sas: usize,
     /// Flows, rounded up to a power of two.
     pub flows: usize,
-    /// Packet buffers that may wait for a horizon or for a change of owner. One peer gets at most half of them.
+    /// Packet buffers that may wait for a horizon or for a change of owner. One peer gets at most half of them, or half
+    /// of [`HELD_PACKETS_MIN`] if that is more.
     pub held: usize,
 }
 
@@ -154,6 +155,8 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) ahead: Ahead<P::Buf>,
     /// See [`WorkerLimits::held`].
     pub(crate) holding_budget: usize,
+    /// A suspension that waits until the packets that have their horizon are released. Later commands wait behind it.
+    postponed: Option<WorkerCommand>,
     /// Connections over IPv4, and over IPv6.
     pub(crate) v4: Connections<P::Buf, PackedFlow>,
     pub(crate) v6: Connections<P::Buf, PackedFlowV6>,
@@ -176,6 +179,7 @@ impl<P: Port> Worker<P> {
     /// A worker that has not polled yet. Allocates all it will need.
     pub fn new(parts: WorkerParts<P>) -> Self {
         let spi_mask = parts.handoff.workers().next_power_of_two() - 1;
+        let holding_budget = parts.limits.held.max(HELD_PACKETS_MIN);
         let guard = Guard::new(parts.lease.clone(), parts.clock);
         Self {
             commands: parts.commands,
@@ -187,12 +191,13 @@ impl<P: Port> Worker<P> {
                 events: EventSink::new(parts.events),
                 sad: Sad::new(parts.limits.sas, spi_mask.count_ones()),
                 ahead: Ahead::new(parts.limits.held, parts.limits.sas, spi_mask.count_ones()),
-                holding_budget: parts.limits.held,
+                holding_budget,
+                postponed: None,
                 v4: Connections::new(parts.limits.flows),
                 v6: Connections::new(parts.limits.flows / FLOWS_PER_FLOW_V6),
                 reassembly: Reassembly::new(),
                 handoff: parts.handoff,
-                handover: Handover::new(parts.limits.held),
+                handover: Handover::new(holding_budget),
                 aead: parts.aead,
                 spi_mask,
                 unknown_spi: Pace::default(),
@@ -232,7 +237,8 @@ impl<P: Port> Worker<P> {
             Context { now, lease: state, voice: state, tables, counters }
         };
         nodes.begin(now);
-        let is_commanded = !commands.is_empty() || nodes.sad.is_clearing();
+        let is_commanded =
+            !commands.is_empty() || nodes.sad.is_clearing() || nodes.postponed.is_some();
         let mut packets = if is_commanded { nodes.take_commands(judge, commands) } else { 0 };
         let mut context = judge();
         packets += nodes.treat_ahead(&context);
@@ -291,6 +297,8 @@ impl<P: Port> Worker<P> {
             || !self.nodes.handoff.is_empty()
             || self.nodes.handover.is_busy()
             || self.nodes.ahead.is_releasing()
+            || self.nodes.io.is_retrying()
+            || self.nodes.postponed.is_some()
     }
 }
 
@@ -341,7 +349,12 @@ impl<P: Port> Nodes<P> {
                     }
                 }
             } else {
-                let Some(command) = commands.pop() else { break };
+                let Some(command) = self.postponed.take().or_else(|| commands.pop()) else { break };
+                // Decrypted packets cannot be passed on, so those that have their horizon leave before the stop.
+                if matches!(command, WorkerCommand::Suspend { .. }) && self.ahead.is_releasing() {
+                    self.postponed = Some(command);
+                    break;
+                }
                 let (_, voice) = self.handover.judge(judge().lease);
                 self.obey(&Context { voice, ..judge() }, command);
             }
@@ -392,8 +405,6 @@ impl<P: Port> Nodes<P> {
                 Some(Retired::Frame(frame))
             }
             WorkerCommand::Suspend { number, to, until } => {
-                // Decrypted packets cannot be passed on, so those that have their horizon leave before the stop.
-                self.release_ahead(context, usize::MAX);
                 self.handover.suspend(number, to, until);
                 None
             }

@@ -105,6 +105,29 @@ fn nor_do_orders_questions_fragments_captures_and_packets_of_other_workers() {
     assert!(bench.heard >= 6 * SELDOM_POLLS, "it did answer: {}", bench.heard);
 }
 
+#[test]
+fn nor_do_packets_that_wait_for_a_horizon() {
+    let mut bench = Bench::new(Handoff::mesh(1).remove(0));
+    bench.order(WorkerCommand::InstallInbound(Box::new(InboundSa::new(&parameters(SPI), 0, 0))));
+    let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, b"hello");
+    let mut memory = Memory::default();
+    for n in 1..=SELDOM_POLLS {
+        // Each pair of packets arrives in reverse order.
+        for arriving in [bench.seal(&packet), bench.seal(&packet)].iter().rev() {
+            bench.worker.port_mut(Side::Outside).deliver(arriving);
+        }
+        if n.is_multiple_of(10) {
+            bench.order(WorkerCommand::Horizon { spi: spi(SPI), horizon: 2 * n - 5 });
+        }
+        memory.watch(|| bench.poll(n));
+        bench.listen();
+    }
+    assert_eq!(memory, Memory::default(), "in {SELDOM_POLLS} polls");
+    let counters = bench.worker.counters();
+    assert_eq!(counters.metric(Metric::Ahead), 2 * SELDOM_POLLS);
+    assert_eq!(counters.metric(Metric::Opened), 2 * SELDOM_POLLS - 5);
+}
+
 /// What was allocated and freed.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Memory {

@@ -249,12 +249,13 @@ impl Member {
     }
 
     /// `received` is the highest number that authenticated, the worker's horizon, and the octets of the packets
-    /// accepted.
+    /// accepted. The worker holds `waiting` packets above that horizon.
     pub(crate) fn on_horizon_low(
         &mut self,
         now: Nanos,
         spi: Spi,
         received: (u64, u64, u64),
+        waiting: u16,
         rate_pps: u64,
     ) {
         let (right_edge, horizon, bytes) = received;
@@ -265,7 +266,7 @@ impl Member {
         let life = self.volume(&child.parameters.connection);
         let accepted = (right_edge.min(horizon), bytes);
         let carried = self.sas.volumes.carried(child, Direction::Inbound, accepted);
-        let carried = carried.with_ahead(right_edge);
+        let carried = carried.with_ahead(right_edge, waiting.into());
         // No successor is elected before the promises given to this owner have ended.
         let ahead_ms = self.config.timing.promise_ns() / 1_000_000;
         let (committed, esn) = (child.horizon, child.parameters.esn);

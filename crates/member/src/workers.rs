@@ -13,8 +13,8 @@ impl Member {
             WorkerEvent::RangeLow { id, next, bytes, rate_pps, .. } => {
                 self.on_range_low(now, id, (next, bytes), rate_pps);
             }
-            WorkerEvent::HorizonLow { spi, right_edge, horizon, rate_pps, bytes } => {
-                self.on_horizon_low(now, spi, (right_edge, horizon, bytes), rate_pps);
+            WorkerEvent::HorizonLow { spi, right_edge, horizon, waiting, rate_pps, bytes } => {
+                self.on_horizon_low(now, spi, (right_edge, horizon, bytes), waiting, rate_pps);
             }
             WorkerEvent::Ambiguous { spi, sequence } => self.sas.note_ambiguous(spi, sequence),
             WorkerEvent::InUse { spi } => {

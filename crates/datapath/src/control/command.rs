@@ -180,6 +180,8 @@ pub enum WorkerEvent {
         right_edge: u64,
         /// The horizon known here.
         horizon: u64,
+        /// The packets that wait for a higher horizon. It has no meaning unless `right_edge` is above `horizon`.
+        waiting: u16,
         /// Octets of the inner packets accepted so far.
         bytes: u64,
         /// Estimated packets per second.

@@ -10,9 +10,9 @@
 //! already; the replay window judges them once their horizon is there, like any other, and none of them
 //! goes on before.
 //!
-//! The packets of one SA stay in order. A long queue is released over several polls, so that the ports are still served
-//! and the transmit ring does not overflow. Meanwhile the SA's own horizon rises only as far as the released packets, so
-//! newer packets queue up behind the older ones without an extra check on the fast path.
+//! The packets of one SA stay in order. A long queue is released over several polls, so that the ports are still served,
+//! and the release pauses while the transmit ring is full. Meanwhile the SA's own horizon rises only as far as the
+//! released packets, so newer packets queue up behind the older ones without an extra check on the fast path.
 
 use crate::capture::Captured;
 use crate::control::counters::Metric;
@@ -35,6 +35,13 @@ const SHORT_BACKLOG_PACKETS: usize = 1_024;
 
 /// The bursts that one poll releases from a longer backlog: more than a poll receives, so that the backlog shrinks.
 const RELEASED_BURSTS_PER_POLL: usize = 4;
+
+/// The packets that are released together. If the port refuses them, half a burst remains for other traffic.
+const RELEASED_TOGETHER: usize = BURST / 2;
+
+/// How long a release waits for room in the transmit ring. After that, the port counts as overloaded and refused frames
+/// are dropped as usual. It is shorter than the time that the controller waits for a suspension.
+const TRANSMIT_PATIENCE_MS: u64 = 50;
 
 /// The queues that one poll checks for expired packets and unanswered requests.
 const QUEUES_VISITED_PER_POLL: usize = 32;
@@ -61,12 +68,14 @@ struct Ready<B> {
 #[derive(Debug)]
 pub(crate) struct Ahead<B> {
     queues: Queues<Early<B>>,
+    /// When the current release began.
+    releasing_since: Option<Nanos>,
 }
 
 impl<B: PacketBuf> Ahead<B> {
     /// Allocates room for `packets` packets of `sas` SAs.
     pub(crate) fn new(packets: usize, sas: usize, worker_bits: u32) -> Self {
-        Self { queues: Queues::new(packets, sas, worker_bits) }
+        Self { queues: Queues::new(packets, sas, worker_bits), releasing_since: None }
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -113,7 +122,7 @@ impl<B: PacketBuf> Ahead<B> {
                 && let Some(sequence) = early.packet.sequence().filter(|it| *it <= horizon)
             {
                 let is_watched = early.copy.is_some() || ready.copy.is_some();
-                if ready.burst.is_full() || is_watched && !ready.burst.is_empty() {
+                if ready.burst.len() >= RELEASED_TOGETHER || is_watched && !ready.burst.is_empty() {
                     self.queues.end_turn(false);
                     return ready;
                 }
@@ -123,8 +132,12 @@ impl<B: PacketBuf> Ahead<B> {
                 ready.burst.push(early.packet);
                 ready.copy = early.copy;
             }
-            inbound.sa.extend_horizon(horizon);
-            self.queues.end_turn(true);
+            let is_ready =
+                |early: &Early<B>| early.packet.sequence().is_some_and(|it| it <= horizon);
+            if !self.queues.move_to_front(spi, is_ready) {
+                inbound.sa.extend_horizon(horizon);
+                self.queues.end_turn(true);
+            }
         }
         ready
     }
@@ -158,7 +171,11 @@ impl<P: Port> Nodes<P> {
             return false;
         }
         let before = inbound.sa.highest_authenticated();
+        if sequence <= before {
+            ahead.queues.note_reordered(spi);
+        }
         inbound.sa.note_ahead(sequence);
+        inbound.note_waiting(ahead.queues.len_of(spi).saturating_add(1));
         // Where the peer is, the next packet that is accepted tells.
         inbound.note(context.now, before, |_| None, events, context.counters);
         context.counters.add(Metric::Ahead, 1);
@@ -186,7 +203,7 @@ impl<P: Port> Nodes<P> {
     /// lease alone.
     #[inline]
     pub(crate) fn treat_ahead(&mut self, context: &Context<'_>) -> usize {
-        if self.ahead.queues.count() == 0 {
+        if self.ahead.queues.count() == 0 && !self.io.is_retrying() {
             return 0;
         }
         let is_short = self.ahead.len() <= SHORT_BACKLOG_PACKETS;
@@ -196,7 +213,7 @@ impl<P: Port> Nodes<P> {
 
     /// Releases about `most` waiting packets. A worker that may not accept packets drops all of them instead.
     #[inline(never)]
-    pub(crate) fn release_ahead(&mut self, context: &Context<'_>, most: usize) -> usize {
+    fn release_ahead(&mut self, context: &Context<'_>, most: usize) -> usize {
         let stopped =
             matches!(self.handover.stance, Stance::Forwarding { .. } | Stance::Holding { .. });
         if stopped || context.lease != LeaseState::Valid {
@@ -205,8 +222,13 @@ impl<P: Port> Nodes<P> {
             self.io.mark_leased();
             self.visit_queues(context);
         }
+        self.plan_retries(context);
         let mut released = 0;
         while released < most && self.ahead.is_releasing() {
+            self.io.flush();
+            if self.io.has_unsent() {
+                break;
+            }
             let Ready { places, burst, copy } = self.ahead.next_burst(&mut self.sad);
             released += burst.len();
             match copy {
@@ -218,6 +240,17 @@ impl<P: Port> Nodes<P> {
             }
         }
         released
+    }
+
+    /// Has refused frames retried until the last released packet is sent. A capture would record each attempt as a drop,
+    /// so nothing is retried during one.
+    fn plan_retries(&mut self, context: &Context<'_>) {
+        let Self { ahead, io, .. } = self;
+        let is_busy = ahead.is_releasing() || io.is_retrying() && io.has_unsent();
+        ahead.releasing_since = is_busy.then(|| ahead.releasing_since.unwrap_or(context.now));
+        let is_patient = |since| context.now.ms_since(since) < TRANSMIT_PATIENCE_MS;
+        let may_retry = context.lease == LeaseState::Valid && !io.is_tapped();
+        io.retry_refused(may_retry && ahead.releasing_since.is_some_and(is_patient));
     }
 
     fn drop_all_ahead(&mut self, context: &Context<'_>) {
@@ -236,9 +269,10 @@ impl<P: Port> Nodes<P> {
             let Some(spi) = self.ahead.queues.visit_next() else { continue };
             let late = self.ahead.expire(spi, oldest, too_early(&mut self.io));
             context.counters.drop_packets(DropReason::HorizonExceeded, late);
-            if self.ahead.queues.front(spi).is_some()
-                && let Some(inbound) = self.sad.inbound_by_spi(spi)
-            {
+            let Some(inbound) = self.sad.inbound_by_spi(spi) else { continue };
+            let waiting = self.ahead.queues.len_of(spi);
+            inbound.note_waiting(waiting);
+            if waiting > 0 {
                 let committed = self.ahead.queues.raised_to(spi).unwrap_or(0);
                 inbound.ask_if_beyond(committed, context.now, &mut self.events, context.counters);
             }

@@ -47,11 +47,13 @@ struct Queue<P: Port> {
     /// `None` for the port to the target on this host.
     side: Option<Side>,
     outgoing: ArrayVec<P::Buf, BURST>,
+    /// See [`Io::retry_refused`].
+    retries: bool,
 }
 
 impl<P: Port> Queue<P> {
     const fn new(port: P, side: Option<Side>) -> Self {
-        Self { port, side, outgoing: ArrayVec::new_const() }
+        Self { port, side, outgoing: ArrayVec::new_const(), retries: false }
     }
 
     /// Sends what was collected, which is something. What the port does not take is dropped and counted: waiting for
@@ -84,10 +86,14 @@ impl<P: Port> Queue<P> {
         counters.add(bytes, sent_bytes);
     }
 
-    /// Drops and counts the frames that the port did not accept, and returns their length in bytes.
+    /// Drops and counts the frames that the port did not accept, and returns their length in bytes. If the queue retries,
+    /// they stay instead, unless that leaves no room for another frame.
     #[cold]
     fn drop_refused(&mut self, counters: &Counters) -> u64 {
         let (frames, bytes) = (self.outgoing.len() as u64, byte_count(&self.outgoing));
+        if self.retries && !self.outgoing.is_full() {
+            return bytes;
+        }
         counters.drop_packets(DropReason::TxFull, frames);
         if let Some(side) = self.side {
             counters.add(Metric::tx_refused(side), frames);
@@ -215,9 +221,28 @@ impl<P: Port> Io<P> {
         self.tap.as_deref_mut().map(|tap| (tap, (self.guard.clock)()))
     }
 
-    /// Begins a poll: nothing is collected.
+    /// Begins a poll. Only frames that wait for a retry are left from the previous one, and they need the lease.
     pub(crate) fn begin(&mut self) {
-        self.guard.leased = false;
+        self.guard.leased = self.is_retrying();
+    }
+
+    /// Sets whether frames for the targets that a port refuses stay for the next flush instead of being dropped.
+    pub(crate) fn retry_refused(&mut self, retries: bool) {
+        self.inside.retries = retries;
+        if let Some(local) = &mut self.local {
+            local.queue.retries = retries;
+        }
+    }
+
+    /// Returns the setting of [`Self::retry_refused`].
+    pub(crate) const fn is_retrying(&self) -> bool {
+        self.inside.retries
+    }
+
+    /// Returns whether frames for the targets are collected and not sent yet.
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.inside.outgoing.is_empty()
+            || self.local.as_ref().is_some_and(|local| !local.queue.outgoing.is_empty())
     }
 
     /// Some of the frames collected in this poll are made under a lease.

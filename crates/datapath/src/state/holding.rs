@@ -13,11 +13,12 @@ use holdfast_packet::siphash_2_4;
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
-/// The smallest budget of holding buffers that a worker is given.
+/// The smallest budget from which shares are computed. With fewer buffers, one peer can still hold half of this number,
+/// as far as the buffers go.
 pub const HELD_PACKETS_MIN: usize = 1 << 11;
 
-/// The largest budget of holding buffers. Half of it lasts for 25 ms at 10 million packets per second.
-pub const HELD_PACKETS_MAX: usize = 1 << 19;
+/// The largest budget of holding buffers. It bounds the work of a poll that drops or searches a whole queue.
+pub const HELD_PACKETS_MAX: usize = 1 << 15;
 
 /// The number of counters of held packets. Peers whose addresses hash to the same counter have one share together.
 const SHARES: usize = 4_096;
@@ -43,11 +44,24 @@ struct Slot<T> {
     next: Option<usize>,
 }
 
+/// The first and the last slot of a list, unless it is empty.
+type Ends = Option<(usize, usize)>;
+
+/// Links two lists into one.
+fn join<T>(slots: &mut [Slot<T>], front: Ends, back: Ends) -> Ends {
+    let (Some((first, before)), Some((after, last))) = (front, back) else { return front.or(back) };
+    slots.get_mut(before)?.next = Some(after);
+    Some((first, last))
+}
+
 /// The queue of one SA.
 #[derive(Debug, Default)]
 struct Queue {
     /// The slots of the oldest and the newest packet.
-    ends: Option<(usize, usize)>,
+    ends: Ends,
+    len: usize,
+    /// A packet arrived after one with a higher number.
+    is_reordered: bool,
     share: usize,
     /// The committed horizon, while the SA is in [`Queues::raised`].
     raised_to: Option<u64>,
@@ -89,6 +103,11 @@ impl<T> Queues<T> {
         self.len
     }
 
+    /// Returns the number of packets in the queue of an SA.
+    pub(crate) fn len_of(&self, spi: Spi) -> u16 {
+        self.queues.get(spi).map_or(0, |queue| u16::try_from(queue.len).unwrap_or(u16::MAX))
+    }
+
     /// Returns the number of queues, including empty ones that were not removed yet.
     #[inline]
     pub(crate) fn count(&self) -> usize {
@@ -122,15 +141,40 @@ impl<T> Queues<T> {
             Some(slot) => self.free = std::mem::replace(slot, filled).next,
             None => self.slots.push(filled),
         }
-        if let Some(last) = queue.ends.and_then(|(_, last)| self.slots.get_mut(last)) {
-            last.next = Some(at);
-        }
-        queue.ends = Some((queue.ends.map_or(at, |(first, _)| first), at));
+        queue.ends = join(&mut self.slots, queue.ends, Some((at, at)));
+        queue.len += 1;
         if let Some(held) = self.shares.get_mut(queue.share) {
             *held += 1;
         }
         self.len += 1;
         self.newest = Some(at);
+    }
+
+    /// Notes that the packets in the queue of an SA are not in the order of their numbers.
+    pub(crate) fn note_reordered(&mut self, spi: Spi) {
+        if let Some(queue) = self.queues.get_mut(spi) {
+            queue.is_reordered = true;
+        }
+    }
+
+    /// Moves the ready packets of a [reordered](Self::note_reordered) queue in front of the others, and returns whether
+    /// there are any. Both groups keep their order.
+    pub(crate) fn move_to_front(&mut self, spi: Spi, is_ready: impl Fn(&T) -> bool) -> bool {
+        let Some(queue) = self.queues.get_mut(spi).filter(|queue| queue.is_reordered) else {
+            return false;
+        };
+        let (mut ready, mut rest) = (None, None);
+        let mut next = queue.ends.map(|(first, _)| first);
+        while let Some(at) = next
+            && let Some(slot) = self.slots.get_mut(at)
+        {
+            next = slot.next.take();
+            let list =
+                if slot.packet.as_ref().is_some_and(&is_ready) { &mut ready } else { &mut rest };
+            *list = join(&mut self.slots, *list, Some((at, at)));
+        }
+        queue.ends = join(&mut self.slots, ready, rest);
+        ready.is_some()
     }
 
     /// Returns the oldest packet of an SA.
@@ -146,6 +190,7 @@ impl<T> Queues<T> {
         let slot = self.slots.get_mut(first)?;
         let next = std::mem::replace(&mut slot.next, self.free.replace(first));
         queue.ends = next.map(|next| (next, last));
+        queue.len -= 1;
         if let Some(held) = self.shares.get_mut(queue.share) {
             *held -= 1;
         }
@@ -256,6 +301,13 @@ mod tests {
             assert_eq!([queues.visit_next(), queues.visit_next()], [None; 2]);
             assert_eq!((queues.len(), queues.count(), queues.slots.len()), (0, 0, 48));
         }
+    }
+
+    #[test]
+    fn no_more_packets_wait_than_there_are_buffers_even_if_shares_allow_it() {
+        let mut queues = Queues::new(BUDGET / 2, 16, 0);
+        assert_eq!(fill(&mut queues, spi(256), 1), BUDGET / 2);
+        assert_eq!(fill(&mut queues, spi(300), 2), 0);
     }
 
     #[test]

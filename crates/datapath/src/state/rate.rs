@@ -79,6 +79,9 @@ pub(crate) struct Asking {
     next: Nanos,
     /// How long the last answer was waited for; 0 while no question went out.
     wait_ms: u8,
+    /// The packets that waited for a horizon when the SA's queue was last extended or visited. An inbound SA reports
+    /// this number with its request, and has no other room for it in its cache line.
+    pub(crate) waiting: u16,
 }
 
 impl Asking {
@@ -97,7 +100,7 @@ impl Asking {
 
     /// The answer came; the next question may go out at once.
     pub(crate) fn answered(&mut self) {
-        *self = Self::default();
+        *self = Self { waiting: self.waiting, ..Self::default() };
     }
 }
 

@@ -49,6 +49,11 @@ impl Inbound {
         }
     }
 
+    /// Notes how many of the SA's packets wait for a horizon, for its next request.
+    pub(crate) fn note_waiting(&mut self, packets: u16) {
+        self.asking.waiting = packets;
+    }
+
     /// Plans the next request after a horizon was committed. The caller raises the SA's own horizon.
     pub(crate) fn note_committed(&mut self, horizon: u64) {
         self.ask_from = ask_from(&self.sa, horizon.max(self.sa.horizon()));
@@ -173,6 +178,7 @@ impl Inbound {
             spi: self.sa.spi(),
             right_edge: self.sa.highest_authenticated(),
             horizon: self.sa.horizon(),
+            waiting: self.asking.waiting,
             bytes: self.sa.bytes(),
             rate_pps: self.rate.pps(now, events.piled_ns(now)),
         };

@@ -157,7 +157,69 @@ fn a_worker_releases_packets_that_have_their_horizon_before_it_is_suspended() {
     commit(&mut bench, 10_000);
     let until = bench.now.plus_ms(50);
     bench.command(WorkerCommand::Suspend { number: 1, to: OTHER, until });
-    assert_eq!(arrive(&mut bench, &[]), Vec::from_iter(0..1_000));
+    bench.worker.port_mut(Side::Inside).limit_tx(100);
+    assert_eq!(drain(&mut bench), Vec::from_iter(0..1_000));
+    let is_report = |event: &_| matches!(event, WorkerEvent::Stopped { last: true, .. });
+    assert!(bench.events().iter().any(is_report));
+}
+
+/// Polls until the worker has no more work, and returns the ports that reached the targets.
+fn drain(bench: &mut Bench) -> Vec<u16> {
+    let mut released = Vec::new();
+    while bench.worker.has_work() {
+        released.extend(ports(&bench.inbound(&[])));
+    }
+    released
+}
+
+/// Returns a worker that has begun to release 500 packets into a transmit ring of 10 frames.
+fn blocked_release() -> Bench {
+    let mut bench = begun();
+    bench.peer.jump_to(HORIZON + 1);
+    let burst = requests(&mut bench, 0..500);
+    arrive(&mut bench, &burst);
+    bench.worker.port_mut(Side::Inside).limit_tx(10);
+    commit(&mut bench, 10_000);
+    bench.poll();
+    bench
+}
+
+#[test]
+fn a_release_waits_for_room_in_the_transmit_ring() {
+    let mut bench = blocked_release();
+    assert_eq!(drain(&mut bench), Vec::from_iter(0..500));
+    assert_eq!(bench.drops().len(), 0, "{:?}", bench.drops());
+}
+
+#[test]
+fn a_release_does_not_wait_forever_for_a_port_that_sends_nothing() {
+    let mut bench = blocked_release();
+    bench.now = bench.now.plus_ms(50);
+    bench.poll();
+    assert_eq!(bench.dropped(DropReason::TxFull), 490);
+    assert!(!bench.worker.has_work());
+}
+
+#[test]
+fn frames_that_wait_for_the_transmit_ring_do_not_leave_without_the_lease() {
+    let mut bench = blocked_release();
+    assert_eq!(bench.sent(Side::Inside).len(), 10);
+    bench.lease.set(Nanos::ZERO);
+    assert!(drain(&mut bench).is_empty());
+}
+
+#[test]
+fn a_packet_far_ahead_does_not_hold_up_those_that_have_their_horizon() {
+    let mut bench = begun();
+    bench.peer.jump_to(HORIZON + 1);
+    let mut burst = requests(&mut bench, 0..100);
+    bench.peer.jump_to(5_000);
+    burst.insert(0, bench.peer.seal(&request(100)));
+    assert!(arrive(&mut bench, &burst).is_empty());
+    commit(&mut bench, 1_000);
+    assert_eq!(drain(&mut bench), Vec::from_iter(0..100));
+    commit(&mut bench, 5_000);
+    assert_eq!(drain(&mut bench), [100]);
 }
 
 #[test]
@@ -177,6 +239,7 @@ fn the_end_of_a_burst_requests_its_horizon_without_a_further_packet() {
     bench.events();
     commit(&mut bench, 400);
     bench.poll();
-    let is_request = |event: &_| matches!(event, WorkerEvent::HorizonLow { right_edge: 500, .. });
+    let is_request =
+        |event: &_| matches!(event, WorkerEvent::HorizonLow { right_edge: 500, waiting: 436, .. });
     assert!(bench.events().iter().any(is_request));
 }

@@ -18,7 +18,6 @@
 use crate::event::MemberEvent;
 use crate::member::Member;
 use holdfast_cluster::{ChildRecord, Direction, GrantItem, level};
-use holdfast_datapath::HELD_PACKETS_MAX;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,10 +76,10 @@ impl Carried {
         }
     }
 
-    /// Numbers up to `last` were received besides, ahead of their horizon. So many of them as a worker can keep may
-    /// still be accepted, and count then; the others are gone.
-    pub(crate) fn with_ahead(self, last: u64) -> Self {
-        let gone = last.saturating_sub(self.packets).saturating_sub(HELD_PACKETS_MAX as u64 / 2);
+    /// Numbers up to `last` were received besides, ahead of their horizon. The packets that are `waiting` at the worker
+    /// may still be accepted, and count then; the other numbers are gone.
+    pub(crate) fn with_ahead(self, last: u64, waiting: u64) -> Self {
+        let gone = last.saturating_sub(self.packets).saturating_sub(waiting);
         Self { packets: self.packets.saturating_add(gone), ..self }
     }
 }
@@ -268,6 +267,14 @@ mod tests {
         assert_eq!(none.grant(&much, 1 << 60, 7), 7);
         assert_eq!(numbers_worn(3 << 30, false), Wear::Worn);
         assert_eq!(numbers_worn(3 << 30, true), Wear::Fresh);
+    }
+
+    #[test]
+    fn one_grant_follows_a_jump_and_admits_one_part_of_the_waiting_packets() {
+        let life = Volume { packets: 0, bytes: 100_000_000 };
+        let grant = |waiting| life.grant(&packets(0).with_ahead(50_000, waiting), 0, 65_536);
+        assert_eq!(grant(10), 49_990 + 3_333);
+        assert_eq!(grant(8_000), 42_000 + 3_333);
     }
 
     #[test]

@@ -14,8 +14,8 @@ const FAST_US: u64 = 5;
 /// The packet interval of 50000 packets per second, for scenarios that need a long run.
 const MODERATE_US: u64 = 20;
 
-/// The holding buffers of a worker: about as many as `memory_mb = 128` provides.
-const HELD_PACKETS: usize = 20_000;
+/// The holding buffers of a worker: as many as `memory_mb = 128` provides without hugepages.
+const HELD_PACKETS: usize = 16_384;
 
 /// Packet counts by drop reason. Requests that the peer got no answer to count as `unanswered`.
 type Losses = BTreeMap<&'static str, u64>;
@@ -46,8 +46,11 @@ fn drops(world: &World) -> Losses {
 /// Runs `scenario`, stops the traffic, and returns what was lost since the scenario began.
 fn losses(world: &mut World, scenario: impl FnOnce(&mut World)) -> Losses {
     let (before, start) = (drops(world), world.now());
+    let answers = world.peers()[0].answers();
     scenario(world);
     send(world, None, 200);
+    let answered = world.peers()[0].answers() - answers;
+    assert!(answered >= 1_000, "only {answered} requests were answered");
     let mut lost = drops(world);
     lost.iter_mut().for_each(|(reason, count)| *count -= before[reason]);
     // Standbys drop the broadcasts that they hear. A packet of the tunnel would also count as unanswered.
@@ -73,9 +76,19 @@ fn a_tunnel_that_starts_from_idle_loses_no_packet() {
     });
 }
 
+/// The replies are not checked: outbound packets are not held, so a new SA can run out of numbers during a slow commit.
+#[test]
+fn with_slow_disks_a_tunnel_that_starts_from_idle_loses_no_inbound_packet() {
+    for sync_us in [10_000, 20_000, 25_000] {
+        let mut world = idle_tunnel(Setup::default(), sync_us);
+        let lost = losses(&mut world, |world| send(world, Some(10), 120));
+        assert_eq!(lost.get(DropReason::HorizonExceeded.name()), None, "{sync_us} us: {lost:?}");
+    }
+}
+
 #[test]
 fn a_steady_flow_loses_no_packet() {
-    assert_lossless(&SYNC_US, |sync_us| {
+    assert_lossless(&[500, 2_000, 10_000, 25_000], |sync_us| {
         let mut world = idle_tunnel(Setup::default(), sync_us);
         send(&mut world, Some(FAST_US), 20 + sync_us / 250);
         losses(&mut world, |world| world.run_for_ms(80))
@@ -99,7 +112,7 @@ fn a_rekey_under_load_loses_no_packet() {
 
 #[test]
 fn a_switchover_under_load_loses_no_packet() {
-    assert_lossless(&SYNC_US, |sync_us| {
+    assert_lossless(&[500, 2_000, 10_000], |sync_us| {
         let mut world = idle_tunnel(Setup::default(), sync_us);
         send(&mut world, Some(MODERATE_US), 600);
         losses(&mut world, |world| {

@@ -42,6 +42,7 @@ fn an_sa_that_carried_all_it_may_stays_until_it_is_replaced() {
         spi,
         right_edge: received,
         horizon: received,
+        waiting: 0,
         bytes: 0,
         rate_pps: 1_000,
     };
