@@ -101,6 +101,12 @@ pub const PENDING_READY_SMALL: usize = 3;
 /// A grant entry waits this long for company: few entries at any packet rate, little delay.
 pub const GRANT_BATCH_MS: u64 = 2;
 
+/// A request is urgent if the SA's numbers last for less than this time.
+pub const GRANT_URGENT_MS: u64 = 5;
+
+/// The least time between a grant entry and an urgent one. It bounds the entries that peers can cause to 4000 a second.
+pub const GRANT_URGENT_PAUSE_US: u64 = 250;
+
 /// A grant that was asked for is asked for again after this long, should it have been lost.
 pub const GRANT_RETRY_MS: u64 = 100;
 
@@ -550,6 +556,10 @@ pub const HEALTH_HOLD_REVIEWS: u32 = 20;
 
 /// Time without a lease between two reviews that counts as a gap.
 pub const HEALTH_LAPSE_MS: u64 = 25;
+
+/// Expiries of the lease between two reviews that count as a gap, however short they are. A lossy link causes many short
+/// ones, and each of them drops packets.
+pub const HEALTH_LEASE_EXPIRIES: u32 = 2;
 
 /// Reviews for which health checks must fail here and pass elsewhere: members notice a dead service up to 2 s apart.
 pub const HEALTH_CHECKS_DIFFER_REVIEWS: u32 = 10;

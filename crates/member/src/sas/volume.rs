@@ -18,7 +18,6 @@
 use crate::event::MemberEvent;
 use crate::member::Member;
 use holdfast_cluster::{ChildRecord, Direction, GrantItem, level};
-use holdfast_datapath::AHEAD_PACKETS_MAX;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,10 +76,10 @@ impl Carried {
         }
     }
 
-    /// Numbers up to `last` were received besides, ahead of their horizon. So many of them as a worker keeps may
-    /// still be accepted, and count then; the others are gone.
-    pub(crate) fn with_ahead(self, last: u64) -> Self {
-        let gone = last.saturating_sub(self.packets).saturating_sub(AHEAD_PACKETS_MAX as u64);
+    /// Numbers up to `last` were received besides, ahead of their horizon. The packets that are `waiting` at the worker
+    /// may still be accepted, and count then; the other numbers are gone.
+    pub(crate) fn with_ahead(self, last: u64, waiting: u64) -> Self {
+        let gone = last.saturating_sub(self.packets).saturating_sub(waiting);
         Self { packets: self.packets.saturating_add(gone), ..self }
     }
 }
@@ -173,19 +172,16 @@ impl Member {
         })
     }
 
-    /// Asks for numbers as [`Volume::grant`] allows them, and tells the records what was carried.
-    pub(crate) fn want_numbers(
-        &mut self,
-        now: Nanos,
+    /// Returns the request for `packets` numbers, if that is any. The request tells the records what was carried.
+    pub(crate) fn grant_item(
+        &self,
         (spi, direction): (Spi, Direction),
         (life, carried): (Volume, Carried),
         packets: u32,
-    ) {
+    ) -> Option<GrantItem> {
         let told = life.bytes > 0 && self.level() >= level::VOLUME;
         let bytes = if told { carried.bytes } else { 0 };
-        if packets > 0 {
-            self.sas.grants.want_item(now, GrantItem { spi, direction, packets, bytes });
-        }
+        (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
     }
 
     /// Has an SA replaced by what it has carried. One that is spent gets no more numbers, but stays until
@@ -271,6 +267,14 @@ mod tests {
         assert_eq!(none.grant(&much, 1 << 60, 7), 7);
         assert_eq!(numbers_worn(3 << 30, false), Wear::Worn);
         assert_eq!(numbers_worn(3 << 30, true), Wear::Fresh);
+    }
+
+    #[test]
+    fn one_grant_follows_a_jump_and_admits_one_part_of_the_waiting_packets() {
+        let life = Volume { packets: 0, bytes: 100_000_000 };
+        let grant = |waiting| life.grant(&packets(0).with_ahead(50_000, waiting), 0, 65_536);
+        assert_eq!(grant(10), 49_990 + 3_333);
+        assert_eq!(grant(8_000), 42_000 + 3_333);
     }
 
     #[test]
