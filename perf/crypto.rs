@@ -29,6 +29,9 @@ use clock::Tsc;
 use holdfast_crypto::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 use report::Row;
 
+/// The builds of ipsec-mb, and the variables in which `./perf/crypto` names their programs.
+const IPSEC_MB: [(&str, &str); 2] =
+    [("ipsec-mb", "HOLDFAST_IPSEC_MB"), ("ipsec-mb-system", "HOLDFAST_SYSTEM_IPSEC_MB")];
 /// Packets of a burst.
 const BURST: usize = 64;
 /// Bursts an implementation runs at a stretch: every packet of 1000 SAs once.
@@ -84,6 +87,10 @@ struct Case {
 /// An implementation, with keys for one algorithm.
 trait Candidate {
     fn name(&self) -> String;
+    /// Returns the version if this is an ipsec-mb.
+    fn version(&mut self) -> Option<String> {
+        None
+    }
     /// Nanoseconds of each burst of a stretch.
     fn stretch(&mut self, case: Case) -> Vec<f64>;
 }
@@ -251,13 +258,14 @@ impl Candidate for AwsLc {
 
 /// ipsec-mb by its fastest way, in another process on the same processor (perf/ipsec_mb.c).
 struct IpsecMb {
+    name: &'static str,
     process: Child,
     orders: ChildStdin,
     answers: BufReader<ChildStdout>,
 }
 
 impl IpsecMb {
-    fn start(program: &str) -> Self {
+    fn start((name, program): &(&'static str, String)) -> Self {
         let mut process = Command::new(program)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -265,14 +273,22 @@ impl IpsecMb {
             .expect("ipsec-mb's program starts");
         let orders = process.stdin.take().expect("piped");
         let answers = BufReader::new(process.stdout.take().expect("piped"));
-        Self { process, orders, answers }
+        Self { name, process, orders, answers }
     }
 
     fn ask(&mut self, order: &str) -> Vec<f64> {
+        self.answer(order)
+            .split_whitespace()
+            .map(|figure| figure.parse().expect("a number"))
+            .collect()
+    }
+
+    fn answer(&mut self, order: &str) -> String {
         writeln!(self.orders, "{order}").expect("it listens");
         let mut line = String::new();
         self.answers.read_line(&mut line).expect("it answers");
-        line.split_whitespace().map(|figure| figure.parse().expect("a number")).collect()
+        assert!(!line.is_empty(), "{} failed at {order}", self.name);
+        line.trim().to_owned()
     }
 }
 
@@ -285,7 +301,11 @@ impl Drop for IpsecMb {
 
 impl Candidate for IpsecMb {
     fn name(&self) -> String {
-        "ipsec-mb".to_owned()
+        self.name.to_owned()
+    }
+
+    fn version(&mut self) -> Option<String> {
+        Some(self.answer("version 0 0 0 0"))
     }
 
     fn stretch(&mut self, case: Case) -> Vec<f64> {
@@ -307,7 +327,8 @@ fn clock_ns() -> f64 {
 }
 
 struct Options {
-    ipsec_mb: Option<String>,
+    /// The name and the program of each build.
+    ipsec_mb: Vec<(&'static str, String)>,
     rounds: usize,
     sizes: Vec<usize>,
     sas: Vec<usize>,
@@ -324,7 +345,10 @@ impl Options {
             })
         };
         Self {
-            ipsec_mb: std::env::var("HOLDFAST_IPSEC_MB").ok(),
+            ipsec_mb: IPSEC_MB
+                .iter()
+                .filter_map(|(name, variable)| Some((*name, std::env::var(variable).ok()?)))
+                .collect(),
             rounds: report::option("--rounds").and_then(|n| n.parse().ok()).unwrap_or(ROUNDS),
             sizes: numbers("--sizes", &SIZES),
             sas: numbers("--sas", &SAS),
@@ -334,7 +358,7 @@ impl Options {
 
     /// The figures that are kept are those of all ciphers, sizes and numbers of SAs, beside ipsec-mb's.
     fn is_all(&self) -> bool {
-        self.only.is_empty() && self.sizes == SIZES && self.sas == SAS && self.ipsec_mb.is_some()
+        self.only.is_empty() && self.sizes == SIZES && self.sas == SAS && !self.ipsec_mb.is_empty()
     }
 }
 
@@ -346,7 +370,7 @@ struct Units {
 }
 
 impl Units {
-    fn measure(ipsec_mb: &str) -> Self {
+    fn measure(ipsec_mb: &(&'static str, String)) -> Self {
         let answer = IpsecMb::start(ipsec_mb).ask("bound 0 0 0 0");
         let [aes, product]: [f64; 2] = answer.try_into().expect("two figures");
         Self { aes_ns: aes / 1000.0, product_ns: product / 1000.0 }
@@ -364,7 +388,10 @@ impl Units {
     }
 }
 
-fn candidates(algorithm: AeadAlgorithm, ipsec_mb: Option<&str>) -> Vec<Box<dyn Candidate>> {
+fn candidates(
+    algorithm: AeadAlgorithm,
+    ipsec_mb: &[(&'static str, String)],
+) -> Vec<Box<dyn Candidate>> {
     let mut candidates: Vec<Box<dyn Candidate>> = Vec::new();
     // ChaCha20-Poly1305 does not ask for VAES.
     let is_told_apart = |level: Level| {
@@ -387,7 +414,7 @@ fn candidates(algorithm: AeadAlgorithm, ipsec_mb: Option<&str>) -> Vec<Box<dyn C
     if !matches!(algorithm, AeadAlgorithm::Composed(_)) {
         candidates.push(Box::new(AwsLc { keys: Vec::new(), packets: None }));
     }
-    if let Some(program) = ipsec_mb {
+    for program in ipsec_mb {
         candidates.push(Box::new(IpsecMb::start(program)));
     }
     candidates
@@ -395,7 +422,7 @@ fn candidates(algorithm: AeadAlgorithm, ipsec_mb: Option<&str>) -> Vec<Box<dyn C
 
 /// All implementations in turn, round after round.
 fn measure(case: Case, options: &Options, clock_ns: f64, tsc: Tsc) -> Vec<Row> {
-    let mut candidates = candidates(case.algorithm, options.ipsec_mb.as_deref());
+    let mut candidates = candidates(case.algorithm, &options.ipsec_mb);
     let mut cycles: Vec<Vec<f64>> = candidates.iter().map(|_| Vec::new()).collect();
     for round in 0..=options.rounds {
         for (candidate, cycles) in candidates.iter_mut().zip(&mut cycles) {
@@ -412,8 +439,22 @@ fn measure(case: Case, options: &Options, clock_ns: f64, tsc: Tsc) -> Vec<Row> {
         sas: Some(case.sas as u32),
         ..row(case.name, case.size)
     };
-    let timed = candidates.iter().zip(cycles);
-    timed.map(|(candidate, cycles)| row.clone().timed(&candidate.name(), cycles, tsc)).collect()
+    let timed = candidates.iter_mut().zip(&cycles).map(|(candidate, cycles)| {
+        let row = Row { version: candidate.version(), ..row.clone() };
+        row.timed(&candidate.name(), cycles.clone(), tsc)
+    });
+    let mut rows: Vec<Row> = timed.collect();
+    let medians = |bursts: &Vec<f64>| -> Vec<f64> {
+        bursts.chunks(STRETCH).map(|stretch| report::median(stretch.to_vec())).collect()
+    };
+    let rounds: Vec<Vec<f64>> = cycles.iter().map(medians).collect();
+    let ours = rows.iter().position(|row| row.is_of(&format!("holdfast-{}", Level::chosen())));
+    // The builds of ipsec-mb come last.
+    if let (Some(ours), Some(first)) = (ours, rows.iter().position(|row| row.version.is_some())) {
+        let best = first + report::fastest(&rounds[first..]);
+        rows[best].ratio = Some(report::paired(&rounds[ours], &rounds[best]));
+    }
+    rows
 }
 
 fn row(name: &'static str, size: usize) -> Row {
@@ -433,7 +474,7 @@ fn bounds(algorithm: AeadAlgorithm, sizes: &[usize], units: Units, tsc: Tsc) -> 
 fn main() {
     let options = Options::read();
     let (clock_ns, tsc) = (clock_ns(), Tsc::of_this_machine());
-    let units = options.ipsec_mb.as_deref().map(Units::measure);
+    let units = options.ipsec_mb.first().map(Units::measure);
     println!("# {}, {} MHz TSC, {} rounds", clock::machine(), tsc.mhz, options.rounds);
     let mut rows = Vec::new();
     let mut add = |measured: Vec<Row>| {
@@ -462,5 +503,20 @@ fn main() {
 fn markdown(rows: &[Row]) -> String {
     let heads = ["direction", "aead", "sas", "implementation"];
     let table = report::table(rows, &heads, "size", Row::cycles);
-    format!("Cycles per packet: minimum / median of the bursts.\n\n{table}")
+    let mut text = format!("Cycles per packet: minimum / median of the bursts.\n\n{table}");
+    let compared: Vec<Row> = rows.iter().filter(|row| row.ratio.is_some()).cloned().collect();
+    if !compared.is_empty() {
+        let version = |(name, _): &(&str, &str)| {
+            let row = rows.iter().find(|row| row.is_of(name))?;
+            Some(format!("`{name}` is {}", row.version.as_ref()?))
+        };
+        text += &format!(
+            "\nThe speed of `holdfast-{}` divided by that of the faster ipsec-mb ({}), as {}:\n\n{}",
+            Level::chosen(),
+            IPSEC_MB.iter().filter_map(version).collect::<Vec<_>>().join(", "),
+            report::PAIRED,
+            report::table(&compared, &heads[..3], "size", Row::speed_ratio),
+        );
+    }
+    text
 }

@@ -1,9 +1,9 @@
 /* ipsec-mb for perf/crypto.rs: reads a line "DIRECTION CIPHER SIZE SAS BURSTS" from standard input, answers with a line of
  * nanoseconds, one figure a burst of 64 packets. AES-GCM is called directly, one packet after the other; ChaCha20-Poly1305 and
- * AES-CBC with HMAC go burst by burst, by the calls that are fastest here. DIRECTION is "encrypt", "decrypt", or "bound", which
- * answers with what the processor takes for one round of AES and for one carry-less product of 512 bits, in picoseconds; without
+ * AES-CBC with HMAC go burst by burst, by the calls that are fastest here. DIRECTION is "encrypt", "decrypt", "version", or "bound",
+ * which answers with what the processor takes for one round of AES and for one carry-less product of 512 bits, in picoseconds; without
  * VAES for such vectors that is two of 256 bits, or four of 128. With HOLDFAST_WITHOUT_VAES set the library takes its
- * code for AVX2, whose AES has one block in an instruction. */
+ * code for AVX2 without VAES, whose AES has one block in an instruction. */
 #include <immintrin.h>
 #include <intel-ipsec-mb.h>
 #include <stdint.h>
@@ -198,6 +198,13 @@ static uint64_t run_burst(const struct cipher *cipher, int seal, uint64_t size, 
                 uint8_t *packet = rooms + (uint64_t)i * ROOM + HEAD;
                 describe(&jobs[i], cipher, seal, sa_of(burst, i, sas), packet, size, seal ? packet + AAD + IV + size : icvs[i]);
         }
+#if IMB_VERSION_NUM >= IMB_VERSION(1, 4, 0)
+        /* Since 1.4, a burst's jobs must name their cipher suite, which an application looks up once for each SA. */
+        if (is_chacha) {
+                describe(&jobs[0], cipher, seal, sa_of(burst, 0, sas), rooms + HEAD, size, icvs[0]);
+                imb_set_session(manager, &jobs[0]);
+        }
+#endif
         uint64_t start = now_ns();
         if (is_chacha) {
                 done = IMB_GET_NEXT_BURST(manager, BURST, next);
@@ -205,6 +212,9 @@ static uint64_t run_burst(const struct cipher *cipher, int seal, uint64_t size, 
                         uint8_t *packet = rooms + (uint64_t)i * ROOM + HEAD;
                         uint8_t *icv = seal ? packet + AAD + IV + size : icvs[i];
                         describe(next[i], cipher, seal, sa_of(burst, i, sas), packet, size, icv);
+#if IMB_VERSION_NUM >= IMB_VERSION(1, 4, 0)
+                        memcpy(next[i]->suite_id, jobs[0].suite_id, sizeof jobs[0].suite_id);
+#endif
                 }
                 done = IMB_SUBMIT_BURST_NOCHECK(manager, done, next);
         } else if (seal) {
@@ -326,9 +336,11 @@ int main(void)
         if (!manager)
                 return 1;
         IMB_ARCH arch;
-        if (getenv("HOLDFAST_WITHOUT_VAES"))
+        if (getenv("HOLDFAST_WITHOUT_VAES")) {
+                /* Newer versions use VAES in their AVX2 code, but only together with GFNI. */
+                manager->flags |= IMB_FLAG_GFNI_OFF;
                 init_mb_mgr_avx2(manager);
-        else
+        } else
                 init_mb_mgr_auto(manager, &arch);
         keys = aligned_alloc(64, sizeof *keys * SAS_MAX);
         sas_of_bursts = aligned_alloc(64, sizeof *sas_of_bursts * SAS_MAX);
@@ -340,6 +352,8 @@ int main(void)
         while (scanf("%15s %31s %lu %d %d", direction, name, &size, &sas, &bursts) == 5) {
                 if (strcmp(direction, "bound") == 0) {
                         bound();
+                } else if (strcmp(direction, "version") == 0) {
+                        puts(imb_get_version_str());
                 } else {
                         if (sas < 1 || sas > SAS_MAX || size + HEAD + AAD + IV + 15 + ICV_MAX > ROOM)
                                 return 1;

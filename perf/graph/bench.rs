@@ -2,7 +2,7 @@
 
 use crate::port::{LoopPort, PooledBuf};
 use crate::support::clock::Tsc;
-use crate::support::frames::{Frames, INSIDE_MAC, Load, OUTSIDE_MAC};
+use crate::support::frames::{self, Frames, INSIDE_MAC, Load, OUTSIDE_MAC};
 use crate::support::report;
 use crate::support::setup::{self, Direction};
 use holdfast_crypto::{AeadBurst, ComposedPacket, OpenJob, SealJob};
@@ -136,19 +136,41 @@ impl Bench {
         tsc.cycles((0..rounds).map(|_| self.round()).sum()) / (rounds * PACKETS_PER_ROUND) as f64
     }
 
+    /// Returns the cycles per packet of a run's median round. All buffers of the run are filled first, and `evict` then
+    /// empties the caches. The worker's own state returns to them during the first few rounds.
+    pub(crate) fn cold_run(&mut self, evict: impl FnOnce(), tsc: Tsc) -> f64 {
+        let packets = ROUNDS_PER_RUN * PACKETS_PER_ROUND;
+        self.pool.resize_with(packets, PooledBuf::empty);
+        // In the order of their addresses, the CPU would prefetch the buffers by itself.
+        frames::shuffle(&mut self.pool);
+        self.fill(packets);
+        evict();
+        let rounds = (0..ROUNDS_PER_RUN).map(|_| tsc.cycles(self.time_round()));
+        report::median(rounds.collect()) / PACKETS_PER_ROUND as f64
+    }
+
     /// Fills the buffers, and times only what the worker does with them.
     fn round(&mut self) -> std::time::Duration {
-        let (from, metric) = (self.direction.from(), self.direction.metric());
-        let to = match from {
-            Side::Inside => Side::Outside,
-            Side::Outside => Side::Inside,
-        };
-        for _ in 0..PACKETS_PER_ROUND {
+        self.fill(PACKETS_PER_ROUND);
+        self.time_round()
+    }
+
+    fn fill(&mut self, packets: usize) {
+        let from = self.direction.from();
+        for _ in 0..packets {
             let frame = self.frames.get(self.next);
             self.next = if self.next + 1 < self.frames.len() { self.next + 1 } else { 0 };
             self.worker.port_mut(from).put(frame, &mut self.pool);
         }
         self.worker.port_mut(from).ready();
+    }
+
+    fn time_round(&mut self) -> std::time::Duration {
+        let metric = self.direction.metric();
+        let to = match self.direction.from() {
+            Side::Inside => Side::Outside,
+            Side::Outside => Side::Inside,
+        };
         let before = self.worker.counters().metric(metric);
         let start = Instant::now();
         for _ in 0..PACKETS_PER_ROUND / self.burst {

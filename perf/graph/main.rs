@@ -1,6 +1,6 @@
 //! The whole worker graph over in-memory frames: from parsing the Ethernet header to handing over
 //! for transmission, no NIC. `cargo bench -p holdfast-datapath --bench graph -- [--json FILE] [--runs N] [--turns N] [--quick]
-//! [--scale | --bursts | --capture | --ciphers | --handing | --networks | --vpp BUILD]`.
+//! [--scale | --bursts | --capture | --ciphers | --cold | --handing | --networks | --vpp BUILD]`.
 //!
 //! The graph is saturated: every frame is full. Buffers are filled outside of the time that
 //! counts, 256 at a time, so they are in the second level cache, as in the comparison. A *run* is the
@@ -14,6 +14,7 @@ mod bench;
 mod bursts;
 mod capture;
 mod ciphers;
+mod cold;
 mod handing;
 mod networks;
 mod port;
@@ -60,6 +61,8 @@ struct Options {
     bursts: bool,
     /// The graph's own share with each kind of cipher, instead of the table.
     ciphers: bool,
+    /// Compares cached frames with frames that are in no cache, instead of the table.
+    cold: bool,
     /// What it costs to hand a packet on to another worker, instead of the table.
     handing: bool,
     /// What a policy for a network costs, instead of the table.
@@ -79,6 +82,7 @@ impl Options {
             capture: false,
             bursts: false,
             ciphers: false,
+            cold: false,
             handing: false,
             networks: false,
             only: Vec::new(),
@@ -93,6 +97,7 @@ impl Options {
                 "--capture" => options.capture = true,
                 "--bursts" => options.bursts = true,
                 "--ciphers" => options.ciphers = true,
+                "--cold" => options.cold = true,
                 "--handing" => options.handing = true,
                 "--networks" => options.networks = true,
                 "--quick" => options.quick = true,
@@ -139,6 +144,9 @@ fn main() {
     }
     if options.ciphers {
         return ciphers::run(&options, tsc);
+    }
+    if options.cold {
+        return cold::run(&options, tsc);
     }
     if options.handing {
         return handing::run(&options, tsc);

@@ -50,15 +50,19 @@ impl Size {
             Self::Octets(octets) => vec![octets],
             Self::Imix => {
                 let mut order: Vec<usize> = IMIX.into_iter().cycle().take(IMIX_ORDER).collect();
-                // Any fixed shuffle: a multiplicative generator (Lehmer, modulus 2^31 - 1).
-                let mut state: u64 = 1;
-                for last in (1..order.len()).rev() {
-                    state = state * 48_271 % 0x7fff_ffff;
-                    order.swap(last, state as usize % (last + 1));
-                }
+                shuffle(&mut order);
                 order
             }
         }
+    }
+}
+
+/// Shuffles the same way in every run, with a multiplicative generator (Lehmer, modulus 2^31 - 1).
+pub(crate) fn shuffle<T>(items: &mut [T]) {
+    let mut state: u64 = 1;
+    for last in (1..items.len()).rev() {
+        state = state * 48_271 % 0x7fff_ffff;
+        items.swap(last, state as usize % (last + 1));
     }
 }
 

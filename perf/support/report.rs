@@ -31,7 +31,16 @@ pub(crate) struct Row {
     pub(crate) what: Option<String>,
     pub(crate) value: Option<f64>,
     pub(crate) unit: Option<&'static str>,
+    /// Holdfast's cycles divided by this row's, as [`paired`] returns them.
+    pub(crate) ratio: Option<[f64; 3]>,
+    /// The version of another project's implementation.
+    pub(crate) version: Option<String>,
 }
+
+/// The number of fields in a row.
+const FIELDS: usize = 19;
+/// The description of a ratio's cell, for the caption of a table.
+pub(crate) const PAIRED: &str = "the median (and quartiles) of the ratios within each round";
 
 impl Row {
     /// With the cycles a packet that each run took.
@@ -52,9 +61,10 @@ impl Row {
     }
 
     /// Names and values, in the order of the columns. What is no number is null in JSON.
-    fn fields(&self) -> [(&'static str, Value); 15] {
+    fn fields(&self) -> [(&'static str, Value); FIELDS] {
         let rounded = |figure: Option<f64>| json!(figure.map(|f| (f * 100.0).round() / 100.0));
         let cycles = |at: usize| rounded(self.cycles.map(|cycles| cycles[at]));
+        let ratio = |at: usize| json!(self.ratio.map(|ratio| (ratio[at] * 1e3).round() / 1e3));
         [
             ("direction", json!(self.direction)),
             ("aead", json!(self.aead)),
@@ -71,6 +81,10 @@ impl Row {
             ("what", json!(self.what)),
             ("value", rounded(self.value)),
             ("unit", json!(self.unit)),
+            ("ratio_p25", ratio(0)),
+            ("ratio_p50", ratio(1)),
+            ("ratio_p75", ratio(2)),
+            ("version", json!(self.version)),
         ]
     }
 
@@ -91,15 +105,14 @@ impl Row {
         self.implementation.as_deref() == Some(implementation)
     }
 
-    /// Its cycles as a share of the fewest that any of `others` has for the same case: by the least, and by the median.
-    pub(crate) fn cycles_by_the_best_of(&self, others: &[Self]) -> [f64; 2] {
-        let case =
-            |row: &Self| (row.direction, row.aead, row.sas, row.size.clone(), row.what.clone());
-        [0, 1].map(|at| {
-            let same = others.iter().filter(|row| case(row) == case(self));
-            let best = same.filter_map(|row| Some(row.cycles?[at])).fold(f64::NAN, f64::min);
-            self.cycles.map_or(f64::NAN, |cycles| cycles[at]) / best
-        })
+    /// Returns Holdfast's cycles divided by this row's, for a cell of a table.
+    pub(crate) fn cycles_ratio(&self) -> String {
+        ratio_cell(self.ratio)
+    }
+
+    /// Returns Holdfast's speed divided by this row's, for a cell of a table.
+    pub(crate) fn speed_ratio(&self) -> String {
+        ratio_cell(self.ratio.map(|[low, median, high]| [high, median, low].map(f64::recip)))
     }
 
     /// Packets a second before the cycles, for a cell of a table.
@@ -133,6 +146,33 @@ pub(crate) fn spread(mut runs: Vec<f64>) -> [f64; 3] {
     runs.sort_by(f64::total_cmp);
     let at = |index: usize| runs.get(index).copied().unwrap_or(f64::NAN);
     [at(0), at(runs.len() / 2), at(runs.len().saturating_sub(1))]
+}
+
+/// Returns the median of some runs.
+pub(crate) fn median(runs: Vec<f64>) -> f64 {
+    spread(runs)[1]
+}
+
+/// Returns the index of the implementation with the fewest cycles by its median. Choosing it once, and not in each
+/// round, keeps noise from favouring a program that has many modes.
+pub(crate) fn fastest(implementations: &[Vec<f64>]) -> usize {
+    let medians = implementations.iter().cloned().map(median).enumerate();
+    medians.min_by(|a, b| a.1.total_cmp(&b.1)).expect("there is an implementation").0
+}
+
+/// Divides the figures of the same round, and returns the first quartile, the median and the third quartile.
+pub(crate) fn paired(ours: &[f64], theirs: &[f64]) -> [f64; 3] {
+    assert_eq!(ours.len(), theirs.len(), "every round has a figure of both");
+    let mut ratios: Vec<f64> =
+        ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
+    ratios.sort_by(f64::total_cmp);
+    [1, 2, 3].map(|quarters| ratios.get(ratios.len() * quarters / 4).copied().unwrap_or(f64::NAN))
+}
+
+fn ratio_cell(ratio: Option<[f64; 3]>) -> String {
+    ratio.map_or("-".to_owned(), |[low, median, high]| {
+        format!("{median:.2} ({low:.2} to {high:.2})")
+    })
 }
 
 /// The word after `name` on the command line.
@@ -192,7 +232,7 @@ pub(crate) fn write(bench: &str, rows: &[Row], all: bool, text: &str) {
         fs::write(root.join(file), text).expect("the JSON can be written");
     }
     if all && std::env::args().any(|word| word == "--results") {
-        let line = |values: [String; 15]| format!("{}\n", values.join(","));
+        let line = |values: [String; FIELDS]| format!("{}\n", values.join(","));
         let names = line(Row::default().fields().map(|(name, _)| name.to_owned()));
         let lines = rows.iter().map(|row| line(row.fields().map(|(_, value)| as_text(&value))));
         let csv = lines.fold(format!("bench,{names}"), |csv, line| format!("{csv}{bench},{line}"));

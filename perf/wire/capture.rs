@@ -1,11 +1,9 @@
 //! Whether what an implementation sent is right.
 
-use crate::case::{Case, PACKETS};
-use crate::support::pcap;
+use crate::case::Case;
 use crate::support::setup::Direction;
 use holdfast_ipsec::InboundSa;
 use holdfast_packet::{ethernet, ipv4};
-use std::path::Path;
 
 /// Checks that the capture holds every packet of the replay, in order, as it has to be on the other
 /// side: sealed with the SA's key under numbers that rise, or opened. The portable AEAD opens what was
@@ -13,16 +11,16 @@ use std::path::Path;
 ///
 /// # Errors
 /// What is wrong.
-pub(crate) fn check(case: &Case, file: &Path) -> Result<(), String> {
-    let frames = pcap::read(file);
-    if frames.len() != PACKETS {
-        return Err(format!("{} of {PACKETS} packets arrived", frames.len()));
+pub(crate) fn check(case: &Case, frames: &[Vec<u8>]) -> Result<(), String> {
+    if frames.len() != case.packets() {
+        return Err(format!("{} of {} packets arrived", frames.len(), case.packets()));
     }
-    let mut receiver = InboundSa::new(&case.load.mirrored(0), 0, u64::MAX);
+    let receiver = |sa| InboundSa::new(&case.load.mirrored(sa), 0, u64::MAX);
+    let mut receivers: Vec<_> = (0..case.load.sas).map(receiver).collect();
     for (n, (frame, inner)) in frames.iter().zip(case.inner_packets()).enumerate() {
         let packet = frame.get(ethernet::HEADER_LEN..).unwrap_or_default();
         let out = match case.direction {
-            Direction::Encrypt => opened(&mut receiver, packet)?,
+            Direction::Encrypt => opened(&mut receivers[n % case.load.sas as usize], packet)?,
             Direction::Decrypt => packet.to_vec(),
         };
         if !is_forwarded(&inner, &out) {

@@ -1,14 +1,15 @@
 //! What is measured: a direction and a load, and the packets of it.
 
+use crate::device::WORKER;
 use crate::support::frames::{Frames, Load, Size};
+use crate::support::report::Row;
 use crate::support::setup::Direction;
 use holdfast_crypto::AeadAlgorithm;
 use holdfast_packet::ethernet;
 use std::fmt;
 
-/// Packets of a replay. Small ones stay in the second level cache. A multiple of a burst, so that a burst
-/// ends where the replay does, and of the packets after which the sizes of IMIX repeat.
-pub(crate) const PACKETS: usize = 1920;
+/// The fewest packets of a replay. The sizes of IMIX repeat within them, and small ones stay in the L2 cache.
+const PACKETS: usize = 1920;
 
 /// One line of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,14 +19,16 @@ pub(crate) struct Case {
 }
 
 impl Case {
-    /// Both directions, both key sizes, all sizes, with one SA.
+    /// Both directions, both key sizes, all sizes, with one SA and with 1,000.
     pub(crate) fn all() -> Vec<Self> {
         let mut all = Vec::new();
         for direction in [Direction::Encrypt, Direction::Decrypt] {
             for algorithm in [AeadAlgorithm::Aes128Gcm16, AeadAlgorithm::Aes256Gcm16] {
-                for size in [Size::Octets(64), Size::Octets(1420), Size::Imix] {
-                    let load = Load { algorithm, ..Load::usual(size, 1) };
-                    all.push(Self { direction, load });
+                for sas in [1, 1_000] {
+                    for size in [Size::Octets(64), Size::Imix, Size::Octets(1420)] {
+                        let load = Load { algorithm, ..Load::usual(size, sas) };
+                        all.push(Self { direction, load });
+                    }
                 }
             }
         }
@@ -37,13 +40,25 @@ impl Case {
         Self::all().into_iter().find(|case| case.to_string() == name)
     }
 
+    /// Returns the number of packets in the replay, of which every SA has the same share.
+    pub(crate) const fn packets(&self) -> usize {
+        PACKETS.next_multiple_of(self.load.sas as usize)
+    }
+
+    /// Returns an implementation's row, without figures.
+    pub(crate) fn row(&self, implementation: &str) -> Row {
+        let row = self.direction.row(&self.load);
+        let checks_replays = self.direction == Direction::Decrypt && implementation == WORKER;
+        Row { window: row.window.filter(|_| checks_replays), ..row }
+    }
+
     /// The frames to receive.
     pub(crate) fn frames(&self) -> Vec<Vec<u8>> {
         let frames = match self.direction {
             Direction::Encrypt => Frames::plain(&self.load),
-            Direction::Decrypt => Frames::esp(&self.load, PACKETS, true),
+            Direction::Decrypt => Frames::esp(&self.load, self.packets(), true),
         };
-        (0..PACKETS).map(|n| frames.get(n % frames.len()).to_vec()).collect()
+        (0..self.packets()).map(|n| frames.get(n % frames.len()).to_vec()).collect()
     }
 
     /// The inner packets of [`Self::frames`].
@@ -53,7 +68,7 @@ impl Case {
                 let behind = |frame: Vec<u8>| frame.get(ethernet::HEADER_LEN..).map(<[u8]>::to_vec);
                 self.frames().into_iter().filter_map(behind).collect()
             }
-            Direction::Decrypt => (0..PACKETS).map(|n| self.load.peer_packet(n)).collect(),
+            Direction::Decrypt => (0..self.packets()).map(|n| self.load.peer_packet(n)).collect(),
         }
     }
 }

@@ -1,10 +1,8 @@
-//! Packets through real DPDK ports on one processor: our worker against DPDK's own example of an IPsec
-//! gateway, `ipsec-secgw`. `./perf/run wire [--json FILE] [--rounds N] [--only WORD] [--bursts | --latency]`.
+//! Compares a Holdfast worker with DPDK's example gateway `ipsec-secgw`, through virtual DPDK ports on one CPU.
+//! `./perf/run wire [--json FILE] [--rounds N] [--only WORD]... [--bursts | --latency | --targets]`.
 //!
-//! Both replay the same file for ever (`net_pcap` with `infinite_rx`: a copy of each packet into a fresh
-//! buffer) and send to `net_null`. Each measurement is a process of its own, and the implementations take
-//! turns round by round, so they may be compared with each other. Before anything is timed, each
-//! sends one replay into a file, and every packet in there is opened and compared.
+//! Every program is a process that replays the same file from `net_pcap` and sends to `net_null`. The processes run in
+//! alternating slices of some milliseconds, so that each round gives a ratio of figures from nearly the same moment.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 #![allow(clippy::expect_used, reason = "a bench has nobody to report an impossible setup to")]
@@ -12,98 +10,69 @@
 
 mod capture;
 mod case;
+mod cipher;
 mod device;
 mod gateway;
-mod meter;
+mod latency;
 mod pace;
 #[path = "../support/mod.rs"]
 #[allow(dead_code, reason = "each bench uses its part of what they share")]
 mod support;
+mod throughput;
 
 use case::Case;
-use device::Order;
-use gateway::Mode;
-use pace::Pace;
+use holdfast_crypto::{AeadAlgorithm, Level};
+use pace::{Feed, Program, Replay};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::thread;
-use std::time::Duration;
 use support::clock::{self, Tsc};
-use support::pcap;
+use support::frames::Size;
 use support::report::{self, Row};
-use support::setup::Direction;
 
-/// Turns of each implementation, unless told otherwise.
-const ROUNDS: usize = 5;
-/// Windows of a second in each turn. The first warms up and is not among the figures.
-const WINDOWS: u32 = 3;
-/// The first word of the command line of our device under test.
-const DEVICE: &str = "device";
-/// What the rows of our own are called.
-const OURS: &str = "holdfast";
-/// What the rows of bare ports are called.
-const PORTS_ALONE: &str = "ports alone";
+/// The default number of slices that each program runs for one row.
+const ROUNDS: usize = 21;
 
-/// What happened in a window, and the time it took of the processor.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Figure {
-    packets: u64,
-    dropped: u64,
-    elapsed: Duration,
-}
-
-/// Packets to receive, and where.
-#[derive(Clone, Copy)]
-pub(crate) struct Replay<'a> {
-    case: &'a Case,
-    folder: &'a Path,
-    file: &'a Path,
-    cpu: usize,
-    pace: Pace,
-}
-
-/// Who is measured.
+/// One of the benchmark's tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Implementation {
-    Ours,
-    Gateway(Mode),
-    /// Nobody: the ports forward to each other.
-    PortsAlone,
+enum Table {
+    Wire,
+    Bursts,
+    Latency,
+    /// The few rows of `Wire` and `Bursts` that matter most for tuning. They are never stored.
+    Targets,
 }
 
-impl Implementation {
-    fn all() -> Vec<Self> {
-        let theirs = [Self::Gateway(Mode::Queues), Self::Gateway(Mode::Library)];
-        let theirs = theirs.into_iter().filter(|_| gateway::is_there());
-        [Self::Ours].into_iter().chain(theirs).chain([Self::PortsAlone]).collect()
+impl Table {
+    fn asked_for() -> Self {
+        let is_asked =
+            |table: &Self| std::env::args().any(|word| word == format!("--{}", table.name()));
+        [Self::Bursts, Self::Latency, Self::Targets]
+            .into_iter()
+            .find(is_asked)
+            .unwrap_or(Self::Wire)
     }
 
     const fn name(self) -> &'static str {
         match self {
-            Self::Ours => OURS,
-            Self::Gateway(mode) => mode.name(),
-            Self::PortsAlone => PORTS_ALONE,
+            Self::Wire => "wire",
+            Self::Bursts => "bursts",
+            Self::Latency => "latency",
+            Self::Targets => "targets",
         }
     }
 
-    fn capture(self, replay: &Replay<'_>) {
-        let file = replay.folder.join("sent.pcap");
-        match self {
-            Self::Ours => drop(ours(replay, OURS, Some(&file))),
-            Self::Gateway(mode) => gateway::capture(mode, replay, &file),
-            Self::PortsAlone => return,
-        }
-        if let Err(fault) = capture::check(replay.case, &file) {
-            println!("{} {}: {fault}", replay.case, self.name());
-            std::process::exit(1);
-        }
-    }
-
-    fn measure(self, replay: &Replay<'_>) -> Vec<Figure> {
-        match self {
-            Self::Ours => ours(replay, OURS, None).split_off(1),
-            Self::PortsAlone => ours(replay, PORTS_ALONE, None).split_off(1),
-            Self::Gateway(mode) => gateway::measure(mode, replay, WINDOWS),
+    /// Returns the ways in which this table delivers the frames of a case.
+    fn feeds(self, Case { load, .. }: &Case) -> &'static [Feed] {
+        match (self, load.sas, load.size) {
+            (Self::Wire, ..) => &[Feed::Warm, Feed::Cold],
+            _ if load.algorithm != AeadAlgorithm::Aes128Gcm16 => &[],
+            (Self::Bursts, 1, Size::Octets(64)) => {
+                &[Feed::Bursts(1), Feed::Bursts(4), Feed::Bursts(16)]
+            }
+            (Self::Latency, 1, Size::Octets(_)) => &[Feed::Warm],
+            (Self::Targets, 1, Size::Octets(64)) => &[Feed::Bursts(1)],
+            (Self::Targets, 1, Size::Octets(_)) => &[Feed::Warm],
+            (Self::Targets, 2.., _) => &[Feed::Cold],
+            _ => &[],
         }
     }
 }
@@ -111,129 +80,66 @@ impl Implementation {
 fn main() {
     let words: Vec<String> = std::env::args().skip(1).collect();
     match words.split_first() {
-        Some((word, order)) if word == DEVICE => device::run(&parse_order(order)),
-        _ => compare(),
+        Some((word, order)) if word == device::COMMAND => device::run(order),
+        _ => compare(Table::asked_for(), &words),
     }
 }
 
-fn parse_order(words: &[String]) -> Order {
-    let word = |at: usize| words.get(at).expect("all words are there").clone();
-    Order {
-        case: Case::named(&word(0)).expect("a known case"),
-        replay: word(1),
-        cpu: word(2).parse().expect("a number"),
-        windows: word(3).parse().expect("a number"),
-        ports_alone: word(4) == PORTS_ALONE,
-        capture: words.get(5).cloned(),
-    }
-}
-
-/// Our worker, in a process of its own.
-fn ours(replay: &Replay<'_>, what: &str, capture: Option<&Path>) -> Vec<Figure> {
-    let mut command = Command::new(std::env::current_exe().expect("it runs"));
-    replay.pace(&mut command);
-    let output = command
-        .args([DEVICE, &replay.case.to_string()])
-        .arg(replay.file)
-        .args([&replay.cpu.to_string(), &WINDOWS.to_string(), what])
-        .args(capture)
-        .stdin(Stdio::null())
-        .output()
-        .expect("it starts");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{} failed: {said}", replay.case);
-    let text = String::from_utf8(output.stdout).expect("numbers");
-    text.lines().filter_map(parse_figure).collect()
-}
-
-fn parse_figure(line: &str) -> Option<Figure> {
-    let mut numbers = line.split(' ').map_while(|word| word.parse::<u64>().ok());
-    let (packets, dropped) = (numbers.next()?, numbers.next()?);
-    Some(Figure { packets, dropped, elapsed: Duration::from_nanos(numbers.next()?) })
-}
-
-/// One of the tables.
-struct Comparison {
-    name: &'static str,
-    has: fn(&Case) -> bool,
-    measure: fn(&Replay<'_>, usize, Tsc) -> Vec<Row>,
-    markdown: fn(&[Row]) -> String,
-}
-
-impl Comparison {
-    fn asked_for() -> Self {
-        let is_asked = |option: &str| std::env::args().any(|word| word == option);
-        if is_asked("--bursts") {
-            let markdown = |rows: &[Row]| markdown(rows, "what");
-            Self { name: "bursts", has: pace::has_bursts, measure: pace::bursts, markdown }
-        } else if is_asked("--latency") {
-            let markdown = pace::latencies_markdown;
-            Self { name: "latency", has: pace::has_latencies, measure: pace::latencies, markdown }
-        } else {
-            Self { name: "wire", has: |_| true, measure, markdown: |rows| markdown(rows, "size") }
-        }
-    }
-}
-
-fn compare() {
-    let comparison = Comparison::asked_for();
-    let rounds = report::option("--rounds").and_then(|n| n.parse().ok()).unwrap_or(ROUNDS);
-    let only = report::option("--only");
+fn compare(table: Table, words: &[String]) {
+    let default = if table == Table::Latency { latency::ROUNDS } else { ROUNDS };
+    let rounds = report::option("--rounds").map_or(default, |text| {
+        text.parse().ok().filter(|rounds| *rounds > 0).expect("--rounds takes a positive number")
+    });
+    let only: Vec<&String> =
+        words.windows(2).filter(|pair| pair[0] == "--only").map(|pair| &pair[1]).collect();
+    let built = std::env::var_os("HOLDFAST_WIRE").expect("perf/wire/run starts this benchmark");
+    // This process encrypts the input and checks the output with a cipher that no measured program uses.
+    Level::Portable.choose().expect("no key has been expanded yet");
     let tsc = Tsc::of_this_machine();
     println!("# {}, {} MHz TSC, {rounds} rounds", clock::machine(), tsc.mhz);
-    let folder = tempfile::tempdir().expect("there is room for captures");
-    let (folder, file) = (folder.path(), &folder.path().join("replay.pcap"));
-    let cpu = thread::available_parallelism().map_or(1, usize::from) - 1;
-    let mut rows = Vec::new();
-    for case in Case::all().iter().filter(|case| (comparison.has)(case)) {
-        let name = case.to_string();
-        if only.as_ref().is_none_or(|word| name.split('/').any(|part| part == word)) {
-            pcap::write(file, &case.frames());
-            let replay = Replay { case, folder, file, cpu, pace: Pace::Saturated };
-            Implementation::all().iter().for_each(|who| who.capture(&replay));
-            let measured = (comparison.measure)(&replay, rounds, tsc);
+    let directory = tempfile::tempdir().expect("there is room for captures");
+    let mut rows: Vec<Row> = Vec::new();
+    for case in Case::all() {
+        let is_wanted = |feed: &Feed| {
+            let name = format!("{case}/{feed}");
+            only.iter().all(|word| name.split('/').any(|part| part == *word))
+        };
+        let feeds: Vec<Feed> = table.feeds(&case).iter().copied().filter(is_wanted).collect();
+        if feeds.is_empty() {
+            continue;
+        }
+        let replay = Replay::write(case, directory.path(), Path::new(&built));
+        let mut programs = start(&replay);
+        for feed in feeds {
+            let measured = match table {
+                Table::Latency => latency::measure(&replay, &mut programs, rounds, tsc),
+                _ => throughput::measure(&replay, &mut programs, feed, rounds, tsc),
+            };
             measured.iter().for_each(|row| println!("{row}"));
             rows.extend(measured);
         }
     }
-    let is_all = only.is_none() && gateway::is_there();
-    report::write(comparison.name, &rows, is_all, &(comparison.markdown)(&rows));
+    assert!(!rows.is_empty(), "no row of this table matches {only:?}");
+    let text = match table {
+        Table::Latency => latency::markdown(&rows),
+        _ => throughput::markdown(&rows),
+    };
+    println!("\n{text}");
+    report::write(table.name(), &rows, only.is_empty() && table != Table::Targets, &text);
 }
 
-fn measure(replay: &Replay<'_>, rounds: usize, tsc: Tsc) -> Vec<Row> {
-    let mut all: Vec<(Implementation, Vec<Figure>)> =
-        Implementation::all().into_iter().map(|who| (who, Vec::new())).collect();
-    for _ in 0..rounds {
-        for (who, figures) in &mut all {
-            figures.extend(who.measure(replay));
+/// Starts Holdfast's worker, each mode of `ipsec-secgw` and the ports alone, in this order, and checks their output.
+fn start(replay: &Replay<'_>) -> Vec<Program> {
+    let mut programs = vec![device::start(device::WORKER, replay)];
+    programs.extend(gateway::MODES.iter().map(|mode| mode.start(replay)));
+    programs.push(device::start(device::PORTS_ALONE, replay));
+    for program in &mut programs {
+        let sent = program.capture(replay);
+        if program.name != device::PORTS_ALONE
+            && let Err(fault) = capture::check(&replay.case, &sent)
+        {
+            panic!("{} {}: {fault}", replay.case, program.name);
         }
     }
-    let row = |(who, figures): (Implementation, Vec<Figure>)| {
-        let dropped: u64 = figures.iter().map(|figure| figure.dropped).sum();
-        assert_eq!(dropped, 0, "{} by {}", replay.case, who.name());
-        let cycles = |figure: &Figure| tsc.cycles(figure.elapsed) / figure.packets as f64;
-        let Case { direction, load } = replay.case;
-        let mut row = direction.row(load);
-        // Only our worker looks for replays.
-        row.window = row.window.filter(|_| *direction == Direction::Decrypt && who.name() == OURS);
-        row.timed(who.name(), figures.iter().map(cycles).collect(), tsc)
-    };
-    all.into_iter().map(row).collect()
-}
-
-/// A line for each implementation, a column for each value of a field, and how ours compares.
-fn markdown(rows: &[Row], across: &str) -> String {
-    let heads = ["direction", "aead", "sas", "implementation"];
-    let working = rows.iter().filter(|row| !row.is_of(PORTS_ALONE)).cloned();
-    let (ours, gateways): (Vec<Row>, Vec<Row>) = working.partition(|row| row.is_of(OURS));
-    let times = |ours: &Row| {
-        let [least, median] = ours.cycles_by_the_best_of(&gateways).map(f64::recip);
-        format!("{least:.2} / {median:.2}")
-    };
-    format!(
-        "Median Mpps (cycles per packet: minimum / median of the one-second samples).\n\n{}\n\
-         Holdfast's rate divided by that of the faster ipsec-secgw mode (minimum / median cycles):\n\n{}",
-        report::table(rows, &heads, across, Row::mpps),
-        report::table(&ours, &heads[..3], across, times),
-    )
+    programs
 }

@@ -1,111 +1,144 @@
-//! Packets that do not come as fast as they are taken: in short bursts, where nothing is done once for many, and at a
-//! share of the highest rate, where it counts how long each takes. `pace.c` does this to the ports of every implementation.
+//! Runs a program in slices. The other side of this protocol is `pace.c`, inside the program.
 
-use crate::case::{Case, PACKETS};
-use crate::support::clock::Tsc;
-use crate::support::frames::Size;
-use crate::support::report::{self, Row};
-use crate::{Implementation, Replay, measure};
-use holdfast_crypto::AeadAlgorithm;
+use crate::case::Case;
+use crate::cipher;
+use crate::support::pcap;
 use holdfast_packet::BURST;
-use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
+use rustix::thread::{CpuSet, sched_setaffinity};
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Lines, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdout, Command, Stdio};
 
-/// What `perf/wire/run` names: the library it has built.
-const LIBRARY: &str = "HOLDFAST_PACE_LIBRARY";
-const BURSTS: [usize; 3] = [1, 4, 16];
-const LOADS_PERCENT: [u32; 3] = [10, 50, 90];
+/// Untimed passes of the replay that start a slice, because the other programs have used the caches meanwhile.
+const WARM_UP_PASSES: usize = 2;
+/// Timed passes of the replay in a slice.
+pub(crate) const PASSES: usize = 16;
+/// The sending port of every program.
+pub(crate) const SINK: &str = "net_null1,no-rx=1";
 
-/// How packets come.
+/// A way of delivering frames as fast as a program takes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pace {
-    /// As many as are asked for.
-    Saturated,
-    /// At once, but no more than so many in a poll.
+pub(crate) enum Feed {
+    /// Full bursts that are still in the cache.
+    Warm,
+    /// Full bursts that are in no cache.
+    Cold,
+    /// Cached frames, at most this many in a poll.
     Bursts(usize),
-    /// So many a second.
-    Rate(u64),
 }
 
-impl Replay<'_> {
-    /// Has the program of this command meet its packets at the replay's pace.
-    pub(crate) fn pace(&self, command: &mut Command) {
-        let (burst, pps) = match self.pace {
-            Pace::Saturated => return,
-            Pace::Bursts(burst) => (burst, 0),
-            Pace::Rate(pps) => (BURST, pps),
-        };
-        let order = format!("{PACKETS} {burst} {pps} {}", self.latencies_file().display());
-        let library = std::env::var_os(LIBRARY).expect("perf/wire/run has built it");
-        command.env("LD_PRELOAD", library).env("HOLDFAST_PACE", order);
-    }
-
-    fn latencies_file(&self) -> PathBuf {
-        self.folder.join("latencies")
-    }
-
-    /// The median and the 99th percentile in each window of the last measurement, in microseconds.
-    fn latencies_us(&self) -> Vec<[f64; 2]> {
-        let text = fs::read_to_string(self.latencies_file()).expect("packets were timed");
-        let us = |word: &str| word.parse::<f64>().ok().map(|ns| ns / 1e3);
-        let window = |line: &str| {
-            let (median, late) = line.split_once(' ')?;
-            Some([us(median)?, us(late)?])
-        };
-        text.lines().filter_map(window).collect()
-    }
-}
-
-/// Whether short bursts are measured with this case: where the cipher hides least.
-pub(crate) fn has_bursts(case: &Case) -> bool {
-    has_latencies(case) && case.load.size == Size::Octets(64)
-}
-
-/// Whether latencies are.
-pub(crate) fn has_latencies(case: &Case) -> bool {
-    case.load.algorithm == AeadAlgorithm::Aes128Gcm16 && case.load.size != Size::Imix
-}
-
-/// Cycles a packet with each length of burst, which stands for its size.
-pub(crate) fn bursts(replay: &Replay<'_>, rounds: usize, tsc: Tsc) -> Vec<Row> {
-    let of = |burst| {
-        let rows = measure(&Replay { pace: Pace::Bursts(burst), ..*replay }, rounds, tsc);
-        rows.into_iter().map(move |row| Row { what: Some(format!("{burst} a poll")), ..row })
-    };
-    BURSTS.into_iter().flat_map(of).collect()
-}
-
-/// Latencies of each implementation at shares of its own highest rate: those of its median window.
-pub(crate) fn latencies(replay: &Replay<'_>, rounds: usize, tsc: Tsc) -> Vec<Row> {
-    let highest = Implementation::all().into_iter().zip(measure(replay, 1, tsc));
-    let highest: Vec<_> = highest.filter(|(who, _)| *who != Implementation::PortsAlone).collect();
-    let mut rows = Vec::new();
-    for percent in LOADS_PERCENT {
-        let mut windows = vec![Vec::new(); highest.len()];
-        let mpps = |row: &Row| row.mpps_p50.unwrap_or_default() * f64::from(percent) / 100.0;
-        for _ in 0..rounds {
-            for ((who, row), windows) in highest.iter().zip(&mut windows) {
-                let paced = Replay { pace: Pace::Rate((mpps(row) * 1e6) as u64), ..*replay };
-                let dropped: u64 = who.measure(&paced).iter().map(|figure| figure.dropped).sum();
-                assert_eq!(dropped, 0, "{} by {}", replay.case, who.name());
-                windows.extend(paced.latencies_us());
-            }
-        }
-        for ((_, row), windows) in highest.iter().zip(windows) {
-            let paced = Row { cycles: None, mpps_p50: Some(mpps(row)), ..row.clone() };
-            for (at, name) in ["p50", "p99"].into_iter().enumerate() {
-                let [_, median, _] = report::spread(windows.iter().map(|us| us[at]).collect());
-                rows.push(paced.clone().counted(&format!("{name} at {percent} %"), median, "us"));
-            }
+impl fmt::Display for Feed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Warm => f.write_str("warm"),
+            Self::Cold => f.write_str("cold"),
+            Self::Bursts(packets) => write!(f, "{packets} a poll"),
         }
     }
-    rows
 }
 
-/// A line for each implementation, a column for each load and percentile.
-pub(crate) fn latencies_markdown(rows: &[Row]) -> String {
-    let cell = |row: &Row| format!("{:.1}", row.value.unwrap_or(f64::NAN));
-    let table = report::table(rows, &["direction", "size", "implementation"], "what", cell);
-    format!("Microseconds, at a share of each program's own highest rate.\n\n{table}")
+/// The files from which the programs receive a case.
+pub(crate) struct Replay<'a> {
+    pub(crate) case: Case,
+    pub(crate) directory: &'a Path,
+    /// The directory with the output of `perf/wire/build`.
+    pub(crate) built: &'a Path,
+    /// The CPU on which everything is timed.
+    pub(crate) cpu: usize,
+}
+
+impl<'a> Replay<'a> {
+    pub(crate) fn write(case: Case, directory: &'a Path, built: &'a Path) -> Self {
+        pcap::write(&directory.join("replay.pcap"), &case.frames());
+        fs::write(directory.join("tags"), cipher::tag_changes(&case))
+            .expect("a file can be written");
+        let cpu = std::thread::available_parallelism().map_or(1, usize::from) - 1;
+        Self { case, directory, built, cpu }
+    }
+
+    /// Returns the receiving port of every program.
+    pub(crate) fn source(&self) -> String {
+        format!("net_pcap0,rx_pcap={},infinite_rx=1", self.directory.join("replay.pcap").display())
+    }
+}
+
+/// Binds the calling thread to a CPU.
+pub(crate) fn pin(cpu: usize) {
+    let mut cpus = CpuSet::new();
+    cpus.set(cpu);
+    sched_setaffinity(None, &cpus).expect("the CPU is available");
+}
+
+/// A running program, which is killed when dropped.
+pub(crate) struct Program {
+    pub(crate) name: &'static str,
+    case: Case,
+    child: Child,
+    output: Lines<BufReader<ChildStdout>>,
+    log: PathBuf,
+}
+
+impl Program {
+    pub(crate) fn start(name: &'static str, command: &mut Command, replay: &Replay<'_>) -> Self {
+        let Replay { case, directory, .. } = *replay;
+        let (frames, log) = (case.packets(), directory.join(format!("{name}.log")));
+        let step = frames / case.load.sas as usize;
+        let mut child = command
+            .env("HOLDFAST_PACE", format!("{frames} {step} {}", directory.display()))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(File::create(&log).expect("a file can be written"))
+            .spawn()
+            .unwrap_or_else(|error| panic!("{name} does not start: {error}"));
+        let output = BufReader::new(child.stdout.take().expect("it is piped")).lines();
+        Self { name, case, child, output, log }
+    }
+
+    /// Returns the frames that the program sends for one pass of the replay. This must be its first slice.
+    pub(crate) fn capture(&mut self, replay: &Replay<'_>) -> Vec<Vec<u8>> {
+        self.slice(&format!("0 {} {BURST} 0 0", self.case.packets()));
+        pcap::read(&replay.directory.join("sent.pcap"))
+    }
+
+    /// Runs a slice at the highest rate and returns the cycles per packet.
+    pub(crate) fn cycles(&mut self, feed: Feed) -> f64 {
+        let [warm_up, packets] =
+            [WARM_UP_PASSES, PASSES].map(|passes| passes * self.case.packets());
+        let burst = if let Feed::Bursts(burst) = feed { burst } else { BURST };
+        let cold = u8::from(feed == Feed::Cold);
+        self.slice(&format!("{warm_up} {packets} {burst} {cold} 0"))[0]
+    }
+
+    /// Delivers a packet every `gap` cycles. Returns the median and the 99th percentile of the latency, in cycles.
+    pub(crate) fn latency(&mut self, packets: usize, gap: f64) -> [f64; 2] {
+        let [_, p50, p99] = self.slice(&format!("0 {packets} {BURST} 0 {gap}"));
+        [p50, p99]
+    }
+
+    fn slice(&mut self, order: &str) -> [f64; 3] {
+        // If the program has ended, the missing answer reports it, together with the log.
+        let _ = writeln!(self.child.stdin.as_mut().expect("it is piped"), "{order}");
+        let answer = self.output.by_ref().map_while(Result::ok).find_map(|line| {
+            let words = line.strip_prefix("slice ")?.split(' ');
+            words.map(|word| word.parse().ok()).collect::<Option<Vec<f64>>>()
+        });
+        let (case, name) = (self.case, self.name);
+        let Some(&[lost, cycles, p50, p99]) = answer.as_deref() else {
+            panic!(
+                "{case}: {name} has ended: {}",
+                fs::read_to_string(&self.log).unwrap_or_default()
+            );
+        };
+        assert!(lost == 0.0, "{case}: {name} dropped {lost} packets");
+        [cycles, p50, p99]
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
 }

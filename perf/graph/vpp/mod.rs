@@ -29,9 +29,6 @@ pub(crate) fn run(build: &Path, options: &Options, tsc: Tsc) {
     for (direction, load) in cases().filter(|(direction, load)| options.wants(&direction.row(load)))
     {
         let vpp = Vpp::start(build, direction, &load, cpu);
-        if rows.is_empty() {
-            println!("# {}", vpp.version());
-        }
         let measured = measure(&vpp, (direction, &load), cpu, options, tsc);
         measured.iter().for_each(|row| println!("{row}"));
         rows.extend(measured);
@@ -66,21 +63,27 @@ fn measure(
     let aead = implementations().remove(0);
     let mut bench = Bench::new(direction, load, aead, RUNS_A_TURN * options.runs);
     let mut ours = Vec::new();
-    let mut engines: Vec<_> = vpp.engines().into_iter().map(|name| (name, Vec::new())).collect();
+    let engines = vpp.engines();
+    let mut theirs = vec![Vec::new(); engines.len()];
     for _ in 0..options.runs {
         go_to(cpu);
         ours.push(bench.mean(RUNS_A_TURN, tsc));
         // What tells VPP what to do is not to take its processor.
         go_to(0);
-        for (engine, cycles) in &mut engines {
+        for (engine, cycles) in engines.iter().zip(&mut theirs) {
             cycles.push(vpp.run(engine));
         }
     }
-    let row = |name: &str, cycles| direction.row(load).timed(name, cycles, tsc);
-    let theirs = engines.into_iter().map(|(engine, cycles)| row(&format!("vpp {engine}"), cycles));
-    // Only our worker looks for replays.
-    let theirs = theirs.map(|row| Row { window: None, ..row });
-    std::iter::once(row(OURS, ours)).chain(theirs).collect()
+    let row = |name: &str, cycles: &[f64]| direction.row(load).timed(name, cycles.to_vec(), tsc);
+    let (best, version) = (report::fastest(&theirs), vpp.version());
+    let rows = engines.iter().zip(&theirs).enumerate().map(|(at, (engine, cycles))| Row {
+        // Only our worker looks for replays.
+        window: None,
+        ratio: (at == best).then(|| report::paired(&ours, cycles)),
+        version: Some(version.clone()),
+        ..row(&format!("vpp {engine}"), cycles)
+    });
+    std::iter::once(row(OURS, &ours)).chain(rows).collect()
 }
 
 fn go_to(cpu: usize) {
@@ -91,16 +94,13 @@ fn go_to(cpu: usize) {
 
 fn markdown(rows: &[Row]) -> String {
     let heads = ["direction", "aead", "sas", "implementation"];
-    let (ours, theirs): (Vec<Row>, Vec<Row>) =
-        rows.iter().cloned().partition(|row| row.is_of(OURS));
-    let share = |ours: &Row| {
-        let [least, median] = ours.cycles_by_the_best_of(&theirs);
-        format!("{least:.2} / {median:.2}")
-    };
+    let fastest: Vec<Row> = rows.iter().filter(|row| row.ratio.is_some()).cloned().collect();
+    let version = fastest.iter().find_map(|row| row.version.as_deref()).unwrap_or_default();
     format!(
         "Cycles per packet: minimum / median of the runs.\n\n{}\n\
-         Holdfast's cycles divided by those of VPP's faster engine (minimum / median):\n\n{}",
+         Holdfast's cycles divided by those of VPP's faster engine ({version}), as {}:\n\n{}",
         report::table(rows, &heads, "size", Row::cycles),
-        report::table(&ours, &heads[..3], "size", share),
+        report::PAIRED,
+        report::table(&fastest, &heads[..3], "size", Row::cycles_ratio),
     )
 }

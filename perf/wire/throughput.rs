@@ -1,0 +1,69 @@
+//! Measures cycles per packet at the highest rate, and Holdfast's ratios to the other programs.
+
+use crate::cipher::Cipher;
+use crate::device::WORKER;
+use crate::gateway;
+use crate::pace::{Feed, Program, Replay};
+use crate::support::clock::Tsc;
+use crate::support::report::{self, Row};
+
+const CIPHER_ALONE: &str = "cipher alone";
+/// The sum of the cipher alone and the ports alone in each round.
+const FLOOR: &str = "cipher + ports";
+
+/// Returns a row for each program, one for the cipher alone and one for the sum of cipher and ports.
+pub(crate) fn measure(
+    replay: &Replay<'_>,
+    programs: &mut [Program],
+    feed: Feed,
+    rounds: usize,
+    tsc: Tsc,
+) -> Vec<Row> {
+    // The cipher is timed in full bursts, which is no floor for short ones.
+    let mut cipher = (!matches!(feed, Feed::Bursts(_))).then(|| Cipher::new(&replay.case));
+    let (mut cycles, mut of_cipher) = (vec![Vec::new(); programs.len()], Vec::new());
+    for _ in 0..rounds {
+        of_cipher.extend(cipher.as_mut().map(|cipher| cipher.cycles(replay.cpu, tsc)));
+        for (program, cycles) in programs.iter_mut().zip(&mut cycles) {
+            cycles.push(program.cycles(feed));
+        }
+    }
+    let row = |name: &str, cycles: &[f64]| {
+        let row = Row { what: Some(feed.to_string()), ..replay.case.row(name) };
+        Row { version: gateway::version(name, replay), ..row }.timed(name, cycles.to_vec(), tsc)
+    };
+    let mut rows: Vec<Row> =
+        programs.iter().zip(&cycles).map(|(program, cycles)| row(program.name, cycles)).collect();
+    let [ours, gateways @ .., ports] = &cycles[..] else { panic!("a program is missing") };
+    let best = report::fastest(gateways);
+    rows[1 + best].ratio = Some(report::paired(ours, &gateways[best]));
+    if cipher.is_some() {
+        let floor: Vec<f64> =
+            of_cipher.iter().zip(ports).map(|(cipher, ports)| cipher + ports).collect();
+        rows.push(row(CIPHER_ALONE, &of_cipher));
+        rows.push(Row { ratio: Some(report::paired(ours, &floor)), ..row(FLOOR, &floor) });
+    }
+    rows
+}
+
+pub(crate) fn markdown(rows: &[Row]) -> String {
+    let heads = ["direction", "aead", "sas", "what", "implementation"];
+    let compared = rows.iter().filter(|row| row.ratio.is_some()).cloned();
+    let (floors, gateways): (Vec<Row>, Vec<Row>) = compared.partition(|row| row.is_of(FLOOR));
+    let version = gateways.iter().find_map(|row| row.version.as_deref()).unwrap_or_default();
+    let mut text = format!(
+        "Median Mpps (cycles per packet: minimum / median of the slices).\n\n{}\n\
+         Holdfast's rate divided by that of the fastest ipsec-secgw mode ({version}), as {}:\n\n{}",
+        report::table(rows, &heads, "size", Row::mpps),
+        report::PAIRED,
+        report::table(&gateways, &heads[..4], "size", Row::speed_ratio),
+    );
+    if !floors.is_empty() {
+        text += &format!(
+            "\nThe cycles of `{WORKER}` divided by those of `{FLOOR}`, as {}:\n\n{}",
+            report::PAIRED,
+            report::table(&floors, &heads[..4], "size", Row::cycles_ratio),
+        );
+    }
+    text
+}
