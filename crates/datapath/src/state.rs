@@ -5,6 +5,7 @@ pub(crate) mod flows;
 pub(crate) mod holding;
 pub(crate) mod kept;
 pub(crate) mod key;
+pub(crate) mod load;
 pub(crate) mod mark;
 pub(crate) mod placement;
 pub(crate) mod policies;

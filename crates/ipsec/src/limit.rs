@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   rate    paid_until grows with every octet; a packet passes while it is at most a burst ahead of now
-//!   share   counts in polls that bring a whole burst: a worker with less to do serves whoever comes
+//!   share   counts in the polls of a busy worker: a worker with less to do serves whoever comes
 //! ```
 
-use holdfast_packet::{BURST, Nanos};
+use holdfast_packet::Nanos;
 
 /// What an SA may use in each direction. Nothing is limited by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,21 +44,20 @@ impl Limiter {
         Self { limits, paid_until: Nanos::ZERO, poll: Nanos::ZERO, taken: 0 }
     }
 
-    /// Whether one more packet may pass in the poll of this moment, `is_busy` when that brought as many packets as a
-    /// poll can. What it has used is told by [`spend`](Self::spend).
-    pub fn admits(&mut self, now: Nanos, is_busy: bool) -> bool {
+    /// Returns whether one more packet may pass in the poll at `now`. If the worker is busy, `load` is the number of
+    /// packets in this poll, of which the SA gets its share, rounded up. Call [`spend`](Self::spend) for the rate.
+    pub fn admits(&mut self, now: Nanos, load: Option<usize>) -> bool {
         let ahead_ns = self.paid_until.0.saturating_sub(now.0);
         if self.limits.bytes_per_s > 0 && ahead_ns > self.time_of(self.limits.burst_bytes) {
             return false;
         }
-        if !is_busy || self.limits.share_percent == 0 {
-            return true;
-        }
+        let Some(load) = load.filter(|_| self.limits.share_percent > 0) else { return true };
         if self.poll != now {
             (self.poll, self.taken) = (now, 0);
         }
-        self.taken += 1;
-        self.taken * 100 <= BURST * usize::from(self.limits.share_percent)
+        let is_within_share = self.taken * 100 < load * usize::from(self.limits.share_percent);
+        self.taken += usize::from(is_within_share);
+        is_within_share
     }
 
     /// A packet of so many octets has passed.
@@ -85,7 +84,7 @@ mod tests {
         let mut passed = 0;
         for us in 0..1_000_000 {
             let now = Nanos::from_secs(7).plus_ms(us / 1_000);
-            if limiter.admits(now, false) {
+            if limiter.admits(now, None) {
                 limiter.spend(now, packet_bytes);
                 passed += packet_bytes;
             }
@@ -109,7 +108,7 @@ mod tests {
         for second in [100, 1_000] {
             let now = Nanos::from_secs(second);
             let passed = (0..100).filter(|_| {
-                let admitted = limiter.admits(now, true);
+                let admitted = limiter.admits(now, Some(64));
                 if admitted {
                     limiter.spend(now, 1_000);
                 }
@@ -122,9 +121,15 @@ mod tests {
     #[test]
     fn a_share_counts_only_where_others_have_to_wait() {
         let mut limiter = Limiter::new(Limits { share_percent: 25, ..Limits::default() });
-        let mut admitted = |ms, is_busy| {
-            (0..BURST).filter(|_| limiter.admits(Nanos::from_ms(ms), is_busy)).count()
-        };
-        assert_eq!([admitted(1, false), admitted(1, true), admitted(2, true)], [64, 16, 16]);
+        let mut admitted =
+            |ms, load| (0..64).filter(|_| limiter.admits(Nanos::from_ms(ms), load)).count();
+        assert_eq!([admitted(1, None), admitted(1, Some(64)), admitted(2, Some(64))], [64, 16, 16]);
+        assert_eq!([admitted(3, Some(32)), admitted(3, Some(64))], [8, 8]);
+    }
+
+    #[test]
+    fn the_smallest_share_does_not_starve_an_sa() {
+        let mut limiter = Limiter::new(Limits { share_percent: 1, ..Limits::default() });
+        assert_eq!([0; 2].map(|_| limiter.admits(Nanos::from_ms(1), Some(32))), [true, false]);
     }
 }

@@ -94,6 +94,7 @@ pub struct MemoryPort {
     mtu: u16,
     received: VecDeque<HeapBuf>,
     sent: VecDeque<HeapBuf>,
+    rx_limit: usize,
     tx_limit: usize,
     buffers_left: usize,
 }
@@ -106,6 +107,7 @@ impl MemoryPort {
             mtu,
             received: VecDeque::new(),
             sent: VecDeque::new(),
+            rx_limit: BURST,
             tx_limit: MEMORY_PORT_QUEUE_FRAMES,
             buffers_left: usize::MAX,
         }
@@ -135,6 +137,11 @@ impl MemoryPort {
         self.received.len()
     }
 
+    /// Delivers at most `frames` frames in each poll from now on, as some drivers do.
+    pub fn limit_rx(&mut self, frames: usize) {
+        self.rx_limit = frames;
+    }
+
     /// From now on refuses to hold more than `frames` sent frames, like a NIC whose ring is full.
     pub fn limit_tx(&mut self, frames: usize) {
         self.tx_limit = frames.min(MEMORY_PORT_QUEUE_FRAMES);
@@ -155,7 +162,7 @@ impl Port for MemoryPort {
     type Buf = HeapBuf;
 
     fn rx(&mut self, into: &mut ArrayVec<HeapBuf, BURST>) -> usize {
-        let n = into.remaining_capacity().min(self.received.len());
+        let n = into.remaining_capacity().min(self.received.len()).min(self.rx_limit);
         into.extend(self.received.drain(..n));
         n
     }

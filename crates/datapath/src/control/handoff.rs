@@ -1,320 +1,302 @@
-//! The ways between workers, for packets that met the wrong one.
+//! The rings between workers, for packets that the NIC delivered to the wrong one.
 //!
 //! ```text
-//!   a poll's packets for worker n, by kind --> bundles --end of the poll--> inbox of n --> treated as bursts
-//!                                                 '------------<-- spares <--------------------------'
+//!   sender --give--> one ring for each ordered pair of workers --take--> receiver
+//!      '---flush---> the receiver's doorbell, one bit for each sender -----'
 //! ```
 //!
-//! A queue between threads costs by the element, not by its size: so packets cross in bundles. These are made once and
-//! passed by their addresses, so that only what is in them crosses.
+//! Each ring has one producer and one consumer and is wait-free, so a preempted worker stalls nobody. An idle receiver
+//! only loads its doorbell. A bit stays set as long as the receiver finds packets in that ring, so nobody writes to a
+//! doorbell under steady load.
+
+#[cfg(test)]
+mod tests;
 
 use crate::nodes::classify::InnerPacket;
 use arrayvec::ArrayVec;
-use crossbeam::queue::ArrayQueue;
 use crossbeam::utils::CachePadded;
 use holdfast_ipsec::Spi;
 use holdfast_packet::BURST;
+use rtrb::{Consumer, Producer, RingBuffer};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering, fence};
 
-/// Packets that may wait for one worker.
+/// The largest number of workers. Each has one bit in a doorbell.
+pub const WORKERS_MAX: u32 = u32::BITS;
+
+/// The number of packets that one worker may have waiting in all of its outgoing rings together.
 pub const HANDOFF_RING: usize = 1024;
 
-/// Empty bundles that a worker keeps for itself: where packets go both ways, it asks for no others.
-const OWN_SPARES: usize = 8;
+/// A ring may hold this many times the part of [`HANDOFF_RING`] that is still free. A receiver that has stopped
+/// therefore takes at most two thirds of what is left, and the sender can still reach the other workers.
+const RING_TO_FREE_RATIO: usize = 2;
 
-/// What the packets of a bundle are.
+/// A receiver begins no further turn after this many packets in one poll. Three ports bring a worker as many, so
+/// the rings do not fill as long as all workers poll equally often.
+const TAKEN_PER_POLL: usize = 3 * BURST;
+
+/// The packets that a receiver takes in one poll. The last turn may add a burst.
+pub(crate) type Taken<B> = ArrayVec<Parcel<B>, { TAKEN_PER_POLL + BURST }>;
+
+type Doorbell = Arc<CachePadded<AtomicU32>>;
+
+/// The kind of a packet, which tells the receiver where to continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Frames from outside, as they came.
+    /// An unchanged ESP frame from outside.
     Esp,
-    /// Frames from inside with IPv4, each with its [`Finding`].
+    /// An IPv4 frame from inside, with its [`Finding`].
     ClearV4,
-    /// The same with IPv6.
+    /// An IPv6 frame from inside, with its [`Finding`].
     ClearV6,
+    /// A fragment from outside that the receiver reassembles.
+    OutsideFragment,
+    /// A fragment from inside that the receiver reassembles for an SA in transport mode.
+    InsideFragment,
 }
 
 impl Kind {
-    pub(crate) const COUNT: usize = 3;
+    pub(crate) const COUNT: usize = 5;
 }
 
-/// What the first worker found of a packet from inside.
+/// The result of the sender's policy lookup for a packet from inside.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Finding {
-    /// The SA that its policy names.
+    /// The SA that the policy names.
     pub(crate) spi: Spi,
     pub(crate) inner: InnerPacket,
 }
 
-/// Packets of one kind for one worker.
+/// A packet on its way to another worker.
 #[derive(Debug)]
-pub(crate) struct Bundle<B> {
+pub(crate) struct Parcel<B> {
+    pub(crate) buf: B,
     pub(crate) kind: Kind,
-    /// Of the tables by which they were judged.
+    /// The generation of the tables that the sender used.
     pub(crate) generation: u64,
-    pub(crate) packets: ArrayVec<B, BURST>,
-    /// One for each packet from inside.
-    pub(crate) findings: ArrayVec<Finding, BURST>,
+    pub(crate) finding: Option<Finding>,
 }
 
-impl<B> Bundle<B> {
-    /// Whether another of its kind may be treated with it, as one burst.
-    pub(crate) fn can_take(&self, other: &Self) -> bool {
-        self.generation == other.generation
-            && self.packets.remaining_capacity() >= other.packets.len()
-    }
-
-    /// Empties one that it [can take](Self::can_take).
-    pub(crate) fn take_from(&mut self, other: &mut Self) {
-        self.packets.extend(other.packets.drain(..));
-        self.findings.extend(other.findings.drain(..));
-    }
-}
-
-/// What waits for one worker.
-struct Inbox<B> {
-    bundles: ArrayQueue<Box<Bundle<B>>>,
-    /// In all bundles that are there or on their way.
-    packets: CachePadded<AtomicUsize>,
-}
-
-impl<B> Inbox<B> {
-    fn new() -> Self {
-        Self { bundles: ArrayQueue::new(HANDOFF_RING), packets: CachePadded::default() }
-    }
-
-    /// Puts a bundle in; gives it back if there is no room.
-    fn push(&self, bundle: Box<Bundle<B>>) -> Result<(), Box<Bundle<B>>> {
-        let packets = bundle.packets.len();
-        let waiting = self.packets.fetch_add(packets, Ordering::Relaxed);
-        let has_room = waiting + packets <= HANDOFF_RING;
-        let pushed = if has_room { self.bundles.push(bundle) } else { Err(bundle) };
-        if pushed.is_err() {
-            self.packets.fetch_sub(packets, Ordering::Relaxed);
-        }
-        pushed
-    }
-}
-
-/// What became of packets for other workers.
+/// The numbers of packets that were given to other workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Sent {
     pub(crate) packets: usize,
-    /// Those for which there was no room, or no such worker: they are gone.
+    /// Packets that were dropped because there was no room or no such worker.
     pub(crate) refused: usize,
 }
 
-/// A bundle of each kind, if there is one.
-pub(crate) type OfEachKind<B> = [Option<Box<Bundle<B>>>; Kind::COUNT];
+/// One worker's ends of the two rings that it shares with another worker.
+struct Link<B> {
+    outgoing: Producer<Parcel<B>>,
+    /// An upper bound of the packets in `outgoing`. The exact number would cost a cache line of the receiver.
+    queued: usize,
+    incoming: Consumer<Parcel<B>>,
+    /// The other worker's doorbell.
+    doorbell: Doorbell,
+}
 
-/// One worker's place in the mesh: its own inbox and everybody's.
+/// One worker's connections to all other workers.
 ///
-/// An SA lives on exactly one worker. A packet of it that a NIC queue gave to another worker
-/// crosses once; a packet that would have to cross twice is dropped, so none can circle.
+/// An SA lives on exactly one worker. A packet that arrives at another worker is handed to that one, and is dropped
+/// if the SA is not there either. Only fragments take a detour, through the worker that reassembles their datagram.
 pub struct Handoff<B> {
-    own: usize,
-    inboxes: Arc<[Inbox<B>]>,
-    own_spares: ArrayVec<Box<Bundle<B>>, OWN_SPARES>,
-    /// Of all workers: enough for every inbox to be full of single packets.
-    spares: Arc<ArrayQueue<Box<Bundle<B>>>>,
-    /// Of this poll, by worker.
-    outgoing: Box<[OfEachKind<B>]>,
+    own: u32,
+    doorbell: Doorbell,
+    /// Indexed by worker. A worker has no link to itself.
+    links: Box<[CachePadded<Option<Link<B>>>]>,
+    /// The sum of [`Link::queued`].
+    queued: usize,
+    /// The workers that were given packets since the last [`flush`](Self::flush), one bit each.
+    receivers: u32,
     has_outgoing: bool,
-    /// Since the last [`flush`](Self::flush).
+    /// The counts since the last [`flush`](Self::flush).
     sent: Sent,
+    /// The sender whose turn is next.
+    next_sender: u32,
 }
 
 impl<B> Handoff<B> {
-    /// The places of `workers` workers (at least one), in order of their numbers.
+    /// Connects `workers` workers (at least one, at most [`WORKERS_MAX`]), and returns their ends in order.
     pub fn mesh(workers: u32) -> Vec<Self> {
-        let workers = workers.max(1) as usize;
-        let inboxes: Arc<[_]> = (0..workers).map(|_| Inbox::new()).collect();
-        // Beside its inbox a worker has its spares, what it sends, and what it treats.
-        let of_each = HANDOFF_RING + OWN_SPARES + (workers + 2) * Kind::COUNT;
-        let spares = Arc::new(ArrayQueue::new(workers * of_each));
-        while workers > 1 && !spares.is_full() {
-            let (packets, findings) = (ArrayVec::new(), ArrayVec::new());
-            let _ =
-                spares.push(Box::new(Bundle { kind: Kind::Esp, generation: 0, packets, findings }));
-        }
-        let place = |own| Self {
+        let workers = workers.clamp(1, WORKERS_MAX);
+        let unconnected = |own| Self {
             own,
-            inboxes: Arc::clone(&inboxes),
-            own_spares: ArrayVec::new(),
-            spares: Arc::clone(&spares),
-            outgoing: (0..workers).map(|_| Default::default()).collect(),
+            doorbell: Doorbell::default(),
+            links: (0..workers).map(|_| CachePadded::new(None)).collect(),
+            queued: 0,
+            receivers: 0,
             has_outgoing: false,
             sent: Sent::default(),
+            next_sender: 0,
         };
-        (0..workers).map(place).collect()
+        let mut mesh: Vec<Self> = Vec::new();
+        for mut new in (0..workers).map(unconnected) {
+            for old in &mut mesh {
+                let (to_old, from_new) = RingBuffer::new(HANDOFF_RING);
+                let (to_new, from_old) = RingBuffer::new(HANDOFF_RING);
+                new.connect(old, to_old, from_old);
+                old.connect(&new, to_new, from_new);
+            }
+            mesh.push(new);
+        }
+        mesh
     }
 
-    /// How many workers there are.
+    fn connect(
+        &mut self,
+        other: &Self,
+        outgoing: Producer<Parcel<B>>,
+        incoming: Consumer<Parcel<B>>,
+    ) {
+        if let Some(link) = self.links.get_mut(other.own as usize) {
+            let doorbell = Arc::clone(&other.doorbell);
+            **link = Some(Link { outgoing, queued: 0, incoming, doorbell });
+        }
+    }
+
+    /// Returns the number of workers.
     pub fn workers(&self) -> u32 {
-        u32::try_from(self.inboxes.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.links.len()).unwrap_or(u32::MAX)
     }
 
-    /// This worker's number.
-    pub fn own(&self) -> u32 {
-        u32::try_from(self.own).unwrap_or(u32::MAX)
+    /// Returns this worker's number.
+    pub const fn own(&self) -> u32 {
+        self.own
     }
 
-    /// Keeps a packet for `worker` until the [end of the poll](Self::flush), or until there is a burst of them.
-    /// `generation` is that of this poll's tables.
+    #[inline(always)]
+    fn link(&mut self, worker: u32) -> Option<&mut Link<B>> {
+        self.links.get_mut(worker as usize)?.as_mut()
+    }
+
+    /// Queues a packet for `worker`, which is notified by the next [`flush`](Self::flush). `generation` is that of
+    /// this poll's tables.
     #[inline(always)]
     pub(crate) fn give(
         &mut self,
         (worker, kind): (u32, Kind),
         generation: u64,
-        packet: B,
+        buf: B,
         finding: Option<Finding>,
     ) {
-        let open = self.open_mut(worker, kind).and_then(Option::as_deref_mut);
-        let bundle = match open.filter(|bundle| !bundle.packets.is_full()) {
-            Some(bundle) => Some(bundle),
-            None => self.begin(worker, kind, generation),
-        };
-        if let Some(bundle) = bundle {
-            bundle.packets.push(packet);
-            if let Some(finding) = finding {
-                bundle.findings.push(finding);
+        self.has_outgoing = true;
+        if (self.has_room(worker) || self.has_room_after_recount(worker))
+            && let Some(link) = self.link(worker)
+            && link.outgoing.push(Parcel { buf, kind, generation, finding }).is_ok()
+        {
+            link.queued += 1;
+            self.queued += 1;
+            self.receivers |= 1 << worker;
+            self.sent.packets += 1;
+        } else {
+            self.sent.refused += 1;
+        }
+    }
+
+    #[inline(always)]
+    fn has_room(&mut self, worker: u32) -> bool {
+        let free = HANDOFF_RING - self.queued;
+        self.link(worker).is_some_and(|link| link.queued < RING_TO_FREE_RATIO * free)
+    }
+
+    /// Reads how far the receivers have got, which is needed only once in several hundred packets.
+    #[inline(never)]
+    fn has_room_after_recount(&mut self, worker: u32) -> bool {
+        // During an overload, one recount in each poll is enough.
+        if self.sent.refused == 0 {
+            let links = self.links.iter_mut().filter_map(|link| link.as_mut());
+            for link in links.filter(|link| link.queued > 0) {
+                let queued = HANDOFF_RING - link.outgoing.slots();
+                self.queued -= link.queued - queued;
+                link.queued = queued;
             }
         }
+        // With two workers there is no other receiver to keep room for.
+        self.has_room(worker) || self.links.len() == 2 && self.queued < HANDOFF_RING
     }
 
-    #[inline]
-    fn open_mut(&mut self, worker: u32, kind: Kind) -> Option<&mut Option<Box<Bundle<B>>>> {
-        self.outgoing.get_mut(worker as usize)?.get_mut(kind as usize)
-    }
-
-    /// Sends the bundle that is full, and begins another. Without one, a packet counts as refused.
-    #[inline(never)]
-    fn begin(&mut self, worker: u32, kind: Kind, generation: u64) -> Option<&mut Bundle<B>> {
-        self.has_outgoing = true;
-        if let Some(full) = self.open_mut(worker, kind).and_then(Option::take) {
-            self.send(worker as usize, full);
-        }
-        let Self { outgoing, own_spares, spares, sent, .. } = self;
-        let open = outgoing.get_mut(worker as usize).and_then(|it| it.get_mut(kind as usize));
-        let bundle = open.and_then(|open| {
-            let mut bundle = own_spares.pop().or_else(|| spares.pop())?;
-            (bundle.kind, bundle.generation) = (kind, generation);
-            Some(&mut **open.insert(bundle))
-        });
-        sent.refused += usize::from(bundle.is_none());
-        bundle
-    }
-
-    /// Whether packets of this poll are to be sent.
+    /// Returns whether [`flush`](Self::flush) has anything to do.
     #[inline]
     pub(crate) const fn has_outgoing(&self) -> bool {
         self.has_outgoing
     }
 
-    /// Sends all that was kept for others, and tells what became of all that was given since the last time.
+    /// Notifies the workers that were given packets, and returns the counts since the previous call.
     pub(crate) fn flush(&mut self) -> Sent {
         self.has_outgoing = false;
-        for worker in 0..self.outgoing.len() {
-            let bundles = self.outgoing.get_mut(worker).map(std::mem::take).unwrap_or_default();
-            bundles.into_iter().flatten().for_each(|bundle| self.send(worker, bundle));
+        let own_bit = 1 << self.own;
+        // This pairs with the fence in `silence`: either we see the cleared bit, or the receiver sees our packets.
+        fence(Ordering::SeqCst);
+        for worker in bits(std::mem::take(&mut self.receivers)) {
+            if let Some(Link { doorbell, .. }) = self.link(worker)
+                && doorbell.load(Ordering::Relaxed) & own_bit == 0
+            {
+                doorbell.fetch_or(own_bit, Ordering::Release);
+            }
         }
         std::mem::take(&mut self.sent)
     }
 
-    fn send(&mut self, worker: usize, bundle: Box<Bundle<B>>) {
-        let packets = bundle.packets.len();
-        let pushed = match self.inboxes.get(worker) {
-            Some(inbox) => inbox.push(bundle),
-            None => Err(bundle),
-        };
-        match pushed {
-            Ok(()) => self.sent.packets += packets,
-            Err(bundle) => {
-                self.sent.refused += packets;
-                self.give_back(bundle);
+    /// Returns whether the doorbell is silent. It rings until a [`take`](Self::take) has found the rings empty.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.doorbell.load(Ordering::Relaxed) == 0
+    }
+
+    /// Moves waiting packets to `taken`. The senders take turns of at most one burst, and the next call continues with
+    /// the next sender.
+    pub(crate) fn take(&mut self, taken: &mut Taken<B>) {
+        let mut senders = self.doorbell.load(Ordering::Acquire);
+        let (mut served, mut idle) = (0, 0);
+        while senders != 0 && taken.len() < TAKEN_PER_POLL {
+            let skipped = senders.rotate_right(self.next_sender).trailing_zeros();
+            let sender = (self.next_sender + skipped) % WORKERS_MAX;
+            self.next_sender = (sender + 1) % WORKERS_MAX;
+            let before = taken.len();
+            if let Some(Link { incoming, .. }) = self.link(sender)
+                && let Ok(turn) = incoming.read_chunk(incoming.slots().min(BURST))
+            {
+                taken.extend(turn);
+            }
+            let (count, bit) = (taken.len() - before, 1 << sender);
+            if count < BURST {
+                senders &= !bit;
+            }
+            if count == 0 {
+                idle |= bit & !served;
+            }
+            served |= bit;
+        }
+        if idle != 0 {
+            self.silence(idle);
+        }
+    }
+
+    /// Clears the bits of senders whose rings were empty.
+    fn silence(&mut self, senders: u32) {
+        self.doorbell.fetch_and(!senders, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+        // A sender that still saw its bit has not rung for its newest packets.
+        for sender in bits(senders) {
+            if self.link(sender).is_some_and(|link| !link.incoming.is_empty()) {
+                self.doorbell.fetch_or(1 << sender, Ordering::Relaxed);
             }
         }
     }
+}
 
-    /// True when nothing waits for this worker.
-    pub(crate) fn is_empty(&self) -> bool {
-        // Looking costs less than trying, and an inbox is mostly empty.
-        self.inboxes.get(self.own).is_none_or(|own| own.packets.load(Ordering::Relaxed) == 0)
-    }
-
-    /// Takes the oldest bundle given to this worker, which is to be [given back](Self::give_back).
-    pub(crate) fn take(&self) -> Option<Box<Bundle<B>>> {
-        let own = self.inboxes.get(self.own).filter(|_| !self.is_empty())?;
-        let bundle = own.bundles.pop()?;
-        own.packets.fetch_sub(bundle.packets.len(), Ordering::Relaxed);
-        Some(bundle)
-    }
-
-    /// Makes a spare of a bundle; packets that are still in it are gone.
-    pub(crate) fn give_back(&mut self, mut bundle: Box<Bundle<B>>) {
-        bundle.packets.clear();
-        bundle.findings.clear();
-        if let Err(one_too_many) = self.own_spares.try_push(bundle) {
-            // There is room for all that were made.
-            let _ = self.spares.push(one_too_many.element());
-        }
-    }
+/// Returns the positions of the bits that are set.
+fn bits(mut mask: u32) -> impl Iterator<Item = u32> {
+    std::iter::from_fn(move || {
+        let lowest = mask.trailing_zeros();
+        mask &= mask.checked_sub(1)?;
+        Some(lowest)
+    })
 }
 
 impl<B> fmt::Debug for Handoff<B> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Handoff(worker {} of {})", self.own, self.inboxes.len())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn give(from: &mut Handoff<usize>, worker: u32, packets: std::ops::Range<usize>) -> Sent {
-        packets.for_each(|packet| from.give((worker, Kind::Esp), 1, packet, None));
-        from.flush()
-    }
-
-    fn take_all(to: &mut Handoff<usize>) -> Vec<usize> {
-        let mut packets = Vec::new();
-        while let Some(mut bundle) = to.take() {
-            packets.extend(bundle.packets.drain(..));
-            to.give_back(bundle);
-        }
-        packets
-    }
-
-    #[test]
-    fn packets_reach_the_named_worker_in_order() {
-        let mut mesh = Handoff::mesh(2);
-        assert_eq!(give(&mut mesh[0], 1, 0..100), Sent { packets: 100, refused: 0 });
-        assert!(mesh[0].take().is_none());
-        assert_eq!(take_all(&mut mesh[1]), (0..100).collect::<Vec<_>>());
-        assert!(mesh[1].is_empty());
-    }
-
-    #[test]
-    fn a_full_inbox_and_a_missing_worker_refuse() {
-        let mut mesh = Handoff::mesh(2);
-        assert_eq!(give(&mut mesh[0], 1, 0..HANDOFF_RING).packets, HANDOFF_RING);
-        assert_eq!(give(&mut mesh[0], 1, 0..1), Sent { packets: 0, refused: 1 });
-        assert_eq!(give(&mut mesh[0], 7, 0..1), Sent { packets: 0, refused: 1 });
-        mesh[1].take();
-        assert_eq!(give(&mut mesh[0], 1, 0..1), Sent { packets: 1, refused: 0 });
-    }
-
-    #[test]
-    fn bundles_never_run_out_however_often_inboxes_overflow_with_single_packets() {
-        let mut mesh = Handoff::mesh(3);
-        for _ in 0..4 {
-            for worker in 0..3 {
-                let from = &mut mesh[usize::from(worker == 0)];
-                let sent = (0..2 * HANDOFF_RING).map(|_| give(from, worker, 0..1).packets);
-                assert_eq!(sent.sum::<usize>(), HANDOFF_RING);
-            }
-            assert!(mesh.iter_mut().all(|to| take_all(to).len() == HANDOFF_RING));
-        }
+        write!(f, "Handoff(worker {} of {})", self.own, self.links.len())
     }
 }

@@ -8,6 +8,7 @@
 
 use crate::control::counters::Metric;
 use crate::control::mutation::{Mutation, mutated};
+use crate::control::tables::SaRef;
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::{Leaving, LeavingBurst, Places};
@@ -20,10 +21,11 @@ use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_crypto::{ComposedPacket, SealJob};
-use holdfast_ipsec::{DropReason, Sealing};
+use holdfast_ipsec::{DropReason, Limiter, Sealing};
 use holdfast_packet::{
     BURST, PacketBuf, Port, Side, WireError, ethernet, fragment, fragment_v6, ipv4, ipv6,
 };
+use std::cell::OnceCell;
 
 /// How a packet goes through its tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,36 +52,20 @@ impl<P: Port> Nodes<P> {
         if K::IS_CUT_HERE && self.are_usual_in_transport(places, leaving) {
             return self.leave_in_transport::<K>(context, places, leaving, origin);
         }
-        let is_busy = leaving.is_full();
+        let (len, load) = (leaving.len(), OnceCell::new());
         for (place, packets) in places.over(leaving) {
             let Some(place) = place else { continue };
+            if let Some(limiter) = self.sad.outbound_mut(place).and_then(|it| it.sa.limiter()) {
+                let observe = || self.load.observe(context.counters, Side::Inside, len);
+                hold_to_limit(context, limiter, packets, *load.get_or_init(observe));
+            }
             for packet in packets {
-                self.hold_to_limit(context, place, packet, is_busy);
-                self.join_for_transport::<K>(context, place, packet, origin);
+                self.join_for_transport::<K>(context, place, packet);
                 self.number_one::<K>(context, place, packet, origin);
             }
         }
         self.seal_some(places, leaving);
         self.send_some(context, places, leaving);
-    }
-
-    /// Drops a packet that is more than its SA may send.
-    fn hold_to_limit(
-        &mut self,
-        context: &Context<'_>,
-        place: Place,
-        leaving: &mut Leaving<P::Buf>,
-        is_busy: bool,
-    ) {
-        let outbound = self.sad.outbound_mut(place);
-        let limiter = outbound.and_then(|outbound| outbound.sa.limiter());
-        let (Some(limiter), Some(_)) = (limiter, &leaving.buf) else { return };
-        if limiter.admits(context.now, is_busy) {
-            limiter.spend(context.now, leaving.inner().len.into());
-        } else {
-            leaving.buf = None;
-            context.drop_packet(DropReason::OverLimit);
-        }
     }
 
     /// Keeps a piece for an SA in transport mode until the packet is whole, which then leaves by itself.
@@ -88,22 +74,20 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         place: Place,
         leaving: &mut Leaving<P::Buf>,
-        origin: Origin,
     ) {
-        let is_transport =
-            self.sad.outbound(place).is_some_and(|outbound| outbound.sa.is_transport());
-        let is_piece = |buf: &P::Buf| K::is_fragment(packet_in(buf));
-        if !is_transport || !leaving.buf.as_ref().is_some_and(is_piece) {
-            return;
-        }
-        let Some(buf) = leaving.buf.take() else { return };
-        let Some(whole) = self.reassemble(context, buf) else { return };
+        let Some(outbound) = self.sad.outbound(place) else { return };
+        let is_piece =
+            |buf: &mut P::Buf| outbound.sa.is_transport() && K::is_fragment(packet_in(buf));
+        let Some(buf) = leaving.buf.take_if(is_piece) else { return };
+        let sa = SaRef { worker: self.handoff.own(), spi: outbound.outer.id() };
+        let Some(whole) = self.reassemble_for(context, buf, sa) else { return };
         match K::described(packet_in(&whole)) {
             Ok((flow, inner)) => {
                 let inner = InnerPacket { was_cut: true, ..inner };
                 let mut burst = LeavingBurst::new();
                 burst.push(flow, Leaving::new(whole, inner));
-                self.outbound(context, &mut burst, origin);
+                // The whole packet has ports, so its policy may name an SA on another worker.
+                self.outbound(context, &mut burst, Origin::Port);
             }
             Err(reason) => context.drop_packet(reason),
         }
@@ -234,6 +218,23 @@ impl<P: Port> Nodes<P> {
             self.send_in_pieces(context, link, pieces);
         }
         Ok(())
+    }
+}
+
+/// Drops the packets that exceed the limits of their SA. See [`Limiter::admits`] for `load`.
+fn hold_to_limit<B>(
+    context: &Context<'_>,
+    limiter: &mut Limiter,
+    packets: &mut [Leaving<B>],
+    load: Option<usize>,
+) {
+    for packet in packets.iter_mut().filter(|packet| packet.buf.is_some()) {
+        if limiter.admits(context.now, load) {
+            limiter.spend(context.now, packet.inner().len.into());
+        } else {
+            packet.buf = None;
+            context.drop_packet(DropReason::OverLimit);
+        }
     }
 }
 

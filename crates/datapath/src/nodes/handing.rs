@@ -1,17 +1,18 @@
 //! Nodes: packets whose SA is at another worker go there, and those of other workers go on here.
 //!
 //! ```text
-//!   outside --SPI of another----------------------> bundle --> outside, from its beginning
-//!   inside --> policy --SA of another, findings---> bundle --> its SA: `outbound`
+//!   outside --SPI of another worker---------------> ring --> outside, from its beginning
+//!   inside --> policy --SA of another, findings---> ring --> its SA: `outbound`
 //!                                                     '--other tables, no lease, a capture--> inside, from its beginning
+//!   fragment --another worker reassembles it------> ring --> as if that worker's port had delivered it
 //! ```
 //!
-//! Passing a packet on costs the sorting into bundles, two half bursts instead of one, and for ESP a second parse of the
-//! header. Between distant cores, the workers mostly wait for the packet's cache lines and for their inboxes, even though
+//! Passing a packet on costs a slot in a ring, two half bursts instead of one, and for ESP a second parse of the
+//! header. Between distant cores, the workers mostly wait for the packet's cache lines and for their rings, even though
 //! the lines are prefetched. `perf/results/README.md` has the measurements.
 
 use crate::control::counters::Metric;
-use crate::control::handoff::{Bundle, Finding, Kind, OfEachKind, Sent};
+use crate::control::handoff::{Finding, Kind, Parcel, Sent, Taken};
 use crate::control::lease::LeaseState;
 use crate::control::tables::SaRef;
 use crate::nodes::inner::Inner;
@@ -22,10 +23,21 @@ use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::{BURST, PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet};
 
-/// Packets taken over from other workers in one poll, or a bundle more: as many as the ports (outside, inside, and that
-/// to the target on this host) bring to a worker. So if all of them poll equally often, an inbox does not fill for being
-/// looked at too little.
-const PACKETS_TAKEN_OVER_PER_POLL: usize = 3 * BURST;
+/// A burst of packets of one kind from any of the other workers.
+struct Bundle<B> {
+    kind: Kind,
+    /// The generation of the tables that the senders used.
+    generation: u64,
+    packets: ArrayVec<B, BURST>,
+    /// One for each packet of the kinds that have findings.
+    findings: ArrayVec<Finding, BURST>,
+}
+
+impl<B> Bundle<B> {
+    fn new() -> Self {
+        Self { kind: Kind::Esp, generation: 0, packets: ArrayVec::new(), findings: ArrayVec::new() }
+    }
+}
 
 impl<P: Port> Nodes<P> {
     /// Whether packets that come from there may be for another worker.
@@ -83,7 +95,7 @@ impl<P: Port> Nodes<P> {
         if named.worker == own { named } else { context.tables.siblings.nearest(named, own) }
     }
 
-    /// Sends other workers what was kept for them.
+    /// Notifies the workers that were given packets, and counts those packets.
     #[inline]
     pub(crate) fn send_handed_off(&mut self, context: &Context<'_>) {
         if self.handoff.has_outgoing() {
@@ -96,46 +108,55 @@ impl<P: Port> Nodes<P> {
     /// Treats what other workers handed over, in as few bursts as it can, and gives how many packets that were.
     #[inline(never)]
     pub(crate) fn take_over(&mut self, context: &Context<'_>) -> usize {
-        let mut bursts: OfEachKind<P::Buf> = Default::default();
-        let mut taken = 0;
-        while taken < PACKETS_TAKEN_OVER_PER_POLL {
-            let Some(mut bundle) = self.handoff.take() else { break };
-            taken += bundle.packets.len();
-            approach(&bundle);
-            let Some(burst) = bursts.get_mut(bundle.kind as usize) else { break };
-            if let Some(burst) = burst.as_mut().filter(|burst| burst.can_take(&bundle)) {
-                burst.take_from(&mut bundle);
-                self.handoff.give_back(bundle);
-            } else if let Some(earlier) = burst.replace(bundle) {
-                self.treat_bundle(context, earlier);
+        let mut taken = Taken::new();
+        self.handoff.take(&mut taken);
+        let count = taken.len();
+        context.counters.add(Metric::HandoffsReceived, count as u64);
+        prefetch(taken.iter().map(|parcel| (&parcel.buf, parcel.kind)));
+        // Separate variables, because building an array would copy all of their unused room.
+        let (mut esp, mut clear_v4, mut clear_v6) = (Bundle::new(), Bundle::new(), Bundle::new());
+        let (mut outside_fragments, mut inside_fragments) = (Bundle::new(), Bundle::new());
+        let mut bundles: [_; Kind::COUNT] =
+            [&mut esp, &mut clear_v4, &mut clear_v6, &mut outside_fragments, &mut inside_fragments];
+        for Parcel { buf, kind, generation, finding } in taken.drain(..) {
+            let Some(bundle) = bundles.get_mut(kind as usize) else { continue };
+            if bundle.packets.is_full() || bundle.generation != generation {
+                self.treat_bundle(context, bundle);
+            }
+            (bundle.kind, bundle.generation) = (kind, generation);
+            bundle.packets.push(buf);
+            if let Some(finding) = finding {
+                bundle.findings.push(finding);
             }
         }
-        context.counters.add(Metric::HandoffsReceived, taken as u64);
-        bursts.into_iter().flatten().for_each(|burst| self.treat_bundle(context, burst));
-        taken
+        bundles.into_iter().for_each(|bundle| self.treat_bundle(context, bundle));
+        count
     }
 
-    fn treat_bundle(&mut self, context: &Context<'_>, mut bundle: Box<Bundle<P::Buf>>) {
+    /// Processes the packets of a bundle, and leaves it empty.
+    fn treat_bundle(&mut self, context: &Context<'_>, bundle: &mut Bundle<P::Buf>) {
+        if bundle.packets.is_empty() {
+            return;
+        }
         // A second time: measured, that saves an eighth where the other processor is far.
-        approach(&bundle);
+        prefetch(bundle.packets.iter().map(|buf| (buf, bundle.kind)));
         let findings_hold = bundle.generation == context.tables.generation
             && context.lease == LeaseState::Valid
             && !self.io.is_tapped();
+        let packets = &mut bundle.packets;
         match bundle.kind {
-            Kind::Esp => {
-                self.dispatch(context, Side::Outside, &mut bundle.packets, Origin::OtherWorker);
-            }
-            Kind::ClearV4 if findings_hold => {
-                self.go_by_findings::<PackedFlow>(context, &mut bundle)
-            }
-            Kind::ClearV6 if findings_hold => {
-                self.go_by_findings::<PackedFlowV6>(context, &mut bundle);
-            }
+            Kind::Esp => self.dispatch(context, Side::Outside, packets, Origin::OtherWorker),
+            Kind::ClearV4 if findings_hold => self.go_by_findings::<PackedFlow>(context, bundle),
+            Kind::ClearV6 if findings_hold => self.go_by_findings::<PackedFlowV6>(context, bundle),
             Kind::ClearV4 | Kind::ClearV6 => {
-                self.dispatch(context, Side::Inside, &mut bundle.packets, Origin::OtherWorker);
+                self.dispatch(context, Side::Inside, packets, Origin::OtherWorker);
             }
+            // The reassembled packet may have to cross again. Its fragments stay, because all workers hash alike.
+            Kind::OutsideFragment => self.dispatch(context, Side::Outside, packets, Origin::Port),
+            Kind::InsideFragment => self.dispatch(context, Side::Inside, packets, Origin::Port),
         }
-        self.handoff.give_back(bundle);
+        bundle.packets.clear();
+        bundle.findings.clear();
     }
 
     /// Protects packets of which this worker would find what the other did.
@@ -150,13 +171,14 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Asks for packets that another processor has: first for what describes each, then for the three lines that a short
-/// one is worked on in.
-fn approach<B: PacketBuf>(Bundle { kind, packets, .. }: &Bundle<B>) {
-    // Headers are put in front of what is clear; of ESP the ICV lies behind.
-    let third = if *kind == Kind::Esp { 128 } else { -64 };
-    packets.iter().for_each(PacketBuf::approach);
-    for first in packets.iter().filter_map(|packet| packet.bytes().first()) {
+/// Prefetches packets that are in another core's cache: first the metadata of each, then the three cache lines that
+/// the processing of a short packet touches.
+fn prefetch<'a, B: PacketBuf + 'a>(packets: impl Iterator<Item = (&'a B, Kind)> + Clone) {
+    packets.clone().for_each(|(packet, _)| packet.approach());
+    for (packet, kind) in packets {
+        let Some(first) = packet.bytes().first() else { continue };
+        // Headers are put in front of a clear packet, whereas the ICV of ESP is at the end.
+        let third = if kind == Kind::Esp { 128 } else { -64 };
         for offset in [0, 64, third] {
             holdfast_crypto::prefetch_to_write(first, offset);
         }

@@ -9,10 +9,14 @@
 //! Fragments cannot be told from forged ones before the whole is opened, so little is kept: the
 //! oldest datagram goes when there is no room for a new one, and one with pieces that overlap or
 //! contradict each other goes at once, as RFC 5722 demands for IPv6; so does one that no buffer
-//! holds. A piece that comes twice is ignored. All fragments of a datagram must arrive at one worker:
-//! those that NICs spread by address alone do.
+//! holds. A piece that comes twice is ignored.
+//!
+//! A NIC may deliver the fragments of one datagram to different workers, because only the first one has an SPI or
+//! ports. The workers therefore hand each fragment to the worker that a keyed hash of its datagram selects.
 
 use crate::control::counters::Metric;
+use crate::control::handoff::Kind;
+use crate::control::tables::SaRef;
 use crate::nodes::classify::checked_packet;
 use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
@@ -137,9 +141,41 @@ impl<B> Reassembly<B> {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Keeps a fragment; the whole packet when it was the last one missing.
+    /// Keeps a fragment from outside or hands it on. Returns the whole packet if this was the last missing fragment.
     #[cold]
     pub(crate) fn reassemble(&mut self, context: &Context<'_>, buf: P::Buf) -> Option<P::Buf> {
+        let workers = u64::from(self.handoff.workers());
+        let worker_of = |datagram: &Flow| {
+            (workers > 1).then(|| (datagram.hash(context.tables.flow_seed) % workers) as u32)
+        };
+        self.reassemble_at(context, buf, Kind::OutsideFragment, worker_of)
+    }
+
+    /// Does the same for a fragment from inside that has reached `sa`. All fragments of a datagram match the same
+    /// policy, so they have met already unless the SA has siblings on other workers.
+    #[cold]
+    pub(crate) fn reassemble_for(
+        &mut self,
+        context: &Context<'_>,
+        buf: P::Buf,
+        sa: SaRef,
+    ) -> Option<P::Buf> {
+        let family = context.tables.siblings.family(sa);
+        let worker_of = |datagram: &Flow| {
+            let at = datagram.hash(context.tables.flow_seed).checked_rem(family.len() as u64)?;
+            family.get(at as usize).map(|sibling| sibling.worker)
+        };
+        self.reassemble_at(context, buf, Kind::InsideFragment, worker_of)
+    }
+
+    /// Reassembles at the worker that `worker_of` selects for the datagram, or here if it selects none.
+    fn reassemble_at(
+        &mut self,
+        context: &Context<'_>,
+        buf: P::Buf,
+        kind: Kind,
+        worker_of: impl FnOnce(&Flow) -> Option<u32>,
+    ) -> Option<P::Buf> {
         let (name, piece, congested) = match described(buf) {
             Ok(described) => described,
             Err(reason) => {
@@ -147,6 +183,10 @@ impl<P: Port> Nodes<P> {
                 return None;
             }
         };
+        if let Some(worker) = worker_of(&name).filter(|worker| *worker != self.handoff.own()) {
+            self.handoff.give((worker, kind), context.tables.generation, piece.buf, None);
+            return None;
+        }
         self.make_room(context, &name);
         let at = self.reassembly.place(name, context.now);
         let partial = self.reassembly.partials.get_mut(at)?;

@@ -1,13 +1,20 @@
 //! Peers that may use only so much.
 
 use super::bench::*;
-use crate::{DropReason, WorkerCommand};
+use crate::{DropReason, Handoff, WorkerCommand};
 use holdfast_ipsec::{Encapsulation, InboundSa, Limits, OutboundSa, SequenceRange};
-use holdfast_packet::{BURST, Side};
+use holdfast_packet::{BURST, Side, frame};
+use std::net::Ipv4Addr;
+
+/// The longest burst of the ixgbe driver.
+const SHORT_BURST: usize = 32;
 
 /// The bench's pair of SAs with these limits.
 fn limited(limits: Limits) -> Bench {
-    let mut bench = Bench::new();
+    limit(Bench::new(), limits)
+}
+
+fn limit(mut bench: Bench, limits: Limits) -> Bench {
     let parameters = parameters(0, Encapsulation::Esp);
     let mut inbound = InboundSa::new(&parameters, 0, HORIZON);
     let mut outbound = OutboundSa::new(&parameters, SequenceRange::new(1, RANGE));
@@ -68,4 +75,68 @@ fn forged_packets_use_up_no_limit() {
     assert_eq!(bench.dropped(DropReason::OverLimit), 0);
     let sealed = bench.peer.seal(&request(1));
     assert_eq!(bench.inbound(&[sealed]).len(), 1);
+}
+
+/// Returns how many packets of the limited SA pass in each of 20 polls, while `offered` packets arrive on `side`.
+fn passed_per_poll(bench: &mut Bench, side: Side, offered: usize) -> Vec<usize> {
+    bench.worker.port_mut(side).limit_rx(SHORT_BURST);
+    let poll = |_| match side {
+        Side::Outside => {
+            let sealed: Vec<_> = (0..offered).map(|_| bench.peer.seal(&request(1))).collect();
+            bench.inbound(&sealed).len()
+        }
+        Side::Inside => bench.outbound(&vec![reply(1); offered]).len(),
+    };
+    (0..20).map(poll).collect()
+}
+
+#[test]
+fn the_worker_share_applies_with_a_driver_that_delivers_32_frames() {
+    for side in Side::ALL {
+        let mut bench = limited(Limits { share_percent: 25, ..Limits::default() });
+        assert_eq!(passed_per_poll(&mut bench, side, 16), [16; 20], "the worker keeps up");
+        bench.poll();
+        let passed = passed_per_poll(&mut bench, side, 40);
+        assert_eq!(passed[..4], [SHORT_BURST; 4], "a short train of packets passes");
+        assert_eq!(passed[10..], [SHORT_BURST / 4; 10]);
+        while bench.poll().packets > 0 {}
+        bench.sent(Side::Inside);
+        bench.sent(Side::Outside);
+        assert_eq!(passed_per_poll(&mut bench, side, 16), [16; 20], "the overload has ended");
+    }
+}
+
+#[test]
+fn the_worker_share_applies_to_bursts_that_are_split_among_workers() {
+    let mut mesh = Handoff::mesh(2).into_iter().map(|handoff| Bench::bare(handoff, 4_096));
+    let mut benches = [mesh.next().unwrap(), mesh.next().unwrap()];
+    for (worker, bench) in (0..).zip(&mut benches) {
+        let [own, other] = [worker, 1 - worker].map(|n| parameters(n, Encapsulation::Esp));
+        bench.install(&own);
+        bench.tables.spd.retain(|_| false);
+        bench.add_policy(&own, worker);
+        bench.add_policy(&other, 1 - worker);
+        bench.peer = Peer::new(&own);
+        Side::ALL.into_iter().for_each(|side| bench.worker.port_mut(side).limit_rx(SHORT_BURST));
+    }
+    let [first, second] = benches;
+    let mut benches = [limit(first, Limits { share_percent: 25, ..Limits::default() }), second];
+    let clients = [CLIENT, Ipv4Addr::new(10, 77, 1, 10)];
+    for poll in 0..20 {
+        // Half of each burst is for the other worker.
+        for number in 0..2 * SHORT_BURST {
+            let (sa, queue) = (number % 2, number / SHORT_BURST);
+            let sealed = benches[sa].peer.seal(&frame::udp_packet(clients[sa], 5, COMMON, 80, b""));
+            benches[queue].receive(Side::Outside, &sealed);
+            let reply = frame::udp_packet(COMMON, 80, clients[sa], 5, b"");
+            benches[queue].receive(Side::Inside, &from_target(&reply));
+        }
+        let passed = benches.each_mut().map(|bench| {
+            bench.poll();
+            Side::ALL.map(|side| bench.sent(side).len())
+        });
+        if poll >= 10 {
+            assert_eq!(passed, [[SHORT_BURST / 4; 2], [SHORT_BURST; 2]]);
+        }
+    }
 }

@@ -205,23 +205,35 @@ fn replies_leave_by_the_own_sa_where_there_is_one_for_the_same_traffic() {
     assert_eq!(told, Some(own));
 }
 
-/// Transport mode puts a target's fragments together first; the whole packet leaves by this worker's own SA.
 #[test]
-fn fragments_of_a_target_leave_by_the_own_sa_in_transport_mode() {
-    let handoff = Handoff::mesh(2).remove(0);
-    let mut first = Bench::bare(handoff, 64);
-    let [own, others] = [0, 1].map(|n| transport(n, Encapsulation::Esp, PEER));
-    first.install(&own);
-    first.tables.spd.retain(|_| false);
-    first.add_policy(&others, 1);
-    let family = [(0, &own), (1, &others)];
-    let family = family.map(|(worker, sa)| SaRef { worker, spi: sa.inbound_spi });
-    first.tables.siblings.insert(family);
-    first.publish();
-    let whole = frame::udp_packet(COMMON, 80, PEER, 4000, &[9; 1200]);
-    let out = first.outbound(&cut(&whole, 500));
-    assert_eq!((out.len(), first.drops()), (1, BTreeMap::new()));
-    assert_eq!(spi_of(&out[0]), own.outbound_spi.get());
+fn packets_reach_the_sas_of_all_32_workers() {
+    let mut benches: Vec<_> = Handoff::mesh(32).into_iter().map(|it| Bench::bare(it, 64)).collect();
+    let mut sealed = Vec::new();
+    let mut replies = Vec::new();
+    for worker in 0..32 {
+        let (pair, client) = (parameters(worker.into(), Encapsulation::Esp), [10, 77, worker, 1]);
+        let bench = &mut benches[usize::from(worker)];
+        bench.install(&pair);
+        bench.tables.spd.retain(|_| false);
+        bench.peer = Peer::new(&pair);
+        sealed.push(bench.peer.seal(&frame::udp_packet(client.into(), 5, COMMON, 80, b"")));
+        replies.push(frame::udp_packet(COMMON, 80, client.into(), 5, b""));
+    }
+    for bench in &mut benches {
+        for worker in 0..32 {
+            let pair = parameters(worker, Encapsulation::Esp);
+            bench.tables.spd.insert(pair.selectors, SaRef { worker, spi: pair.inbound_spi });
+        }
+        bench.publish();
+    }
+    sealed.iter().for_each(|frame| benches[31].receive(Side::Outside, frame));
+    replies.iter().for_each(|reply| benches[31].receive(Side::Inside, &from_target(reply)));
+    for (bench, reply) in benches.iter_mut().zip(&replies).rev() {
+        bench.poll();
+        assert_eq!(bench.sent(Side::Inside).len(), 1, "{:?}", bench.drops());
+        let sent = bench.sent(Side::Outside);
+        assert_eq!(bench.peer.open(&sent[0]).unwrap(), one_hop_on(reply));
+    }
 }
 
 #[test]

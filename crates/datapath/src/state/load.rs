@@ -1,0 +1,74 @@
+//! Decides whether a worker is busy, for the SAs that may use only a share of a busy worker.
+//!
+//! One burst says little: some drivers deliver at most 32 frames at once, and several workers split their bursts among
+//! each other. The verdict therefore comes from the counters that the worker keeps anyway. They are read only when a
+//! packet of a limited SA arrives, so other traffic pays nothing.
+
+use crate::control::counters::{Counters, Metric};
+use holdfast_packet::{BURST, Side};
+
+/// The number of polls that a verdict is based on. A single train of packets does not make a worker busy.
+const WINDOW_POLLS: u64 = 8;
+/// The longest burst of the drivers that deliver least. A share is never computed from fewer packets.
+const SHORT_BURST: usize = 32;
+/// A worker is busy if its polls bring this many packets on average. The number is less than [`SHORT_BURST`] because
+/// a window begins and ends in the middle of a poll.
+const BUSY_PACKETS_PER_POLL: u64 = 24;
+
+/// The counters of a worker at one moment.
+#[derive(Debug, Clone, Copy, Default)]
+struct Sample {
+    polls: u64,
+    empty_polls: u64,
+    packets: u64,
+}
+
+impl Sample {
+    fn of(counters: &Counters) -> Self {
+        let sources = [
+            Metric::OutsideRxPackets,
+            Metric::InsideRxPackets,
+            Metric::LocalRxPackets,
+            Metric::HandoffsReceived,
+        ];
+        let polls = counters.metric(Metric::Polls);
+        Self {
+            polls,
+            empty_polls: polls.saturating_sub(counters.metric(Metric::BusyPolls)),
+            packets: sources.into_iter().map(|source| counters.metric(source)).sum(),
+        }
+    }
+}
+
+/// The recent load of one worker.
+#[derive(Debug, Default)]
+pub(crate) struct Load {
+    window_start: Sample,
+    is_busy: bool,
+    /// The poll that `packets` refers to.
+    poll: u64,
+    /// The packets in the bursts that were observed in that poll, for each side.
+    packets: [usize; 2],
+}
+
+impl Load {
+    /// Notes a burst from `side` that contains a limited SA. If the worker is busy, returns the number of packets in
+    /// this poll that an SA may have its share of.
+    #[cold]
+    pub(crate) fn observe(&mut self, counters: &Counters, side: Side, len: usize) -> Option<usize> {
+        let (start, now) = (self.window_start, Sample::of(counters));
+        let polls = now.polls.saturating_sub(start.polls);
+        let was_idle = now.empty_polls != start.empty_polls;
+        if was_idle || polls >= WINDOW_POLLS {
+            let packets = now.packets.saturating_sub(start.packets);
+            self.is_busy = !was_idle && packets >= polls * BUSY_PACKETS_PER_POLL;
+            self.window_start = now;
+        }
+        if self.poll != now.polls {
+            (self.poll, self.packets) = (now.polls, [0; 2]);
+        }
+        let packets = self.packets.get_mut(side.index())?;
+        *packets += len;
+        (self.is_busy || len == BURST).then_some(SHORT_BURST.max(*packets))
+    }
+}
