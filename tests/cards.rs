@@ -10,6 +10,8 @@
 
 #[path = "cards/bonds.rs"]
 mod bonds;
+#[path = "cards/queues.rs"]
+mod queues;
 #[path = "cards/table.rs"]
 mod table;
 

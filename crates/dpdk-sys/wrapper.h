@@ -95,11 +95,32 @@ holdfast_port_rx_queue(uint16_t port, uint16_t queue, uint16_t queues, uint16_t 
 	return rte_eth_rx_queue_setup(port, queue, descriptors, node, &conf, pool);
 }
 
+/* Returns whether the port has the driver of this name. */
+static inline int
+holdfast_port_has_driver(uint16_t port, const char *name)
+{
+	struct rte_eth_dev_info info;
+
+	memset(&info, 0, sizeof(info));
+	return rte_eth_dev_info_get(port, &info) == 0 && info.driver_name != NULL &&
+		strcmp(info.driver_name, name) == 0;
+}
+
+/* Returns the RSS hash types that a port is asked for. RTE_ETH_RSS_ESP is left out: a hash of the SPI would
+ * not tell in advance which queue a new SA's packets reach. */
+static inline uint64_t
+holdfast_rss_types(uint64_t supported)
+{
+	return supported & (RTE_ETH_RSS_IP | RTE_ETH_RSS_UDP | RTE_ETH_RSS_TCP);
+}
+
 /* Gives the port that many receive and transmit queues, spread by RSS where the port can, for packets
  * of up to mtu bytes; 0 is the port's default. It tells of its link and of its end by interrupts where it
- * can. *max_queues tells how many queues it would take. 0 or a negative errno. */
+ * can. *max_queues tells how many queues it would take. If *fast_free is set, the function asks for
+ * RTE_ETH_TX_OFFLOAD_MBUF_FAST_FREE, or clears *fast_free if the driver lacks it. 0 or a negative errno. */
 static inline int
-holdfast_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, uint16_t *max_queues)
+holdfast_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, uint16_t *max_queues,
+	int *fast_free)
 {
 	struct rte_eth_dev_info info;
 	struct rte_eth_conf conf;
@@ -112,8 +133,10 @@ holdfast_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, uint16_t *
 	*max_queues = RTE_MIN(info.max_rx_queues, info.max_tx_queues);
 	memset(&conf, 0, sizeof(conf));
 	conf.rxmode.mtu = mtu;
-	conf.rx_adv_conf.rss_conf.rss_hf = info.flow_type_rss_offloads &
-		(RTE_ETH_RSS_IP | RTE_ETH_RSS_UDP | RTE_ETH_RSS_TCP | RTE_ETH_RSS_ESP);
+	if (*fast_free)
+		conf.txmode.offloads = info.tx_offload_capa & RTE_ETH_TX_OFFLOAD_MBUF_FAST_FREE;
+	*fast_free = conf.txmode.offloads != 0;
+	conf.rx_adv_conf.rss_conf.rss_hf = holdfast_rss_types(info.flow_type_rss_offloads);
 	if (queues > 1 && conf.rx_adv_conf.rss_conf.rss_hf != 0)
 		conf.rxmode.mq_mode = RTE_ETH_MQ_RX_RSS;
 	else
@@ -132,6 +155,88 @@ holdfast_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, uint16_t *
 	return rte_eth_dev_configure(port, queues, queues, &conf);
 }
 
+/* Returns how many mbufs at the front may go to a queue that has RTE_ETH_TX_OFFLOAD_MBUF_FAST_FREE and
+ * whose buffers come from this pool. Every field that is read lies in the mbuf's first cache line. */
+static inline uint16_t
+holdfast_mbufs_fast_freeable(struct rte_mbuf *const *mbufs, uint16_t count, const struct rte_mempool *pool)
+{
+	uint16_t at;
+
+	for (at = 0; at < count; at++) {
+		const struct rte_mbuf *mbuf = mbufs[at];
+
+		/* With multi-packet receive queues, mlx5 attaches external buffers. */
+		if (unlikely(mbuf->pool != pool || !RTE_MBUF_DIRECT(mbuf)))
+			break;
+	}
+	return at;
+}
+
+/* The RSS capabilities of a port. Arrays have IPv4 first and IPv6 second. */
+struct holdfast_rss_info {
+	uint16_t table_entries;
+	uint8_t key_bytes;
+	uint8_t hashes_addresses[2];
+	uint8_t hashes_udp_ports[2];
+};
+
+/* Returns the RSS capabilities of a port, or zeros if it has none or is gone. */
+static inline void
+holdfast_port_rss_info(uint16_t port, struct holdfast_rss_info *rss)
+{
+	struct rte_eth_dev_info info;
+	uint64_t types;
+
+	memset(rss, 0, sizeof(*rss));
+	memset(&info, 0, sizeof(info));
+	if (rte_eth_dev_info_get(port, &info) != 0)
+		return;
+	types = holdfast_rss_types(info.flow_type_rss_offloads);
+	rss->table_entries = info.reta_size;
+	rss->key_bytes = info.hash_key_size;
+	rss->hashes_addresses[0] = (types & (RTE_ETH_RSS_IPV4 | RTE_ETH_RSS_NONFRAG_IPV4_OTHER)) != 0;
+	rss->hashes_addresses[1] = (types & (RTE_ETH_RSS_IPV6 | RTE_ETH_RSS_NONFRAG_IPV6_OTHER)) != 0;
+	rss->hashes_udp_ports[0] = (types & RTE_ETH_RSS_NONFRAG_IPV4_UDP) != 0;
+	rss->hashes_udp_ports[1] = (types & RTE_ETH_RSS_NONFRAG_IPV6_UDP) != 0;
+}
+
+/* Sets the RSS key of a started port. Some drivers keep the pointer. 0 or a negative errno. */
+static inline int
+holdfast_port_rss_key(uint16_t port, uint8_t *key, uint8_t key_bytes)
+{
+	struct rte_eth_dev_info info;
+	struct rte_eth_rss_conf conf;
+	int rc;
+
+	memset(&info, 0, sizeof(info));
+	rc = rte_eth_dev_info_get(port, &info);
+	if (rc != 0)
+		return rc;
+	memset(&conf, 0, sizeof(conf));
+	conf.rss_key = key;
+	conf.rss_key_len = key_bytes;
+	conf.rss_hf = holdfast_rss_types(info.flow_type_rss_offloads);
+	return rte_eth_dev_rss_hash_update(port, &conf);
+}
+
+/* Sets the whole RSS redirection table of a started port. 0 or a negative errno. */
+static inline int
+holdfast_port_rss_table(uint16_t port, const uint16_t *queues, uint16_t entries)
+{
+	/* The largest table that a driver has, that of ice, has 2048 entries. */
+	struct rte_eth_rss_reta_entry64 groups[4096 / RTE_ETH_RETA_GROUP_SIZE];
+	uint16_t at;
+
+	if (entries > RTE_DIM(groups) * RTE_ETH_RETA_GROUP_SIZE)
+		return -E2BIG;
+	memset(groups, 0, sizeof(groups));
+	for (at = 0; at < entries; at++) {
+		groups[at / RTE_ETH_RETA_GROUP_SIZE].mask |= UINT64_C(1) << (at % RTE_ETH_RETA_GROUP_SIZE);
+		groups[at / RTE_ETH_RETA_GROUP_SIZE].reta[at % RTE_ETH_RETA_GROUP_SIZE] = queues[at];
+	}
+	return rte_eth_dev_rss_reta_update(port, groups, entries);
+}
+
 /* How ESP can come: over either version of IP, by itself or in UDP (RFC 3948). */
 enum holdfast_esp_kind {
 	HOLDFAST_ESP_V4,
@@ -141,7 +246,7 @@ enum holdfast_esp_kind {
 };
 
 /* Has the port put ESP of one kind into the queue that the low bits of the SPI name; in UDP it comes to
- * `udp_port`. Queues are a power of two. 0, or a negative errno when the port cannot; then it puts no ESP
+ * `udp_port`, and 0 leaves the port out of the rules. Queues are a power of two. 0, or a negative errno when the port cannot; then it puts no ESP
  * of this kind anywhere. */
 static inline int
 holdfast_port_steer_esp(uint16_t port, uint16_t queues, enum holdfast_esp_kind kind,
@@ -171,9 +276,11 @@ holdfast_port_steer_esp(uint16_t port, uint16_t queues, enum holdfast_esp_kind k
 	pattern[items++].type = RTE_FLOW_ITEM_TYPE_ETH;
 	pattern[items++].type = is_v6 ? RTE_FLOW_ITEM_TYPE_IPV6 : RTE_FLOW_ITEM_TYPE_IPV4;
 	if (in_udp) {
-		pattern[items].type = RTE_FLOW_ITEM_TYPE_UDP;
-		pattern[items].spec = &udp;
-		pattern[items++].mask = &udp_mask;
+		if (udp_port != 0) {
+			pattern[items].spec = &udp;
+			pattern[items].mask = &udp_mask;
+		}
+		pattern[items++].type = RTE_FLOW_ITEM_TYPE_UDP;
 	}
 	pattern[items].type = RTE_FLOW_ITEM_TYPE_ESP;
 	pattern[items].spec = &esp;

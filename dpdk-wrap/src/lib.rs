@@ -39,6 +39,8 @@ pub use eal::{Eal, EalConfig, Hugepages, RegisteredThread, free_hugepages_mb};
 pub use error::{DpdkError, Errno};
 pub use mbuf::Mbuf;
 pub use mempool::{Mempool, MempoolOptions};
-pub use port::{Link, Port, PortOptions, PortStatistics, Started, Steering, Stopped};
+pub use port::{
+    EspRule, Link, MacFilters, Port, PortOptions, PortStatistics, RssInfo, Started, Stopped,
+};
 pub use queue::{QueuePair, RxQueue, TxQueue};
 pub use sockets::{SocketDrops, packet_sockets};

@@ -1,12 +1,18 @@
 //! Ports: devices with queues.
 
+mod filters;
+mod steering;
+
+pub use filters::MacFilters;
+pub use steering::{EspRule, RssInfo};
+
 use crate::error::{DpdkError, c_string, check};
 use crate::queue::{QueuePair, RxQueue, TxQueue};
 use crate::{Eal, Mempool};
 use holdfast_dpdk_sys as sys;
 use holdfast_packet::MacAddr;
 use std::collections::BTreeSet;
-use std::ffi::{c_int, c_void};
+use std::ffi::{CStr, c_int, c_void};
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,6 +24,7 @@ const NOT_SUPPORTED: c_int = -95;
 #[derive(Debug)]
 pub struct Stopped {
     device: Arc<OpenDevice>,
+    filters: MacFilters,
 }
 
 /// State of a port whose queues move packets.
@@ -46,23 +53,19 @@ pub struct PortOptions {
     /// The largest packet behind the Ethernet header, in bytes; `None` leaves it to the device. Buffers
     /// must hold it.
     pub mtu: Option<u16>,
+    /// Whether the driver may return sent buffers to the port's pool without looking at them
+    /// (`RTE_ETH_TX_OFFLOAD_MBUF_FAST_FREE`), if it offers that. A frame in a buffer of another pool is then
+    /// copied before it is sent, so set this only if nearly all frames are in the port's own pool.
+    pub fast_free: bool,
 }
 
 impl Default for PortOptions {
     /// One queue pair of 512 descriptors (eight bursts) each way, promiscuous.
     fn default() -> Self {
         let (rx_descriptors, tx_descriptors) = (512, 512);
-        Self { queues: 1, rx_descriptors, tx_descriptors, promiscuous: true, mtu: None }
+        let (promiscuous, fast_free) = (true, false);
+        Self { queues: 1, rx_descriptors, tx_descriptors, promiscuous, mtu: None, fast_free }
     }
-}
-
-/// The ways ESP can come that a port brings to the queue its SPI names, without being asked again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Steering {
-    /// By itself, over IPv4 and over IPv6.
-    pub plain: [bool; 2],
-    /// In UDP (RFC 3948), likewise.
-    pub in_udp: [bool; 2],
 }
 
 /// The state of a port's link.
@@ -87,8 +90,9 @@ pub struct PortStatistics {
     pub rx_errors: u64,
     /// Frames lost because the pool was empty.
     pub rx_no_buffer: u64,
-    /// Frames lost at each of the first 16 receive queues. Many drivers leave these at zero.
-    pub rx_queue_lost: [u64; 16],
+    /// Frames lost at each receive queue. DPDK has counters for the first 16 queues, and many drivers leave them at
+    /// zero. The losses of packet sockets come from the kernel and cover all queues.
+    pub rx_queue_lost: [u64; 32],
     /// Frames that came in several buffers and were copied into one.
     pub rx_joined: u64,
     /// Frames refused because no buffer holds all of them, or none was free for it.
@@ -159,7 +163,7 @@ impl Port<Stopped> {
         // A port is opened once, and the driver may call until the process ends.
         let lost = Box::leak(Box::new(AtomicBool::new(false)));
         let device = Arc::new(OpenDevice { id, name: name.to_owned(), lost });
-        Ok(Self { state: Stopped { device } })
+        Ok(Self { state: Stopped { device, filters: MacFilters::default() } })
     }
 
     /// The station address.
@@ -208,8 +212,8 @@ impl Port<Stopped> {
         options: &PortOptions,
         pool: Mempool,
     ) -> Result<(Port<Started>, Vec<QueuePair>), DpdkError> {
-        let device = self.state.device;
-        device.configure(options, pool)?;
+        let Stopped { device, filters } = self.state;
+        let fast_free_pool = device.configure(options, pool)?.then_some(pool);
         device.watch()?;
         let mac = device.mac()?;
         let mtu = device.mtu()?;
@@ -217,11 +221,11 @@ impl Port<Stopped> {
         // SAFETY: an open, configured port.
         check(unsafe { sys::rte_eth_dev_start(id) }, "rte_eth_dev_start", &device.name)?;
         let (joined, too_long) = (AtomicU64::new(0), AtomicU64::new(0));
-        let refusals = if options.promiscuous { device.receive_everything() } else { Vec::new() };
+        let refusals = device.receive(&filters, options.promiscuous);
         let running = Arc::new(Running { device, id, joined, too_long, refusals });
         let queue_pair = |queue| {
             let rx = RxQueue::new(Arc::clone(&running), queue, pool);
-            let tx = TxQueue::new(Arc::clone(&running), queue);
+            let tx = TxQueue::new(Arc::clone(&running), queue, fast_free_pool);
             QueuePair::new(rx, tx, pool, mac, mtu)
         };
         let queue_pairs = (0..options.queues).map(queue_pair).collect();
@@ -235,8 +239,8 @@ impl Port<Started> {
         self.state.running.name()
     }
 
-    /// What the driver refused that a port can do without: to bring frames for other stations, or those for every
-    /// group. Virtual functions are often not trusted with that.
+    /// Returns what the driver refused and the port can do without: promiscuous mode, all-multicast mode or one of
+    /// the [`MacFilters`]. Virtual functions are often not trusted with these.
     pub fn refusals(&self) -> &[DpdkError] {
         &self.state.running.refusals
     }
@@ -276,19 +280,6 @@ impl Port<Started> {
         // SAFETY: a device that was found, and an event without an answer.
         let code = unsafe { tell(device, sys::RTE_ETH_EVENT_INTR_RESET, ptr::null_mut()) };
         code == 0
-    }
-
-    /// Has the device put ESP packets into the queue that the low bits of their SPI name, where it can match
-    /// them; others go on to be spread by RSS. `queues` is how many the port was started with, a power of two;
-    /// `udp_port` is where ESP in UDP comes to.
-    pub fn steer_esp(&self, queues: u16, udp_port: u16) -> Steering {
-        let id = self.state.running.id;
-        // SAFETY: a started port; the rules are the device's own and end with it.
-        let steer = |kind| unsafe { sys::holdfast_port_steer_esp(id, queues, kind, udp_port) } == 0;
-        Steering {
-            plain: [sys::HOLDFAST_ESP_V4, sys::HOLDFAST_ESP_V6].map(steer),
-            in_udp: [sys::HOLDFAST_ESP_IN_UDP_V4, sys::HOLDFAST_ESP_IN_UDP_V6].map(steer),
-        }
     }
 
     /// Reads the link's state. Not a matter for the packet path: some drivers ask the kernel.
@@ -349,7 +340,7 @@ impl Port<Started> {
             .map_err(|running| Self { state: Started { running } })?;
         let device = Arc::clone(&running.device);
         drop(running); // stops the device
-        Ok(Port { state: Stopped { device } })
+        Ok(Port { state: Stopped { device, filters: MacFilters::default() } })
     }
 }
 
@@ -370,12 +361,20 @@ impl OpenDevice {
         Ok(mtu)
     }
 
-    fn configure(&self, options: &PortOptions, pool: Mempool) -> Result<(), DpdkError> {
-        let mut available = 0;
-        // SAFETY: an open, stopped port, and a place for the answer.
+    fn has_driver(&self, name: &CStr) -> bool {
+        // SAFETY: an open port and a C string.
+        unsafe { sys::holdfast_port_has_driver(self.id, name.as_ptr()) != 0 }
+    }
+
+    /// Configures the device and its queues. Returns whether the driver frees sent buffers without looking at them.
+    fn configure(&self, options: &PortOptions, pool: Mempool) -> Result<bool, DpdkError> {
+        let (mut available, mtu) = (0, options.mtu.unwrap_or(0));
+        // A bond's driver sends frames from pools of its own, and shares buffers between its links.
+        let mut fast_free = c_int::from(options.fast_free && !self.has_driver(c"net_bonding"));
+        // SAFETY: an open, stopped port, and places for the answers.
         let code = unsafe {
-            let mtu = options.mtu.unwrap_or(0);
-            sys::holdfast_port_configure(self.id, options.queues, mtu, &raw mut available)
+            let (available, fast_free) = (&raw mut available, &raw mut fast_free);
+            sys::holdfast_port_configure(self.id, options.queues, mtu, available, fast_free)
         };
         if options.queues > available {
             let name = self.name.clone();
@@ -387,13 +386,19 @@ impl OpenDevice {
         let code =
             unsafe { sys::rte_eth_dev_adjust_nb_rx_tx_desc(self.id, &raw mut rx, &raw mut tx) };
         check(code, "rte_eth_dev_adjust_nb_rx_tx_desc", &self.name)?;
+        if self.has_driver(c"net_ena") {
+            // The driver refuses other counts, and its limits do not say so. The pool was sized for the count that
+            // was asked for, so the count is rounded down.
+            [rx, tx] = [rx, tx].map(|count| 1 << count.max(1).ilog2());
+        }
         // A device on no particular NUMA node says -1, which means any.
         // SAFETY: an open port.
         let node = unsafe { sys::rte_eth_dev_socket_id(self.id) }.cast_unsigned();
         for queue in 0..options.queues {
             self.set_up_queue(queue, options.queues, (rx, tx), node, pool)?;
         }
-        options.mtu.map_or(Ok(()), |mtu| self.set_mtu(mtu))
+        options.mtu.map_or(Ok(()), |mtu| self.set_mtu(mtu))?;
+        Ok(fast_free != 0)
     }
 
     /// Has the driver say when the device is of no more use.
@@ -407,19 +412,6 @@ impl OpenDevice {
             check(code, "rte_eth_dev_callback_register", &self.name)?;
         }
         Ok(())
-    }
-
-    /// Asks for frames to every station and to every group; what is refused comes back. Drivers that receive
-    /// everything anyway may not know the calls.
-    fn receive_everything(&self) -> Vec<DpdkError> {
-        // SAFETY: a started port.
-        let stations = unsafe { sys::rte_eth_promiscuous_enable(self.id) };
-        // SAFETY: as above.
-        let groups = unsafe { sys::rte_eth_allmulticast_enable(self.id) };
-        let calls =
-            [(stations, "rte_eth_promiscuous_enable"), (groups, "rte_eth_allmulticast_enable")];
-        let refused = calls.into_iter().filter(|(code, _)| *code != NOT_SUPPORTED);
-        refused.filter_map(|(code, call)| check(code, call, &self.name).err()).collect()
     }
 
     /// Tells the interface underneath, where there is one; other drivers know already.

@@ -29,6 +29,8 @@ pub struct RxQueue {
 pub struct TxQueue {
     port: Arc<Running>,
     queue: u16,
+    /// The pool to which the driver returns every sent buffer without looking at it, if it does so.
+    fast_free_pool: Option<Mempool>,
     burst: Box<Pointers>,
 }
 
@@ -88,8 +90,8 @@ impl RxQueue {
 }
 
 impl TxQueue {
-    pub(crate) fn new(port: Arc<Running>, queue: u16) -> Self {
-        Self { port, queue, burst: Box::new([ptr::null_mut(); BURST]) }
+    pub(crate) fn new(port: Arc<Running>, queue: u16, fast_free_pool: Option<Mempool>) -> Self {
+        Self { port, queue, fast_free_pool, burst: Box::new([ptr::null_mut(); BURST]) }
     }
 
     /// Sends from the front of `from`, removes what the driver took, leaves the rest in order;
@@ -101,7 +103,17 @@ impl TxQueue {
         for (pointer, mbuf) in self.burst.iter_mut().zip(from.iter()) {
             *pointer = mbuf.as_ptr();
         }
-        let asked = u16::try_from(from.len()).unwrap_or(u16::MAX);
+        let offered = from.len();
+        let mut asked = u16::try_from(offered).unwrap_or(u16::MAX);
+        if let Some(pool) = self.fast_free_pool {
+            // SAFETY: the first `asked` pointers are mbufs that we own.
+            let ready = unsafe {
+                sys::holdfast_mbufs_fast_freeable(self.burst.as_ptr(), asked, pool.as_ptr())
+            };
+            if ready < asked {
+                asked = self.move_into(pool, from);
+            }
+        }
         let pointers = self.burst.as_mut_ptr();
         // SAFETY: a started port's queue, used by no other thread as self is borrowed exclusively;
         // the first `asked` pointers are mbufs that we own. The driver owns `sent` of them from here
@@ -111,10 +123,29 @@ impl TxQueue {
         for mbuf in from.drain(..) {
             mbuf.into_raw();
         }
-        if sent < usize::from(asked) {
-            self.take_back(sent..usize::from(asked), from);
+        if sent < offered {
+            self.take_back(sent..offered, from);
         }
         sent
+    }
+
+    /// Copies the frames that lie in other buffers into buffers of `pool`. A reassembled packet, for example, keeps
+    /// its long buffer when it becomes short by decryption. Returns the number of frames at the front that can be
+    /// sent; the first one that gets no buffer waits, like a frame that the driver has no room for.
+    #[cold]
+    fn move_into(&mut self, pool: Mempool, frames: &mut [Mbuf]) -> u16 {
+        let mut ready = 0;
+        for (pointer, frame) in self.burst.iter_mut().zip(frames) {
+            // SAFETY: one pointer to an mbuf that we own.
+            if unsafe { sys::holdfast_mbufs_fast_freeable(pointer, 1, pool.as_ptr()) } == 0 {
+                let Some(mut copy) = pool.alloc(frame.packet_len()) else { break };
+                copy.bytes_mut().copy_from_slice(frame.bytes());
+                *frame = copy;
+                *pointer = frame.as_ptr();
+            }
+            ready += 1;
+        }
+        ready
     }
 
     /// Gives the driver a burst of no frames.
@@ -167,8 +198,7 @@ impl QueuePair {
     }
 
     /// Adds a pool of [long](crate::MempoolOptions::long) buffers, for frames that are longer than the
-    /// port's own. Any port may send them: drivers free each buffer to the pool it came from, as the offload
-    /// that would not (`RTE_ETH_TX_OFFLOAD_MBUF_FAST_FREE`) is never asked for.
+    /// port's own. Any port may send them; see [`crate::PortOptions::fast_free`].
     #[must_use]
     pub fn with_long_buffers(self, pool: Mempool) -> Self {
         Self { long: Some(pool), ..self }
@@ -211,6 +241,12 @@ impl PacketPort for QueuePair {
 
 #[cfg(feature = "testing")]
 impl QueuePair {
+    /// Makes the queue behave as if its driver had agreed to [`crate::PortOptions::fast_free`], which no virtual
+    /// device offers.
+    pub fn pretend_fast_free(&mut self) {
+        self.tx.fast_free_pool = Some(self.pool);
+    }
+
     /// Sends one frame that lies in several buffers, as drivers hand over long ones; false when the device
     /// does not take it.
     pub fn send_in_pieces(&mut self, pieces: Vec<Mbuf>) -> bool {

@@ -125,6 +125,25 @@ impl Machine {
         self.serve_as(bed, &text, &lending)
     }
 
+    /// Restarts its member on the pair of `card`, with this number of queues on each side.
+    ///
+    /// # Errors
+    /// Fails if the machine has no such NICs or does not run the command.
+    pub fn serve_with_queues(
+        &self,
+        bed: &Bed,
+        cluster: &Cluster,
+        card: Card,
+        queues: u16,
+    ) -> Result<(), BedError> {
+        let [outside, inside] = addresses(&self.slots, Some(card))?;
+        let mut text = cluster.machine_configuration(bed, self.number, [&outside, &inside], None);
+        for table in ["[outside]\n", "[inside]\n"] {
+            text = text.replace(table, &format!("{table}queues = {queues}\n"));
+        }
+        self.serve_as(bed, &text, "")
+    }
+
     /// Has its member start anew and serve through a bond of `cards` on each side, with these options of DPDK's.
     ///
     /// # Errors

@@ -236,13 +236,18 @@ impl Ike {
         replaces: Option<Spi>,
     ) -> Spi {
         let selectors = &agreed.coverage.1;
-        match replaces {
-            Some(old) => self.draw_spi_beside(old),
+        if let Some(old) = replaces {
+            return self.draw_spi_replacing(sa, old);
+        }
+        if !connection.per_worker
+            && let Some(spi) = self.draw_spi_of_ways(connection)
+        {
+            return spi;
+        }
+        match self.hash_of_only_child(sa, None) {
+            Some(hash) => self.draw_spi_for_hash(hash),
             None if connection.per_worker => self.draw_spi_among(sa, selectors),
-            None => match self.draw_spi_of_ways(connection) {
-                Some(spi) => spi,
-                None => self.draw_spi_at_home(sa, selectors),
-            },
+            None => self.draw_spi_at_home(sa, selectors),
         }
     }
 
@@ -361,7 +366,7 @@ impl Ike {
     }
 
     /// A fresh inbound SPI, in which the bits of `mask` are those of `bits`.
-    fn draw_spi_with(&mut self, mask: u32, bits: u32) -> Spi {
+    pub(crate) fn draw_spi_with(&mut self, mask: u32, bits: u32) -> Spi {
         loop {
             if let Ok(spi) = Spi::new(self.random.next_u32() & !mask | bits & mask)
                 && spi.worker(self.worker_mask()) < self.config.workers.max(1)

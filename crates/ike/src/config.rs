@@ -218,6 +218,9 @@ pub struct IkeConfig {
     /// Workers of the datapath. Inbound SPIs are spread over them: an SPI's low bits, modulo this
     /// number rounded up to a power of two, name one.
     pub workers: u32,
+    /// The kinds of ESP for which the outside NIC chooses a worker by its RSS hash under [`crate::RSS_KEY`]. Child SAs of
+    /// these kinds are placed on that worker, and all others are spread evenly.
+    pub hashed_esp: crate::EspKinds,
     /// When unanswered requests are repeated.
     pub retransmit: RetransmitSchedule,
 }
@@ -240,6 +243,7 @@ impl IkeConfig {
             ike_sas_max: usize::MAX,
             fragment_size: 1280,
             workers: 1,
+            hashed_esp: crate::EspKinds::default(),
             retransmit: RetransmitSchedule::default(),
         }
     }

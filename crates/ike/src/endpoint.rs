@@ -74,6 +74,8 @@ pub struct Ike {
     pub(crate) suites: Suites,
     /// See [`set_record_format`](Self::set_record_format).
     pub(crate) record_format: RecordFormat,
+    /// See [`pin_children`](Self::pin_children).
+    pub(crate) are_children_pinned: bool,
     pub(crate) random: ChaCha20Rng,
     pub(crate) sas: BTreeMap<IkeSpi, Box<IkeSa>>,
     pub(crate) half_open: HalfOpenTable,
@@ -164,6 +166,7 @@ impl Ike {
             connection_index: ConnectionIndex::of(&config.connections),
             announcement: Announcement::of(&config.connections),
             clock: (Nanos::ZERO, 0),
+            are_children_pinned: false,
             suites: Suites::of(&config.connections),
             half_open: HalfOpenTable::new(config.half_open_limit),
             user_names: UserNames::new(config.users.keys()),
@@ -305,6 +308,13 @@ impl Ike {
     /// [`IkeError::NoChildSa`], or [`IkeError::Busy`] when it is being replaced or closed already.
     pub fn rekey_child(&mut self, now: Nanos, spi: Spi) -> Result<(), IkeError> {
         self.child_task(now, spi, Task::RekeyChild(spi))
+    }
+
+    /// Returns whether this side is deleting a Child SA, as it does with the old SA after a rekey that it initiated.
+    #[must_use]
+    pub fn is_closing_child(&self, spi: Spi) -> bool {
+        let owner = self.child_owners.get(&spi).and_then(|owner| self.sas.get(owner));
+        owner.is_some_and(|sa| crate::rekey_child::is_closing(sa, spi))
     }
 
     /// Closes a Child SA.

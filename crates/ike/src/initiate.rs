@@ -462,8 +462,13 @@ impl Ike {
             Err(work) => return Some(Err(work)),
         };
         let local = self.config.local_end(begun.path);
-        let inbound = self.draw_spi_of_ways(&connection);
-        let inbound = inbound.unwrap_or_else(|| self.draw_spi());
+        let nat = Nat::detect(contents, header.spi_i, header.spi_r, local, datagram.remote);
+        let esp_path = after_nat_detection(begun.path, nat, self.config.nat_traversal_port);
+        let inbound = match (self.draw_spi_of_ways(&connection), self.rss_hash(esp_path, nat)) {
+            (Some(spi), _) => spi,
+            (None, Some(hash)) => self.draw_spi_for_hash(hash),
+            (None, None) => self.draw_spi(),
+        };
         let mut auth = Auth {
             spi_r: header.spi_r,
             suite,
@@ -472,7 +477,7 @@ impl Ike {
             nonce_r,
             response: datagram.payload.clone(),
             inbound,
-            nat: Nat::detect(contents, header.spi_i, header.spi_r, local, datagram.remote),
+            nat,
             fragmentation: contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some(),
             fragments: None,
             sealed: 0,

@@ -91,7 +91,7 @@ impl Ike {
         (suite, (mode, selectors)): (ChildSuite, Coverage),
         mut chain: Chain,
     ) {
-        let inbound = self.draw_spi_beside(old);
+        let inbound = self.draw_spi_replacing(sa, old);
         self.child_owners.insert(inbound, sa.local_spi);
         let nonce = self.draw_nonce();
         let private = suite.group.map(|group| PrivateKey::generate(group, &mut self.random));
@@ -462,7 +462,7 @@ fn is_news_to_peer(sa: &IkeSa, spi: Spi) -> bool {
     replaces.is_some_and(|old| sa.children.contains_key(&old))
 }
 
-fn is_closing(sa: &IkeSa, spi: Spi) -> bool {
+pub(crate) fn is_closing(sa: &IkeSa, spi: Spi) -> bool {
     sa.children.get(&spi).is_some_and(|child| child.phase == ChildPhase::Closing)
 }
 

@@ -55,11 +55,17 @@ impl Ike {
             .collect()
     }
 
+    /// Returns whether another connection leads to the same network with another metric.
+    pub(crate) fn has_other_ways(&self, connection: &Connection) -> bool {
+        self.config.connections.iter().any(|other| other.is_beside(connection))
+    }
+
     /// A fresh inbound SPI for a Child SA of a connection that is one of several ways: on the worker that all of them
     /// have, which knows the connections that change from one to the other. `None` where there is one way.
     pub(crate) fn draw_spi_of_ways(&mut self, connection: &Connection) -> Option<Spi> {
-        let mut others = self.config.connections.iter();
-        others.find(|other| other.is_beside(connection))?;
+        if !self.has_other_ways(connection) {
+            return None;
+        }
         let ends = connection.remote_ts.iter().map(|selector| selector.addresses.ends());
         let octets = ends.flat_map(|(first, last)| [first.to_be_bytes(), last.to_be_bytes()]);
         Some(self.draw_spi_by(octets.flatten()))

@@ -68,6 +68,7 @@ mod ownership;
 mod plural;
 mod sas;
 mod settings;
+pub mod steering;
 mod succession;
 mod targets;
 #[cfg(any(test, feature = "testing"))]

@@ -187,6 +187,10 @@ impl Member {
             let soon = now.plus_ms(limits::LOOK_PAUSE_MS).max(placements.first_look);
             placements.next_look = placements.next_look.min(soon);
         }
+        // An SA that changes workers leaves its flow entries behind, so its flows would be placed by the table again.
+        let list = &placements.list;
+        let is_outdated = list.weights != self.tables.weights();
+        self.ike.pin_children(is_outdated || !list.placement.elsewhere().is_empty());
         if now < placements.due() {
             return;
         }

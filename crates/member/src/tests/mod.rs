@@ -35,6 +35,7 @@ mod sa_orders;
 mod scale;
 mod settings;
 mod shapes;
+mod steering;
 mod succession;
 mod takeover;
 mod targets;

@@ -1,0 +1,156 @@
+//! The settings that decide which frames a NIC receives, and on which queue.
+
+use super::WorkerPlan;
+use crate::config;
+use holdfast_datapath::VirtualRouter;
+use holdfast_dpdk_wrap::{DpdkError, EspRule, MacFilters, Port, Started, Stopped};
+use holdfast_ike::EspKinds;
+use holdfast_member::steering::{RssLimits, SteeredNic, Steering, steer};
+use holdfast_packet::{MacAddr, Side, ndp};
+use std::net::{IpAddr, Ipv6Addr};
+
+/// The addresses that move with the ownership, as far as a NIC needs filters for them.
+#[derive(Debug, Clone, Default)]
+pub struct MovingAddresses {
+    virtual_router: Option<u8>,
+    ipv6: Vec<(Side, Ipv6Addr)>,
+}
+
+impl MovingAddresses {
+    /// Takes the addresses from a member's configuration.
+    pub fn of(traffic: &config::Traffic) -> Self {
+        let addresses = &traffic.addresses;
+        let further = addresses.further.iter().filter_map(|further| match further.address {
+            IpAddr::V4(_) => None,
+            IpAddr::V6(address) => Some(address),
+        });
+        let outside = addresses.outside_ipv6.map(|own| own.common).into_iter().chain(further);
+        let inside = addresses.ipv6.map(|own| (Side::Inside, own.inside));
+        let ipv6 = outside.map(|address| (Side::Outside, address)).chain(inside).collect();
+        Self { virtual_router: addresses.virtual_router, ipv6 }
+    }
+
+    /// Returns the filters for a port with the address `mac` that serves `sides`, where this member has the
+    /// addresses `own`.
+    fn filters(&self, sides: &[Side], own: &[Ipv6Addr], mac: MacAddr) -> MacFilters {
+        let moving = self.ipv6.iter().filter(|(side, _)| sides.contains(side));
+        let mut ipv6: Vec<_> = moving.map(|(_, address)| *address).collect();
+        // A virtual function has few filters, so the virtual MAC address for IPv6 is asked for only if it is used.
+        let stations = self.virtual_router.into_iter().flat_map(VirtualRouter::stations);
+        let unicast = stations.take(if ipv6.is_empty() { 1 } else { 2 }).collect();
+        ipv6.extend(own);
+        let mut multicast = Vec::new();
+        if !ipv6.is_empty() {
+            ipv6.push(ndp::link_local(mac));
+            let groups = ipv6.into_iter().map(ndp::solicited_node).chain([ndp::ALL_NODES]);
+            multicast.extend(groups.map(ndp::group_mac));
+            multicast.sort_unstable_by_key(|mac| mac.0);
+            multicast.dedup();
+        }
+        MacFilters { unicast, multicast }
+    }
+}
+
+/// Makes the ports receive the virtual MAC addresses and the solicited-node groups, even if they may not be promiscuous.
+/// Without an `inside` port, `outside` serves both sides.
+pub(super) fn set_filters(
+    plan: &WorkerPlan,
+    outside: &mut Port<Stopped>,
+    inside: Option<&mut Port<Stopped>>,
+) -> Result<(), DpdkError> {
+    let set = |port: &mut Port<Stopped>, sides: &[Side]| {
+        let own = sides.iter().filter_map(|side| match side {
+            Side::Outside => plan.outside.address_ipv6,
+            Side::Inside => plan.inside.address_ipv6,
+        });
+        let filters = plan.moving.filters(sides, &own.collect::<Vec<_>>(), port.mac()?);
+        port.set_filters(filters);
+        Ok(())
+    };
+    match inside {
+        Some(inside) => set(outside, &[Side::Outside]).and_then(|()| set(inside, &[Side::Inside])),
+        None => set(outside, &Side::ALL),
+    }
+}
+
+/// Makes the outside NIC deliver ESP to the workers of its SAs, as far as its driver allows, and logs the outcome.
+/// Returns the kinds of ESP whose SAs must be placed by their RSS hash for that.
+pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> EspKinds {
+    let Steering { by_spi, by_hash, refusal } = steer(&mut Nic(port), workers, udp_port);
+    if let Some(refusal) = refusal {
+        tracing::warn!(port = port.name(), %refusal, "the outside NIC refused the RSS key or table, so ESP that no \
+            flow rule steers may have to change workers, which reduces throughput");
+    }
+    if workers > 1 {
+        let method = |by_spi, by_hash| match (by_spi, by_hash) {
+            (true, _) => "flow rules",
+            (false, true) => "RSS",
+            (false, false) => "software",
+        };
+        let methods =
+            |[v4, v6]: [bool; 2], [or_v4, or_v6]: [bool; 2]| (method(v4, or_v4), method(v6, or_v6));
+        let (esp, esp_ipv6) = methods(by_spi.plain, by_hash.plain);
+        let (esp_in_udp, esp_in_udp_ipv6) = methods(by_spi.in_udp, by_hash.in_udp);
+        tracing::info!(
+            esp,
+            esp_ipv6,
+            esp_in_udp,
+            esp_in_udp_ipv6,
+            "ESP packets are steered to the workers of their SAs by these methods"
+        );
+    }
+    by_hash
+}
+
+struct Nic<'a>(&'a Port<Started>);
+
+impl SteeredNic for Nic<'_> {
+    type Error = DpdkError;
+
+    fn rss_limits(&self) -> RssLimits {
+        let info = self.0.rss_info();
+        RssLimits {
+            key_bytes: info.key_bytes,
+            table_entries: info.table_entries,
+            hashes: EspKinds { plain: info.hashes_addresses, in_udp: info.hashes_udp_ports },
+            has_standard_key: info.has_standard_key,
+        }
+    }
+
+    fn set_rss_key(&mut self, key: &[u8]) -> Result<(), DpdkError> {
+        self.0.set_rss_key(key)
+    }
+
+    fn set_rss_table(&mut self, queues: &[u16]) -> Result<(), DpdkError> {
+        self.0.set_rss_table(queues)
+    }
+
+    fn match_spi(&mut self, queues: u16, ipv6: bool, in_udp: bool, udp_port: Option<u16>) -> bool {
+        self.0.steer_esp(queues, EspRule { ipv6, in_udp, udp_port })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_gets_filters_for_the_virtual_macs_and_the_groups_of_its_own_side() {
+        let address = |text: &str| text.parse::<Ipv6Addr>().unwrap();
+        let ipv6 = vec![(Side::Outside, address("2001:db8::12:3456"))];
+        let moving = MovingAddresses { virtual_router: Some(51), ipv6 };
+        let mac = MacAddr([2, 0, 0, 0xaa, 0xbb, 0xcc]);
+        let [v4, v6] = [1, 2].map(|version| MacAddr([0, 0, 0x5e, 0, version, 51]));
+        let groups =
+            [[0, 0, 0, 1], [0xff, 0, 0, 7], [0xff, 0x12, 0x34, 0x56], [0xff, 0xaa, 0xbb, 0xcc]];
+        let multicast = groups.map(|[a, b, c, d]| MacAddr([0x33, 0x33, a, b, c, d])).to_vec();
+        assert_eq!(
+            moving.filters(&[Side::Outside], &[address("2001:db8::7")], mac),
+            MacFilters { unicast: vec![v4, v6], multicast }
+        );
+        assert_eq!(
+            moving.filters(&[Side::Inside], &[], mac),
+            MacFilters { unicast: vec![v4], multicast: Vec::new() }
+        );
+    }
+}

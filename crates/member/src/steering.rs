@@ -1,0 +1,100 @@
+//! Steering: the settings that make a NIC deliver each ESP packet to the worker that has its SA.
+//!
+//! Where the NIC can match the low bits of the SPI, flow rules do that for any SA. Elsewhere the NIC gets a known RSS key
+//! and table, and IKE chooses SPIs that fit them (see [`RSS_KEY`]). Nothing here is required: the workers hand on what
+//! reaches the wrong one.
+
+use holdfast_ike::{EspKinds, RSS_KEY};
+
+/// The key size of a driver that reports none.
+const KEY_BYTES_USUAL: usize = 40;
+
+/// The only UDP port on which a NIC recognizes ESP by itself (RFC 3948).
+const ESP_UDP_PORT: u16 = 4500;
+
+/// The RSS capabilities of a NIC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RssLimits {
+    /// The size of the key, or 0 if the driver does not report it.
+    pub key_bytes: u8,
+    /// The size of the redirection table.
+    pub table_entries: u16,
+    /// The kinds of ESP that are hashed by their addresses and, in UDP, also by their ports. A hash without the ports does
+    /// not count: placing SAs by it would put all peers behind one NAT on one worker.
+    pub hashes: EspKinds,
+    /// Whether the key is always [`RSS_KEY`].
+    pub has_standard_key: bool,
+}
+
+/// The calls of a NIC's driver that steering needs.
+pub trait SteeredNic {
+    /// A refusal by the driver.
+    type Error;
+
+    /// Returns the RSS capabilities.
+    fn rss_limits(&self) -> RssLimits;
+
+    /// Sets the RSS key.
+    ///
+    /// # Errors
+    /// Returns the driver's refusal.
+    fn set_rss_key(&mut self, key: &[u8]) -> Result<(), Self::Error>;
+
+    /// Sets the whole redirection table.
+    ///
+    /// # Errors
+    /// Returns the driver's refusal.
+    fn set_rss_table(&mut self, queues: &[u16]) -> Result<(), Self::Error>;
+
+    /// Adds flow rules that choose among `queues` by the low bits of the SPI, for one kind of ESP and, if it is given,
+    /// one UDP destination port. Returns whether the driver accepted them.
+    fn match_spi(&mut self, queues: u16, ipv6: bool, in_udp: bool, udp_port: Option<u16>) -> bool;
+}
+
+/// The outcome of [`steer`].
+#[derive(Debug)]
+pub struct Steering<E> {
+    /// The kinds of ESP that flow rules steer by SPI.
+    pub by_spi: EspKinds,
+    /// The other kinds whose queue IKE can predict: the value for [`holdfast_ike::IkeConfig::hashed_esp`].
+    pub by_hash: EspKinds,
+    /// The driver's refusal of the RSS key or table.
+    pub refusal: Option<E>,
+}
+
+/// Programs the outside NIC, which has been started with `queues` queues and receives ESP in UDP on `udp_port`.
+pub fn steer<N: SteeredNic>(nic: &mut N, queues: u16, udp_port: u16) -> Steering<N::Error> {
+    let none = EspKinds::default();
+    if queues < 2 || !queues.is_power_of_two() {
+        return Steering { by_spi: none, by_hash: none, refusal: None };
+    }
+    // RSS comes first, because mlx5 restarts its traffic for a new table.
+    let (hashed, refusal) = match set_rss(nic, queues) {
+        Ok(hashed) => (hashed, None),
+        Err(refusal) => (none, Some(refusal)),
+    };
+    let plain = [false, true].map(|ipv6| nic.match_spi(queues, ipv6, false, None));
+    let in_udp = [false, true].map(|ipv6| {
+        // The ice driver cannot match the port together with the SPI. The worker checks the port anyway.
+        nic.match_spi(queues, ipv6, true, Some(udp_port))
+            || udp_port == ESP_UDP_PORT && nic.match_spi(queues, ipv6, true, None)
+    });
+    let except = |[v4, v6]: [bool; 2], [not_v4, not_v6]: [bool; 2]| [v4 && !not_v4, v6 && !not_v6];
+    let by_hash =
+        EspKinds { plain: except(hashed.plain, plain), in_udp: except(hashed.in_udp, in_udp) };
+    Steering { by_spi: EspKinds { plain, in_udp }, by_hash, refusal }
+}
+
+/// Sets the key and the table. Returns the kinds of ESP that then reach the queue `hash % queues`.
+fn set_rss<N: SteeredNic>(nic: &mut N, queues: u16) -> Result<EspKinds, N::Error> {
+    let RssLimits { key_bytes, table_entries, hashes, has_standard_key } = nic.rss_limits();
+    if hashes == EspKinds::default() || table_entries < queues || table_entries % queues != 0 {
+        return Ok(EspKinds::default());
+    }
+    if !has_standard_key {
+        let len = if key_bytes == 0 { KEY_BYTES_USUAL } else { key_bytes.into() };
+        nic.set_rss_key(&RSS_KEY.into_iter().cycle().take(len).collect::<Vec<_>>())?;
+    }
+    nic.set_rss_table(&(0..queues).cycle().take(table_entries.into()).collect::<Vec<_>>())?;
+    Ok(hashes)
+}

@@ -1,0 +1,70 @@
+//! The destination MAC addresses that a port receives.
+
+use super::{NOT_SUPPORTED, OpenDevice, Port, Stopped};
+use crate::error::{DpdkError, check};
+use holdfast_dpdk_sys as sys;
+use holdfast_packet::MacAddr;
+use std::ffi::c_int;
+
+/// The addresses that a port must receive beside its own, even if it may not be promiscuous.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct MacFilters {
+    /// Unicast addresses.
+    pub unicast: Vec<MacAddr>,
+    /// Multicast addresses.
+    pub multicast: Vec<MacAddr>,
+}
+
+impl Port<Stopped> {
+    /// Sets the filters that the next start asks the driver for. See [`Port::refusals`] for the outcome.
+    pub fn set_filters(&mut self, filters: MacFilters) {
+        self.state.filters = filters;
+    }
+}
+
+impl OpenDevice {
+    /// Asks a started device for the frames that `filters` name, and for all others if `promiscuous` is set. Returns
+    /// the refusals. A driver that lacks a call is not reported, because virtual devices receive everything anyway.
+    pub(super) fn receive(&self, filters: &MacFilters, promiscuous: bool) -> Vec<DpdkError> {
+        // The list comes first, because bnxt leaves all-multicast mode when it gets one.
+        let list = self.set_multicast_list(&filters.multicast);
+        let (mut all_unicast, mut all_multicast) = (NOT_SUPPORTED, NOT_SUPPORTED);
+        if promiscuous {
+            // SAFETY: a started port.
+            all_unicast = unsafe { sys::rte_eth_promiscuous_enable(self.id) };
+            // SAFETY: as above.
+            all_multicast = unsafe { sys::rte_eth_allmulticast_enable(self.id) };
+        }
+        let mut calls = vec![
+            (list, "rte_eth_dev_set_mc_addr_list"),
+            (all_unicast, "rte_eth_promiscuous_enable"),
+            (all_multicast, "rte_eth_allmulticast_enable"),
+        ];
+        // A unicast filter is the last resort. It makes the NIC's embedded switch deliver the frames of the other
+        // virtual functions here, even while the member that owns the address is on another host.
+        let unicast = filters.unicast.iter().filter(|_| all_unicast != 0);
+        // Drivers without a multicast list, such as i40e, ice and virtio, take groups as ordinary filters.
+        let multicast = filters.multicast.iter().filter(|_| list != 0 && all_multicast != 0);
+        let added = unicast.chain(multicast).map(|mac| self.add_filter(*mac));
+        calls.extend(added.map(|code| (code, "rte_eth_dev_mac_addr_add")));
+        let refused = calls.into_iter().filter(|(code, _)| *code != NOT_SUPPORTED);
+        refused.filter_map(|(code, call)| check(code, call, &self.name).err()).collect()
+    }
+
+    fn set_multicast_list(&self, groups: &[MacAddr]) -> c_int {
+        if groups.is_empty() {
+            return 0;
+        }
+        let mut list: Vec<_> =
+            groups.iter().map(|mac| sys::rte_ether_addr { addr_bytes: mac.0 }).collect();
+        let count = u32::try_from(list.len()).unwrap_or(0);
+        // SAFETY: a started port, and `count` addresses that the driver copies.
+        unsafe { sys::rte_eth_dev_set_mc_addr_list(self.id, list.as_mut_ptr(), count) }
+    }
+
+    fn add_filter(&self, mac: MacAddr) -> c_int {
+        let mut address = sys::rte_ether_addr { addr_bytes: mac.0 };
+        // SAFETY: a started port, and an address that DPDK copies.
+        unsafe { sys::rte_eth_dev_mac_addr_add(self.id, &raw mut address, 0) }
+    }
+}

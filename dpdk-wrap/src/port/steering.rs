@@ -1,0 +1,91 @@
+//! The choice of a receive queue: receive side scaling (RSS) and flow rules for ESP.
+
+use super::{Port, Started};
+use crate::error::{DpdkError, check};
+use holdfast_dpdk_sys as sys;
+
+/// The RSS capabilities that a driver reports. Arrays have IPv4 first and IPv6 second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RssInfo {
+    /// The size of the key, or 0 if the driver does not report it.
+    pub key_bytes: u8,
+    /// The size of the redirection table.
+    pub table_entries: u16,
+    /// Whether packets other than TCP and UDP are hashed by their addresses.
+    pub hashes_addresses: [bool; 2],
+    /// Whether UDP datagrams are hashed by their addresses and ports.
+    pub hashes_udp_ports: [bool; 2],
+    /// Whether the driver starts with the key of Microsoft's RSS specification and has no call to change it.
+    pub has_standard_key: bool,
+}
+
+/// The ESP packets that a set of flow rules matches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct EspRule {
+    /// Whether the outer header is IPv6.
+    pub ipv6: bool,
+    /// Whether ESP is encapsulated in UDP (RFC 3948).
+    pub in_udp: bool,
+    /// The UDP destination port. Without one, the NIC decides which datagrams carry ESP.
+    pub udp_port: Option<u16>,
+}
+
+impl Port<Started> {
+    /// Returns the RSS capabilities of the driver.
+    pub fn rss_info(&self) -> RssInfo {
+        let device = &self.state.running.device;
+        let mut raw = sys::holdfast_rss_info::default();
+        // SAFETY: a started port, and a place for the answer.
+        unsafe { sys::holdfast_port_rss_info(device.id, &raw mut raw) };
+        RssInfo {
+            key_bytes: raw.key_bytes,
+            table_entries: raw.table_entries,
+            hashes_addresses: raw.hashes_addresses.map(|flag| flag != 0),
+            hashes_udp_ports: raw.hashes_udp_ports.map(|flag| flag != 0),
+            has_standard_key: device.has_driver(c"net_vmxnet3"),
+        }
+    }
+
+    /// Sets the RSS key. Call this before the queues are polled, because some drivers restart them.
+    ///
+    /// # Errors
+    /// [`DpdkError::Refused`] if the driver cannot change its key, or needs another size.
+    pub fn set_rss_key(&self, key: &[u8]) -> Result<(), DpdkError> {
+        // A driver may keep the pointer, and may read its own key size whatever length it is given.
+        let room = Box::leak(Box::new([0; u8::MAX as usize]));
+        room.iter_mut().zip(key).for_each(|(to, byte)| *to = *byte);
+        let len = u8::try_from(key.len()).unwrap_or(u8::MAX);
+        // SAFETY: a started port, and memory that lives for ever and holds the longest key.
+        let code =
+            unsafe { sys::holdfast_port_rss_key(self.state.running.id, room.as_mut_ptr(), len) };
+        check(code, "rte_eth_dev_rss_hash_update", self.name())
+    }
+
+    /// Sets the RSS redirection table, which names a queue for each value of the hash's low bits. Call this before
+    /// the queues are polled.
+    ///
+    /// # Errors
+    /// [`DpdkError::Refused`] if the driver cannot change its table, or needs another size.
+    pub fn set_rss_table(&self, queues: &[u16]) -> Result<(), DpdkError> {
+        let entries = u16::try_from(queues.len()).unwrap_or(u16::MAX);
+        // SAFETY: a started port, and at least `entries` numbers, which are copied.
+        let code = unsafe {
+            sys::holdfast_port_rss_table(self.state.running.id, queues.as_ptr(), entries)
+        };
+        check(code, "rte_eth_dev_rss_reta_update", self.name())
+    }
+
+    /// Makes the device put the ESP packets that match `rule` into the queue that the low bits of their SPI name.
+    /// `queues` is the number that the port was started with, a power of two. Returns whether the driver agreed.
+    pub fn steer_esp(&self, queues: u16, rule: EspRule) -> bool {
+        let kind = match (rule.in_udp, rule.ipv6) {
+            (false, false) => sys::HOLDFAST_ESP_V4,
+            (false, true) => sys::HOLDFAST_ESP_V6,
+            (true, false) => sys::HOLDFAST_ESP_IN_UDP_V4,
+            (true, true) => sys::HOLDFAST_ESP_IN_UDP_V6,
+        };
+        let (id, udp_port) = (self.state.running.id, rule.udp_port.unwrap_or(0));
+        // SAFETY: a started port; the rules are the device's own and end with it.
+        unsafe { sys::holdfast_port_steer_esp(id, queues, kind, udp_port) == 0 }
+    }
+}
