@@ -88,6 +88,9 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
     if let Err(error) = stay_in_memory() {
         tracing::info!(%error, "cannot lock memory; keys may be written to swap, and swapping may delay heartbeats");
     }
+    if let Some(demand) = config.traffic.as_ref().and_then(worker::Demand::of) {
+        vacate_worker_cpus(demand.cpus());
+    }
     // Before anything else that another member could hear of: who starts is somebody new.
     let cluster = &config.cluster;
     let credentials = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key)?;
@@ -103,6 +106,22 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
     Controller::new(parts).map_err(io("cannot start the controller thread"))?.run()?;
     tracing::info!("holdfastd stopped");
     Ok(())
+}
+
+/// Moves the threads that exist so far, and thereby all later ones except the workers, off the workers' CPUs.
+fn vacate_worker_cpus(cpus: &[usize]) {
+    if cpus.is_empty() {
+        return;
+    }
+    match worker::vacate(cpus) {
+        Ok(true) => {}
+        Ok(false) => tracing::warn!(
+            "dpdk.cpus lists every available CPU, so the controller thread interrupts workers; leave one CPU free"
+        ),
+        Err(error) => {
+            tracing::warn!(%error, "cannot keep the other threads off the CPUs in dpdk.cpus")
+        }
+    }
 }
 
 /// Settles on an implementation of AES-GCM, before the first key is expanded.
@@ -314,6 +333,7 @@ fn start_workers(
         inside: traffic.inside.clone(),
         local: traffic.local.clone(),
         nat_traversal_port: traffic.ike.nat_traversal_port,
+        moving: worker::MovingAddresses::of(traffic),
         dpdk: traffic.dpdk.clone(),
         lease: lease.clone(),
         locks,
@@ -373,7 +393,10 @@ fn member_config(
                 v6: [traffic.outside.address_ipv6, traffic.inside.address_ipv6],
                 to_kernel: [&traffic.outside, &traffic.inside].map(|port| port.kernel.is_some()),
             },
-            ike: ike_config(traffic, workers.count()),
+            ike: IkeConfig {
+                hashed_esp: workers.hashed_esp(),
+                ..ike_config(traffic, workers.count())
+            },
             targets: traffic.targets.clone(),
             workers: workers.count(),
             tunnel: traffic.tunnel,

@@ -66,5 +66,6 @@ pub mod store;
 mod swanctl;
 mod system;
 pub mod target;
+mod topology;
 pub mod transport;
 pub mod worker;

@@ -6,6 +6,8 @@
 
 #[path = "daemon/authority.rs"]
 mod authority;
+#[path = "daemon/cpus.rs"]
+mod cpus;
 #[path = "daemon/descriptors.rs"]
 mod descriptors;
 #[path = "daemon/hooks.rs"]

@@ -18,8 +18,8 @@
 
 use arrayvec::ArrayVec;
 use holdfast_dpdk_wrap::{
-    Device, DpdkError, Eal, EalConfig, Hugepages, Mbuf, Mempool, MempoolOptions, Port, PortOptions,
-    QueuePair, RegisteredThread, Started, Steering,
+    Device, DpdkError, Eal, EalConfig, EspRule, Hugepages, MacFilters, Mbuf, Mempool,
+    MempoolOptions, Port, PortOptions, QueuePair, RegisteredThread, Started,
 };
 use holdfast_packet::{
     BURST, HEADROOM, HeapBuf, LONG_FRAME_MAX, MacAddr, PacketBuf, Port as PacketPort, TAILROOM,
@@ -150,6 +150,56 @@ fn long_buffers_go_back_to_their_own_pool_whoever_sends_them() {
 }
 
 #[test]
+fn a_queue_with_fast_free_gets_buffers_of_its_own_pool_only() {
+    in_own_process("a_queue_with_fast_free_gets_buffers_of_its_own_pool_only", || {
+        let eal = start(&["net_ring0"]);
+        let options = MempoolOptions { thread_cache: 0, ..MempoolOptions::default() };
+        let pool = Mempool::new(eal, "packets", &options).unwrap();
+        let long = Mempool::new(eal, "long packets", &MempoolOptions::long(8)).unwrap();
+        let (_port, mut ring) = started(eal, "net_ring0", pool);
+        ring.pretend_fast_free();
+        let frames = [frame(1, 60), frame(2, 1_400), frame(3, 80), frame(4, 9_000), frame(5, 60)];
+        let buffer = |(bytes, pool): (&Vec<u8>, Mempool)| {
+            let mut mbuf = pool.alloc(bytes.len()).unwrap();
+            mbuf.bytes_mut().copy_from_slice(bytes);
+            mbuf
+        };
+        let mut burst: Burst =
+            frames.iter().zip([pool, long, pool, long, pool]).map(buffer).collect();
+        assert_eq!(ring.tx(&mut burst), 3, "no buffer of the pool holds the fourth frame");
+        let left: Vec<_> = burst.drain(..).map(|mbuf| mbuf.bytes().to_vec()).collect();
+        assert_eq!(left, frames[3..]);
+        assert_eq!((pool.in_use(), long.in_use()), (3, 0), "the ring holds no long buffer");
+        assert_eq!(receive(&mut ring, 3), frames[..3]);
+    });
+}
+
+#[test]
+fn a_driver_takes_an_rss_key_and_table_of_its_own_sizes_and_lacks_filters_silently() {
+    let test = "a_driver_takes_an_rss_key_and_table_of_its_own_sizes_and_lacks_filters_silently";
+    in_own_process(test, || {
+        let eal = start(&["net_null0"]);
+        let pool = Mempool::new(eal, "pool", &MempoolOptions::default()).unwrap();
+        let mut port = Port::open(eal, "net_null0").unwrap();
+        port.set_filters(MacFilters {
+            unicast: vec![MacAddr([0, 0, 0x5e, 0, 1, 51])],
+            multicast: vec![MacAddr([0x33, 0x33, 0, 0, 0, 1])],
+        });
+        let options = PortOptions { queues: 2, fast_free: true, ..PortOptions::default() };
+        let (port, _queues) = port.start(&options, pool).unwrap();
+        assert!(port.refusals().is_empty(), "{:?}", port.refusals());
+        let info = port.rss_info();
+        assert_eq!((info.hashes_addresses, info.hashes_udp_ports), ([true; 2], [true; 2]));
+        port.set_rss_key(&[7; 40]).unwrap();
+        let mut table: Vec<u16> = (0..info.table_entries).map(|entry| entry % 2).collect();
+        port.set_rss_table(&table).unwrap();
+        assert!(port.set_rss_table(&table[1..]).is_err(), "the table has another size");
+        *table.last_mut().unwrap() = 2;
+        assert!(port.set_rss_table(&table).is_err(), "the port has no third queue");
+    });
+}
+
+#[test]
 fn registered_threads_share_a_pool() {
     in_own_process("registered_threads_share_a_pool", || {
         let eal = start(&["net_null0"]);
@@ -248,12 +298,9 @@ fn jumbo_frames_pass_where_buffers_hold_them() {
 fn a_device_that_cannot_match_esp_steers_none() {
     in_own_process("a_device_that_cannot_match_esp_steers_none", || {
         let (_, port, _queue) = one_port("net_null0");
-        assert_eq!(port.steer_esp(1, 4500), Steering::default());
-        assert_eq!(
-            port.steer_esp(3, 4500),
-            Steering::default(),
-            "and three queues are no power of two"
-        );
+        assert!(!port.steer_esp(1, EspRule::default()));
+        assert!(!port.steer_esp(1, EspRule { in_udp: true, ..EspRule::default() }));
+        assert!(!port.steer_esp(3, EspRule::default()), "and three queues are no power of two");
     });
 }
 
@@ -340,6 +387,19 @@ fn one_cpu_that_does_not_run_spoils_the_start_and_so_none_is_named_by_default() 
         let config = EalConfig { hugepages: Hugepages::Off, cpus: vec![0, 500], ..plain };
         let refused = Eal::start(&config);
         assert!(matches!(refused, Err(DpdkError::Refused { .. })), "{refused:?}");
+    });
+}
+
+#[test]
+fn a_pool_in_hugepages_is_on_the_requested_numa_node_or_is_refused() {
+    in_own_process("a_pool_in_hugepages_is_on_the_requested_numa_node_or_is_refused", || {
+        let plain = EalConfig::new(Vec::new(), "vdev-test");
+        let eal = Eal::start(&EalConfig { node_memory_mb: vec![(0, 64)], avx512: true, ..plain })
+            .unwrap();
+        let on = |node| MempoolOptions { numa_node: Some(node), ..MempoolOptions::default() };
+        Mempool::new(eal, "near", &on(0)).unwrap();
+        // DPDK ignores the node of ordinary pages.
+        assert_eq!(Mempool::new(eal, "absent", &on(31)).is_err(), eal.has_hugepages());
     });
 }
 

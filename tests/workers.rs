@@ -63,6 +63,7 @@ fn two_workers_share_the_ports() {
             inside: config::Port::new("net_null1,no-rx=1", queues),
             local: None,
             nat_traversal_port: 4500,
+            moving: worker::MovingAddresses::default(),
             dpdk: dpdk(memory_mb),
             lease: LeaseCell::new(),
             locks: None,
@@ -95,6 +96,7 @@ fn a_worker_that_sleeps_on_purpose_is_not_stuck() {
             inside: config::Port::new("net_null1,no-rx=1", 1),
             local: None,
             nat_traversal_port: 4500,
+            moving: worker::MovingAddresses::default(),
             dpdk: dpdk(64),
             lease: LeaseCell::new(),
             locks: None,
@@ -121,6 +123,7 @@ fn two_ports_of_af_xdp_leave_each_other_buffers() {
             inside: port("net_af_xdp1,iface=in0"),
             local: None,
             nat_traversal_port: 4500,
+            moving: worker::MovingAddresses::default(),
             dpdk: dpdk(64),
             lease: LeaseCell::new(),
             locks: None,
@@ -145,6 +148,7 @@ fn serve_and_fall_silent() {
         inside: config::Port::new("net_af_packet1,iface=in0", 1),
         local: None,
         nat_traversal_port: 4500,
+        moving: worker::MovingAddresses::default(),
         dpdk: dpdk(64),
         lease: lease.clone(),
         locks: None,
@@ -269,7 +273,11 @@ fn tables(set: &WorkerSet) -> Tables {
 }
 
 fn dpdk(memory_mb: u32) -> config::Dpdk {
-    config::Dpdk { hugepages: config::Hugepages::Off, memory_mb, ..config::Dpdk::default() }
+    config::Dpdk {
+        hugepages: config::Hugepages::Off,
+        memory_mb: Some(memory_mb),
+        ..config::Dpdk::default()
+    }
 }
 
 fn member_namespace(name: &str) -> Option<Namespace> {

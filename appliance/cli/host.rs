@@ -5,11 +5,10 @@ use super::ask;
 use super::files::unsound;
 use super::render::clean_lines;
 use crate::clock;
-use crate::config::{Config, Hugepages, Traffic};
+use crate::config::Config;
 use crate::host::{self, Finding, HostError, Step, Verdict};
 use crate::server::groups;
 use holdfast_api::{Problem, ResponseKind};
-use holdfast_dpdk_wrap::free_hugepages_mb;
 use serde_json::json;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -31,25 +30,10 @@ pub(super) fn prepare(file: &Path, dry_run: bool) -> Result<Answer, Fault> {
     let value = json!({ "file": file, "done": !dry_run, "steps": lines });
     let mut answer = Answer::new(text, &value)?;
     answer.notes = host::shortcomings(&config, root);
-    if !answer.notes.is_empty() {
-        answer = answer.ending(Exit::Degraded);
+    if !dry_run {
+        answer.notes.extend(host::missing_hugepages(&config, root));
     }
-    Ok(if dry_run { answer } else { with_shortage(answer, &config, root) })
-}
-
-/// The kernel gives as many pages as it still finds in one piece, and does not complain.
-fn with_shortage(mut answer: Answer, config: &Config, root: &Path) -> Answer {
-    let free_mb = free_hugepages_mb(&root.join("sys/kernel/mm/hugepages"));
-    let Some(Traffic { dpdk, .. }) = &config.traffic else { return answer };
-    let wanted_mb = u64::from(dpdk.memory_mb);
-    if dpdk.hugepages != Hugepages::Auto || free_mb >= wanted_mb {
-        return answer;
-    }
-    answer.notes.push(format!(
-        "only {free_mb} of {wanted_mb} MiB of hugepages could be reserved; reserve them at boot with the parameters \
-         that `holdfast host kernel-arguments` prints"
-    ));
-    answer.ending(Exit::Degraded)
+    Ok(if answer.notes.is_empty() { answer } else { answer.ending(Exit::Degraded) })
 }
 
 /// Tells what this machine lacks for its member, and what a running member says of itself.
@@ -151,7 +135,7 @@ pub(super) fn sockets(file: &Path) -> Result<Answer, Fault> {
 /// What the kernel's command line should have for the member of a configuration.
 pub(super) fn kernel_arguments(file: &Path) -> Result<Answer, Fault> {
     let config = Config::load_own(file).map_err(|error| unsound(&error))?;
-    let arguments = host::kernel_arguments(&config);
+    let arguments = host::kernel_arguments(&config, Path::new("/"));
     let value = json!({ "file": file, "kernel_arguments": &arguments });
     Answer::new(arguments, &value)
 }

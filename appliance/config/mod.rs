@@ -77,7 +77,7 @@ pub const USERS_MAX: usize = 2_048;
 /// Most RADIUS servers: the second is for when the first is away, and peers do not wait for a third.
 pub const RADIUS_MAX: usize = 2;
 /// Most queues of a port, one worker each.
-pub const QUEUES_MAX: u16 = 16;
+pub const QUEUES_MAX: u16 = holdfast_datapath::WORKERS_MAX as u16;
 
 /// What the passwords of users are compared with, by their names.
 pub type Users = BTreeMap<String, PasswordHash>;
@@ -382,18 +382,22 @@ pub struct Dpdk {
     pub devices: Vec<String>,
     /// Whether to use huge pages.
     pub hugepages: Hugepages,
-    /// Memory for packets, in MiB.
-    pub memory_mb: u32,
+    /// The memory for packets, in MiB. `None` derives it from the rings and the holding buffers.
+    pub memory_mb: Option<u32>,
+    /// The packet rate of one worker that its holding buffers should cover. `None` uses the default for the ports.
+    pub peak_pps_per_worker: Option<u32>,
+    /// The commit time that the holding buffers should cover.
+    pub commit_time_ms: u32,
     /// Connections each worker remembers, rounded up to a power of two.
     pub flows: usize,
     /// The CPU of each worker; empty leaves it to the system.
     pub cpus: Vec<usize>,
     /// What a worker does when there is nothing to do.
     pub idle: Idle,
-    /// Frames that each queue of a port can hold before a worker takes them.
-    pub rx_descriptors: u16,
-    /// Frames that each queue of a port can hold before it sends them.
-    pub tx_descriptors: u16,
+    /// Frames that each queue of a port can hold before a worker takes them. `None` fits the rings to the memory.
+    pub rx_descriptors: Option<u16>,
+    /// Frames that each queue of a port can hold before it sends them. `None` fits the rings to the memory.
+    pub tx_descriptors: Option<u16>,
     /// Whether DPDK's own telemetry can be asked.
     pub telemetry: bool,
     /// The implementation of AES-GCM; `None` takes the fastest that works here.

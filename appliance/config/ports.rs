@@ -70,23 +70,29 @@ impl Default for Dpdk {
         Self {
             devices: Vec::new(),
             hugepages,
-            memory_mb: 64,
+            memory_mb: Some(64),
+            peak_pps_per_worker: None,
+            commit_time_ms: 5,
             flows: FLOWS,
             cpus: Vec::new(),
             idle,
-            rx_descriptors: 512,
-            tx_descriptors: 512,
+            rx_descriptors: Some(512),
+            tx_descriptors: Some(512),
             telemetry: false,
             aead: None,
         }
     }
 }
 
-/// Cards fill their queues faster than a worker wakes up.
-pub(super) fn idle_for(ports: [&Option<Port>; 2]) -> Idle {
+/// Returns the defaults of `[dpdk]`. A PCI NIC fills its queues faster than a worker wakes up, and needs more memory.
+pub(super) fn dpdk_defaults(ports: [&Option<Port>; 2]) -> Dpdk {
     let is_card =
         |port: &Port| port.device.parse::<Device>().is_ok_and(|d| d.cards().next().is_some());
-    if ports.into_iter().flatten().any(is_card) { Idle::Busy } else { Idle::Adaptive }
+    if !ports.into_iter().flatten().any(is_card) {
+        return Dpdk::default();
+    }
+    let (memory_mb, rx_descriptors, tx_descriptors) = (None, None, None);
+    Dpdk { idle: Idle::Busy, memory_mb, rx_descriptors, tx_descriptors, ..Dpdk::default() }
 }
 
 pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dpdk {
@@ -105,13 +111,18 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dp
     };
     let devices = s.or("devices", default.devices, list(device)).value;
     let hugepages = s.or("hugepages", default.hugepages, word(HUGEPAGES)).value;
-    let memory_mb = s.or("memory_mb", default.memory_mb, number(32, 1 << 20)).value;
+    let memory_mb = s.optional("memory_mb", number(32, 1 << 20)).map(|at| at.value);
+    let peak_pps_per_worker =
+        s.optional("peak_pps_per_worker", number(1_000, 100_000_000)).map(|at| at.value);
+    let commit_time_ms = s.or("commit_time_ms", default.commit_time_ms, number(1, 1_000)).value;
+    // A rate asks for the memory that it needs, also with virtual ports.
+    let memory_mb = memory_mb.or(default.memory_mb.filter(|_| peak_pps_per_worker.is_none()));
     let flows = s.or("flows", default.flows, number(1 << 10, 1 << 24)).value;
     let cpus = s.or("cpus", default.cpus, list(number(0, 1_023)));
     let idle = s.or("idle", default.idle, word(IDLES)).value;
-    let descriptors = || number(64, 1 << 15);
-    let rx_descriptors = s.or("rx_descriptors", default.rx_descriptors, descriptors()).value;
-    let tx_descriptors = s.or("tx_descriptors", default.tx_descriptors, descriptors()).value;
+    let descriptors = |option| s.optional(option, number(64, 1 << 15)).map(|at| at.value);
+    let rx_descriptors = descriptors("rx_descriptors").or(default.rx_descriptors);
+    let tx_descriptors = descriptors("tx_descriptors").or(default.tx_descriptors);
     let telemetry = s.or("telemetry", default.telemetry, flag).value;
     let aead = s.or("aead", default.aead, word(AEADS)).value;
     s.finish();
@@ -120,6 +131,8 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dp
         devices,
         hugepages,
         memory_mb,
+        peak_pps_per_worker,
+        commit_time_ms,
         flows,
         cpus: cpus.value,
         idle,
@@ -168,7 +181,7 @@ pub(super) fn check(config: &Traffic, places: &Places, problems: &Problems<'_>) 
         problems.add(
             places.inside_queues,
             what,
-            "use 1, 2, 4, 8 or 16, because the low bits of an SPI select the worker",
+            "use 1, 2, 4, 8, 16 or 32, because the low bits of an SPI select the worker",
         );
     }
     let (cpus, workers) = (config.dpdk.cpus.len(), usize::from(config.outside.queues));

@@ -186,8 +186,8 @@ impl<'t> Preflight<'t> {
     }
 
     fn ports(&self, traffic: &Traffic) {
-        let Traffic { outside, inside, local, dpdk, .. } = traffic;
-        if let Err(error) = worker::check_memory([outside, inside], local.as_ref(), dpdk) {
+        let Traffic { outside, inside, local, .. } = traffic;
+        if let Some(Err(error)) = worker::Demand::of(traffic).map(|demand| demand.check()) {
             let remedy = "raise memory_mb in [dpdk], or configure fewer NIC queues or descriptors in [outside] and \
                 [inside]";
             self.fault(["dpdk", "memory_mb"], error.to_string(), remedy);

@@ -5,12 +5,12 @@ use super::commons::{FURTHER, Further};
 use super::key::Readings;
 use super::mapped::mapped_port;
 use super::pool::{POOLS_MAX, pool};
-use super::ports::{self, dpdk, idle_for, local, sits_on_the_kernel};
+use super::ports::{self, dpdk, dpdk_defaults, local, sits_on_the_kernel};
 use super::read::{At, Problems, Section, flag, list, number, parsed, text, word};
 use super::{
-    Addresses, CONNECTIONS_MAX, Cluster, ClusterMember, Config, Dpdk, Finalize, Ike, Log,
-    LogFormat, MEMBERS_MAX, Member, Prefix, Problem, Role, Takeover, Timing, Traffic, check,
-    habits, psk, target_id, users,
+    Addresses, CONNECTIONS_MAX, Cluster, ClusterMember, Config, Finalize, Ike, Log, LogFormat,
+    MEMBERS_MAX, Member, Prefix, Problem, Role, Takeover, Timing, Traffic, check, habits, psk,
+    target_id, users,
 };
 use crate::clock;
 use holdfast_cluster::{MemberId, TargetId};
@@ -179,7 +179,7 @@ fn traffic(file: &Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Optio
         places.local = s.offset();
         local(s)
     });
-    let default = Dpdk { idle: idle_for([&outside, &inside]), ..Dpdk::default() };
+    let default = dpdk_defaults([&outside, &inside]);
     let dpdk = match file.table("dpdk") {
         Some(section) => dpdk(section, default, places),
         None => default,

@@ -235,6 +235,24 @@ fn what_may_be_left_out_may_be_left_out() {
 }
 
 #[test]
+fn memory_and_rings_are_automatic_with_a_nic_and_memory_also_with_a_rate() {
+    let sizes = |device: &str, dpdk: &str| {
+        let text = example().replace("net_af_packet0,iface=out0", device);
+        let lines: Vec<&str> = text.lines().filter(|line| !line.contains("# default")).collect();
+        let text = lines.join("\n").replace("[dpdk]", &format!("[dpdk]\n{dpdk}"));
+        let dpdk = Config::parse(&text, Path::new("/")).unwrap().carrying().dpdk.clone();
+        (dpdk.memory_mb, dpdk.rx_descriptors, dpdk.tx_descriptors)
+    };
+    assert_eq!(sizes("net_null0", ""), (Some(64), Some(512), Some(512)));
+    assert_eq!(sizes("net_null0", "peak_pps_per_worker = 100000"), (None, Some(512), Some(512)));
+    assert_eq!(sizes("41:00.0", ""), (None, None, None));
+    assert_eq!(
+        sizes("41:00.0", "memory_mb = 64\nrx_descriptors = 512"),
+        (Some(64), Some(512), None)
+    );
+}
+
+#[test]
 fn targets_that_run_holdfast_target_need_a_place_to_come_to() {
     let listen = "[targets]\nlisten = \"10.99.0.1:7001\"\n";
     for (from, to) in [
@@ -314,7 +332,7 @@ fn an_unknown_key_is_refused_with_its_place_and_the_nearest_known_key() {
             "idle = \"adaptive\"",
             "xyzzy = \"adaptive\"",
             "[dpdk]",
-            "valid names are devices, hugepages, memory_mb, flows, cpus, idle, rx_descriptors, tx_descriptors, telemetry, aead",
+            "valid names are devices, hugepages, memory_mb, peak_pps_per_worker, commit_time_ms, flows, cpus, idle, rx_descriptors, tx_descriptors, telemetry, aead",
         ),
     ] {
         let problems = problems_after(from, to);
@@ -443,6 +461,16 @@ fn values_that_contradict_each_other_are_refused_with_a_remedy() {
         let problems = problems_after(from, to);
         assert!(problems.iter().any(|p| p.contains(expected)), "{expected}\nnot in {problems:#?}");
     }
+}
+
+#[test]
+fn a_member_has_up_to_32_workers() {
+    let with = |queues: u16| {
+        let text = example().replace("queues = 1", &format!("queues = {queues}"));
+        Config::parse(&text, Path::new("/etc/holdfast"))
+    };
+    assert_eq!(with(32).unwrap().carrying().outside.queues, 32);
+    assert!(with(64).is_err());
 }
 
 #[test]

@@ -4,11 +4,11 @@
 //! can mend it at all.
 
 use super::cards;
-use super::more_pages;
+use super::tuning::Tuning;
 use crate::config::{Config, Dpdk, Traffic};
 use crate::pki::Credentials;
 use crate::plural::counted;
-use std::collections::BTreeSet;
+use crate::topology::cpus_in;
 use std::fs;
 use std::path::Path;
 
@@ -61,11 +61,11 @@ pub struct Finding {
     pub remedy: String,
 }
 
-fn well(check: &'static str, what: impl Into<String>) -> Finding {
+pub(super) fn well(check: &'static str, what: impl Into<String>) -> Finding {
     Finding { check, verdict: Verdict::Well, what: what.into(), remedy: String::new() }
 }
 
-fn finding(
+pub(super) fn finding(
     check: &'static str,
     verdict: Verdict,
     what: impl Into<String>,
@@ -79,11 +79,14 @@ fn finding(
 pub fn examine(file: &Path, config: &Config, root: &Path, now_unix_ms: u64) -> Vec<Finding> {
     let prepare = format!("holdfast host prepare --config {}", file.display());
     let mut findings = vec![certificates(config, now_unix_ms)];
-    if let Some(traffic) = &config.traffic {
-        findings.push(memory(traffic, root, &prepare));
+    if let Some(traffic) = &config.traffic
+        && let Some(tuning) = Tuning::new(traffic, root, file)
+    {
+        findings.extend(modules(root));
+        findings.push(tuning.hugepages(&prepare));
         findings.extend(cards_of(traffic, root, &prepare));
-        findings.push(processors(&traffic.dpdk, root, file));
-        findings.extend(nodes(traffic, root, file));
+        findings.push(processors(&traffic.dpdk, &tuning, root, file));
+        findings.extend(tuning.advice());
     }
     findings.extend(real_time(root));
     findings.push(clock(root));
@@ -130,21 +133,12 @@ fn bring_again(config: &Config) -> String {
     format!("scp lab/m{id}/*.pem lab/m{id}/*.key root@{host}:{}/", folder.display())
 }
 
-fn memory(traffic: &Traffic, root: &Path, prepare: &str) -> Finding {
-    const CHECK: &str = "memory";
-    match more_pages(&traffic.dpdk, root) {
-        Some(_) => {
-            let what = format!(
-                "dpdk.memory_mb needs {} MiB of free hugepages, and this machine has less",
-                traffic.dpdk.memory_mb
-            );
-            finding(CHECK, Verdict::Fault, what, prepare)
-        }
-        None => well(
-            CHECK,
-            format!("packet buffers use {} MiB (dpdk.memory_mb)", traffic.dpdk.memory_mb),
-        ),
-    }
+/// DPDK looks for the vfio module at every start, also with virtual ports, and gives up if the directory is missing.
+fn modules(root: &Path) -> Option<Finding> {
+    let what = "/sys/module is missing, so DPDK fails to start with `Cannot init VFIO`";
+    let remedy = "mount the host's /sys/module read-only into this container; with systemd-nspawn, add \
+        --bind-ro=/sys/module";
+    (!root.join("sys/module").is_dir()).then(|| finding("sysfs", Verdict::Fault, what, remedy))
 }
 
 fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
@@ -189,31 +183,7 @@ fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
     findings
 }
 
-/// A list as the kernel writes it: `0-3,8`.
-fn cpu_list(text: &str) -> BTreeSet<usize> {
-    let ranges = text.trim().split(',').filter_map(|range| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        Some(first.parse::<usize>().ok()?..=last.parse::<usize>().ok()?)
-    });
-    ranges.flatten().collect()
-}
-
-fn cpus_in(root: &Path, file: &str) -> BTreeSet<usize> {
-    let path = root.join("sys/devices/system").join(file);
-    fs::read_to_string(path).map(|text| cpu_list(&text)).unwrap_or_default()
-}
-
-/// What has the workers run on others: as many of `among` as before, the first ones left to the system; on any where
-/// there are not enough.
-fn choose(dpdk: &Dpdk, among: &BTreeSet<usize>, file: &Path) -> String {
-    let wanted = dpdk.cpus.len();
-    let mut chosen: Vec<usize> = among.iter().rev().take(wanted).copied().collect();
-    chosen.sort_unstable();
-    chosen.truncate(if chosen.len() < wanted { 0 } else { wanted });
-    format!("sed -i 's/^cpus = .*/cpus = {chosen:?}/' {}", file.display())
-}
-
-fn processors(dpdk: &Dpdk, root: &Path, file: &Path) -> Finding {
+fn processors(dpdk: &Dpdk, tuning: &Tuning<'_>, root: &Path, file: &Path) -> Finding {
     const CHECK: &str = "processors";
     let (online, isolated) = (cpus_in(root, "cpu/online"), cpus_in(root, "cpu/isolated"));
     let missing: Vec<String> =
@@ -223,10 +193,11 @@ fn processors(dpdk: &Dpdk, root: &Path, file: &Path) -> Finding {
             "dpdk.cpus lists CPUs that are missing or offline on this machine: {}",
             missing.join(", ")
         );
-        return finding(CHECK, Verdict::Fault, what, choose(dpdk, &online, file));
+        return finding(CHECK, Verdict::Fault, what, tuning.move_workers());
     }
     if dpdk.cpus.is_empty() {
-        return well(CHECK, "dpdk.cpus is empty, so the kernel chooses the CPUs for the workers");
+        let what = "dpdk.cpus is empty, so the kernel chooses the CPUs for the workers";
+        return tuning.unpinned().unwrap_or_else(|| well(CHECK, what));
     }
     if dpdk.cpus.iter().all(|cpu| isolated.contains(cpu)) {
         return well(CHECK, "the workers' CPUs are isolated from other tasks");
@@ -242,28 +213,6 @@ fn processors(dpdk: &Dpdk, root: &Path, file: &Path) -> Finding {
         "the workers' CPUs are not isolated, so the kernel also runs other tasks on them",
         remedy,
     )
-}
-
-/// Cards far from the workers' memory cost a third of the packets.
-fn nodes(traffic: &Traffic, root: &Path, file: &Path) -> Option<Finding> {
-    const CHECK: &str = "memory nodes";
-    let node_of = |address: String| {
-        let file = root.join(cards::DEVICES).join(address).join("numa_node");
-        fs::read_to_string(file).ok()?.trim().parse::<usize>().ok()
-    };
-    let node = super::cards_of(traffic).find_map(node_of)?;
-    let near = cpus_in(root, &format!("node/node{node}/cpulist"));
-    let far: Vec<String> =
-        traffic.dpdk.cpus.iter().filter(|cpu| !near.contains(cpu)).map(usize::to_string).collect();
-    if near.is_empty() || far.is_empty() {
-        return None;
-    }
-    let what = format!(
-        "the NICs are on NUMA node {node}, but dpdk.cpus lists CPUs of another node, which lowers \
-         throughput: {}",
-        far.join(", ")
-    );
-    Some(finding(CHECK, Verdict::Advice, what, choose(&traffic.dpdk, &near, file)))
 }
 
 /// Linux stops a real-time thread that has used up its share of a period, usually for longer than a lease lasts.

@@ -11,11 +11,13 @@
 mod cards;
 mod doctor;
 mod own;
+mod tuning;
 
 pub use doctor::{Finding, Verdict, examine};
 
-use crate::config::{Config, Dpdk, Hugepages, Traffic};
-use holdfast_dpdk_wrap::free_hugepages_mb;
+use crate::config::{Config, Traffic};
+use crate::topology;
+use crate::worker::Demand;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
@@ -24,10 +26,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use thiserror::Error;
 
-/// Pages of the size every x86-64 machine has.
-const PAGES: &str = "sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages";
-/// Their size in MiB.
-const PAGE_MB: u64 = 2;
+/// The number of hugepages of the size that every x86-64 machine has, in the directory of a node or of the machine.
+const PAGE_COUNT: &str = "hugepages-2048kB/nr_hugepages";
+/// The size of those pages in MiB.
+const PAGE_MB: u32 = 2;
 
 /// Why a machine cannot be made ready.
 #[derive(Debug, Error)]
@@ -124,7 +126,7 @@ impl Step {
 
     /// A container is shown the kernel's memory and cannot set it aside. The member runs without.
     fn is_the_hosts(&self, error: &io::Error) -> bool {
-        let is_memory = matches!(self, Self::Write { file, .. } if file == Path::new(PAGES));
+        let is_memory = matches!(self, Self::Write { file, .. } if file.ends_with(PAGE_COUNT));
         is_memory && error.kind() == io::ErrorKind::ReadOnlyFilesystem
     }
 }
@@ -148,7 +150,7 @@ impl fmt::Display for Step {
 /// [`HostError::NoSuchCard`], [`HostError::InUse`] and [`HostError::Shared`].
 pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
     let Some(traffic) = &config.traffic else { return Ok(Vec::new()) };
-    let mut steps: Vec<Step> = more_pages(&traffic.dpdk, root).into_iter().collect();
+    let mut steps = more_pages(traffic, root);
     let addresses: Vec<String> = cards_of(traffic).collect();
     steps.extend(cards::hand_over(root, &addresses)?);
     Ok(steps)
@@ -177,29 +179,55 @@ fn cards_of(traffic: &Traffic) -> impl Iterator<Item = String> {
     outside.into_iter().chain(inside.into_iter().flatten())
 }
 
-/// As many more pages as are missing to what the configuration wants.
-fn more_pages(dpdk: &Dpdk, root: &Path) -> Option<Step> {
-    let wanted_mb = u64::from(dpdk.memory_mb);
-    let missing_mb =
-        wanted_mb.saturating_sub(free_hugepages_mb(&root.join("sys/kernel/mm/hugepages")));
-    if missing_mb == 0 || dpdk.hugepages == Hugepages::Off {
-        return None;
-    }
-    let there: u64 = fs::read_to_string(root.join(PAGES)).ok()?.trim().parse().ok()?;
-    Some(Step::write(PAGES, there + missing_mb.div_ceil(PAGE_MB)))
+/// Returns the MiB of hugepages that the member wants on each NUMA node, or on the whole machine.
+fn reservations(traffic: &Traffic, root: &Path) -> Vec<(Option<u16>, u32)> {
+    Demand::of(traffic).map_or_else(Vec::new, |demand| demand.reservations(root))
+}
+
+/// Returns the steps that add the missing hugepages to those that are reserved already.
+fn more_pages(traffic: &Traffic, root: &Path) -> Vec<Step> {
+    let step = |(node, wanted_mb): (Option<u16>, u32)| {
+        let missing_mb = wanted_mb.saturating_sub(topology::free_mb(root, node));
+        let file = topology::hugepages_directory(node).join(PAGE_COUNT);
+        let there: u64 = fs::read_to_string(root.join(&file)).ok()?.trim().parse().ok()?;
+        (missing_mb > 0).then(|| Step::write(file, there + u64::from(missing_mb.div_ceil(PAGE_MB))))
+    };
+    reservations(traffic, root).into_iter().filter_map(step).collect()
+}
+
+/// Describes the hugepages that are still missing after the steps were taken. The kernel reserves only as many pages as
+/// it finds in one piece, and does not report an error.
+#[must_use]
+pub fn missing_hugepages(config: &Config, root: &Path) -> Vec<String> {
+    let note = |(node, wanted_mb): (Option<u16>, u32)| {
+        let free_mb = topology::free_mb(root, node);
+        let place = node.map_or_else(String::new, |node| format!(" on NUMA node {node}"));
+        (free_mb < wanted_mb).then(|| {
+            format!(
+                "only {free_mb} of {wanted_mb} MiB of hugepages could be reserved{place}; reserve them at boot with \
+                 the parameters that `holdfast host kernel-arguments` prints"
+            )
+        })
+    };
+    config.traffic.iter().flat_map(|traffic| reservations(traffic, root)).filter_map(note).collect()
 }
 
 /// What the kernel's command line should have: memory set aside before it is in pieces, the workers' CPUs to
 /// themselves, and an IOMMU that lets cards reach packets and nothing else.
 #[must_use]
-pub fn kernel_arguments(config: &Config) -> String {
+pub fn kernel_arguments(config: &Config, root: &Path) -> String {
     let mut arguments = vec!["intel_iommu=on iommu=pt".to_owned()];
-    let Some(Traffic { dpdk, .. }) = &config.traffic else { return String::new() };
-    if dpdk.hugepages == Hugepages::Auto {
-        let pages = u64::from(dpdk.memory_mb).div_ceil(PAGE_MB);
-        arguments.push(format!("hugepagesz=2M hugepages={pages}"));
+    let Some(traffic) = &config.traffic else { return String::new() };
+    // Linux 5.16 and later accept a list of NODE:COUNT. A plain count is divided evenly among all nodes.
+    let counts = reservations(traffic, root).into_iter().map(|(node, wanted_mb)| {
+        let node = node.map_or_else(String::new, |node| format!("{node}:"));
+        format!("{node}{}", wanted_mb.div_ceil(PAGE_MB))
+    });
+    let counts = counts.collect::<Vec<_>>().join(",");
+    if !counts.is_empty() {
+        arguments.push(format!("hugepagesz=2M hugepages={counts}"));
     }
-    let cpus: BTreeSet<String> = dpdk.cpus.iter().map(usize::to_string).collect();
+    let cpus: BTreeSet<String> = traffic.dpdk.cpus.iter().map(usize::to_string).collect();
     if !cpus.is_empty() {
         let cpus = Vec::from_iter(cpus).join(",");
         let isolated =

@@ -1,6 +1,9 @@
 use super::*;
 use std::os::unix::fs::symlink;
 
+mod tuning;
+
+const PAGES: &str = "sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages";
 const OUTSIDE: &str = "0000:41:00.0";
 const INSIDE: &str = "0000:41:00.1";
 
@@ -11,6 +14,7 @@ impl Machine {
     fn new() -> Self {
         let machine = Self(tempfile::tempdir().unwrap());
         machine.put(PAGES, "0\n");
+        machine.put("sys/module/kernel/uevent", "");
         machine.put("sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages", "0\n");
         machine.put("proc/net/route", "Iface\tDestination\nmgmt0\t0063640A\n");
         for (address, interface) in [(OUTSIDE, "ens1f0"), (INSIDE, "ens1f1")] {
@@ -51,6 +55,8 @@ fn config(dpdk: &str) -> Config {
         .replace("net_af_packet0,iface=out0", OUTSIDE)
         .replace("net_af_packet1,iface=in0", INSIDE)
         .replace("memory_mb = 64", "memory_mb = 512")
+        .replace("rx_descriptors = 512", "")
+        .replace("tx_descriptors = 512", "")
         .replace("cpus = []", dpdk);
     let text =
         if dpdk.contains("hugepages") { text.replace("hugepages = \"auto\"", "") } else { text };
@@ -282,13 +288,13 @@ fn a_card_that_is_not_there_is_told_with_those_that_are() {
 
 #[test]
 fn the_kernel_is_told_of_memory_and_of_cpus_that_are_the_workers() {
-    let arguments = kernel_arguments(&config("cpus = [3]"));
+    let arguments = kernel_arguments(&config("cpus = [3]"), Path::new("/nowhere"));
     assert_eq!(
         arguments,
         "intel_iommu=on iommu=pt hugepagesz=2M hugepages=256 \
          isolcpus=managed_irq,domain,3 nohz_full=3 rcu_nocbs=3"
     );
-    assert!(!kernel_arguments(&config("")).contains("isolcpus"));
+    assert!(!kernel_arguments(&config(""), Path::new("/nowhere")).contains("isolcpus"));
 }
 
 /// Findings that are not well, by what was looked at.

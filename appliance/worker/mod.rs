@@ -26,19 +26,25 @@
 //!   itself stops counting polls, which [`WorkerSet::is_stuck`] tells within about a lease of when it was to wake;
 //! * dropping the [`WorkerSet`] joins the threads, then stops and closes the ports.
 
+mod affinity;
 mod idle;
 mod lookout;
 mod losses;
+mod memory;
+mod pools;
 mod ports;
 mod queues;
 mod sleep;
+mod steering;
 mod supplies;
 mod thread;
 
-pub(crate) use ports::check_memory;
+pub(crate) use affinity::vacate;
+pub(crate) use memory::{Allocation, Demand, Pages};
 
 pub use idle::IdlePolicy;
 pub use losses::{PORT_LOSSES_LEN, port_loss_names};
+pub use steering::MovingAddresses;
 
 use crate::config;
 use crate::guardian::locks::LifeLocks;
@@ -47,6 +53,7 @@ use holdfast_datapath::{
     WorkerEvent,
 };
 use holdfast_dpdk_wrap::{DpdkError, Eal, Mbuf, Mempool, PortStatistics};
+use holdfast_ike::EspKinds;
 use holdfast_member::WorkerWatch;
 use holdfast_packet::{BURST, MacAddr, Nanos, Side};
 use holdfast_replica::Timing;
@@ -69,6 +76,8 @@ pub struct WorkerPlan {
     pub local: Option<config::Local>,
     /// Our UDP port for ESP.
     pub nat_traversal_port: u16,
+    /// The addresses that the ports must receive frames for.
+    pub moving: MovingAddresses,
     /// How DPDK is started and how the workers idle.
     pub dpdk: config::Dpdk,
     /// Whether this member is the owner.
@@ -147,6 +156,7 @@ pub struct WorkerSet {
     stations: [MacAddr; 2],
     /// The place of the inside port among those that are looked at: 0 where both sides share one.
     inside_port: usize,
+    hashed_esp: EspKinds,
     /// `None` for a witness.
     lookout: Option<Lookout>,
     /// `None` for a witness.
@@ -177,6 +187,7 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
     let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
     let stations = [outside.mac, inside.as_ref().map_or(outside.mac, |inside| inside.mac)];
     let inside_port = usize::from(inside.is_some());
+    let hashed_esp = outside.steer(u16::try_from(count).unwrap_or(0), plan.nat_traversal_port);
     let ports = [Some(outside), inside, local.map(|(port, _)| port)];
     // Of several workers one may get packets from another, which no port tells of.
     let mut sockets = if count == 1 { ports::sockets(&ports) } else { Vec::new() };
@@ -184,6 +195,7 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
     let mut set = WorkerSet {
         stations,
         inside_port,
+        hashed_esp,
         lookout: Some(lookout),
         dpdk: Some((eal, pool)),
         ..WorkerSet::none()
@@ -242,6 +254,7 @@ impl WorkerSet {
             workers: Vec::new(),
             stations,
             inside_port: 1,
+            hashed_esp: EspKinds { plain: [false; 2], in_udp: [false; 2] },
             lookout: None,
             dpdk: None,
             queue_watches: [QueueWatch::new(), QueueWatch::new()],
@@ -252,6 +265,11 @@ impl WorkerSet {
     /// How many workers there are; they are numbered from 0.
     pub fn count(&self) -> u32 {
         u32::try_from(self.workers.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the kinds of ESP for which the outside NIC chooses a worker by a hash that IKE can predict.
+    pub const fn hashed_esp(&self) -> EspKinds {
+        self.hashed_esp
     }
 
     /// The outside port's station address.

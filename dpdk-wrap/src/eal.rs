@@ -38,6 +38,11 @@ pub struct EalConfig {
     /// Packet memory in MiB. Without hugepages all of it is touched at the start, so a large figure
     /// costs start-up time (about 0.3 s at 64 MiB, 2.4 s at 512 MiB).
     pub memory_mb: u32,
+    /// The division of `memory_mb` among NUMA nodes, as pairs of node and MiB. If this is empty, DPDK prefers the node of
+    /// the calling thread. Ordinary pages are not divided.
+    pub node_memory_mb: Vec<(u16, u32)>,
+    /// Whether drivers may use their AVX-512 code, which DPDK does not allow by default.
+    pub avx512: bool,
     /// Names the folder DPDK makes under its run directory. It stays empty, so processes may share
     /// it.
     pub file_prefix: String,
@@ -58,6 +63,8 @@ impl EalConfig {
             devices,
             hugepages: Hugepages::Auto,
             memory_mb: Self::MEMORY_MB_DEFAULT,
+            node_memory_mb: Vec::new(),
+            avx512: false,
             file_prefix: file_prefix.into(),
             telemetry: false,
             cpus: Vec::new(),
@@ -69,9 +76,18 @@ impl EalConfig {
         // One thread of DPDK's own that is the caller, free to run on all of `cpus`: workers are
         // the caller's threads, and DPDK would otherwise bind the caller to a single CPU.
         let lcores = format!("--lcores=0@({cpus})");
-        let memory = self.memory_mb.to_string();
-        let mut arguments: Vec<String> =
-            ["holdfast", &lcores, "-m", &memory].map(str::to_owned).into();
+        let mut arguments = vec!["holdfast".to_owned(), lcores];
+        match self.node_memory_mb.iter().map(|(node, _)| *node).max() {
+            Some(last) if with_hugepages => {
+                let of_node = |node| self.node_memory_mb.iter().find(|(own, _)| *own == node);
+                let shares = (0..=last).map(|node| of_node(node).map_or(0, |(_, mb)| *mb));
+                arguments.push(format!("--socket-mem={}", list(shares)));
+            }
+            _ => arguments.extend(["-m".to_owned(), self.memory_mb.to_string()]),
+        }
+        if self.avx512 {
+            arguments.push("--force-max-simd-bitwidth=512".to_owned());
+        }
         arguments.push(format!("--file-prefix={}", self.file_prefix));
         if !self.telemetry {
             arguments.push("--no-telemetry".to_owned());
@@ -81,6 +97,10 @@ impl EalConfig {
         if with_hugepages {
             // Anonymous hugepages: no mount needed, nothing left behind by a killed process.
             arguments.push("--in-memory".to_owned());
+            // DPDK otherwise keeps a file descriptor for each page, and gigabytes would exceed a container's limit.
+            if self.memory_mb > Self::MEMORY_MB_DEFAULT {
+                arguments.push("--single-file-segments".to_owned());
+            }
         } else {
             arguments.extend(["--no-huge", "--no-shconf"].map(str::to_owned));
         }
@@ -103,7 +123,13 @@ impl EalConfig {
     }
 
     fn wants_hugepages(&self, folder: &Path) -> bool {
-        self.hugepages == Hugepages::Auto && free_hugepages_mb(folder) >= u64::from(self.memory_mb)
+        let is_free = |(node, mb): &(u16, u32)| {
+            let pools = format!("/sys/devices/system/node/node{node}/hugepages");
+            free_hugepages_mb(Path::new(&pools)) >= u64::from(*mb)
+        };
+        self.hugepages == Hugepages::Auto
+            && free_hugepages_mb(folder) >= u64::from(self.memory_mb)
+            && self.node_memory_mb.iter().all(is_free)
     }
 
     fn cpu_list(&self) -> String {
@@ -114,13 +140,13 @@ impl EalConfig {
 /// Proof that DPDK's environment is up. It stays up until the process ends.
 #[derive(Debug, Clone, Copy)]
 pub struct Eal {
-    _started: (),
+    has_hugepages: bool,
 }
 
 static STARTED: AtomicBool = AtomicBool::new(false);
 
 impl Eal {
-    /// Starts the environment and attaches the devices. Takes 0.1 to 0.4 s.
+    /// Starts the environment and attaches the devices. Takes 0.1 to 0.4 s, and longer with much memory.
     ///
     /// # Errors
     /// [`DpdkError::AlreadyStarted`] on every call but the first, [`DpdkError::ZeroByte`], or
@@ -151,7 +177,12 @@ impl Eal {
         if code < 0 {
             return Err(refused(Errno::last(), "rte_eal_init", "DPDK initialization"));
         }
-        Ok(Self { _started: () })
+        Ok(Self { has_hugepages: with_hugepages })
+    }
+
+    /// Returns whether the packet memory is in hugepages.
+    pub const fn has_hugepages(self) -> bool {
+        self.has_hugepages
     }
 
     /// Runs the timers that are due. The `ena` driver detects a dead device only in such a timer. A timer belongs to
@@ -262,6 +293,20 @@ mod tests {
             "holdfast --lcores=0@(0-1) -m 64 --file-prefix=m1 --no-telemetry --log-level=*:warning \
              --no-huge --no-shconf --no-pci --iova-mode=va --vdev=net_null0 --vdev=net_ring0"
         );
+    }
+
+    #[test]
+    fn hugepages_are_requested_per_numa_node_and_ordinary_pages_are_not() {
+        let config =
+            EalConfig { node_memory_mb: vec![(2, 56), (0, 8)], avx512: true, ..config(&[]) };
+        let [huge, small] = [true, false].map(|huge| config.arguments(huge, "0").join(" "));
+        assert!(huge.contains("(0) --socket-mem=8,0,56 --force-max-simd-bitwidth=512 "), "{huge}");
+        let large = EalConfig { memory_mb: 2_048, ..config }.arguments(true, "0").join(" ");
+        assert!(
+            large.contains("--single-file-segments") && !huge.contains("--single-file"),
+            "{large}"
+        );
+        assert!(small.contains(" -m 64 ") && !small.contains("--socket-mem"), "{small}");
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub struct MempoolOptions {
     pub thread_cache: u32,
     /// Bytes for packet data in one buffer, behind the headroom.
     pub data_room_bytes: u16,
-    /// The NUMA node whose memory it takes, as long as there is some; `None` for any.
+    /// The NUMA node whose memory the pool must use; `None` allows any node.
     pub numa_node: Option<u16>,
 }
 
@@ -82,15 +82,11 @@ impl Mempool {
         let room = u32::from(options.data_room_bytes).saturating_add(sys::RTE_PKTMBUF_HEADROOM);
         let room = u16::try_from(room).unwrap_or(u16::MAX);
         let (buffers, cache) = (options.buffers, options.thread_cache);
-        let create = |node| {
-            // SAFETY: the environment is up; the name is a C string that DPDK copies.
-            let raw = unsafe {
-                sys::rte_pktmbuf_pool_create(c_name.as_ptr(), buffers, cache, 0, room, node)
-            };
-            NonNull::new(raw)
-        };
-        let near = options.numa_node.and_then(|node| create(c_int::from(node)));
-        near.or_else(|| create(ANY_NODE))
+        let node = options.numa_node.map_or(ANY_NODE, c_int::from);
+        // SAFETY: the environment is up; the name is a C string that DPDK copies.
+        let raw =
+            unsafe { sys::rte_pktmbuf_pool_create(c_name.as_ptr(), buffers, cache, 0, room, node) };
+        NonNull::new(raw)
             .map(|raw| Self { raw })
             .ok_or_else(|| refused(Errno::last(), "rte_pktmbuf_pool_create", name))
     }
