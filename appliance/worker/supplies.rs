@@ -85,7 +85,7 @@ impl Supplies {
     ) -> (Worker<P>, Ends) {
         let (command_sender, commands) = ring(COMMAND_RING);
         let (events, event_receiver) = event_rings(EVENT_RING, self.handoff.workers());
-        let worker = Worker::new(WorkerParts {
+        let mut worker = Worker::new(WorkerParts {
             outside,
             inside,
             commands,
@@ -98,6 +98,7 @@ impl Supplies {
             aead: Box::new(Engine),
             limits: WorkerLimits { flows: self.flows, held: self.held, ..WorkerLimits::default() },
         });
+        worker.touch_holding_memory();
         let worker = match local {
             Some((queue, station)) => worker.with_local(queue, station),
             None => worker,

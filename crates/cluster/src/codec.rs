@@ -369,6 +369,7 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
         }
         StateChange::PutIkeSa { .. }
         | StateChange::PutChildSa { .. }
+        | StateChange::ReserveNumbers { .. }
         | StateChange::RedirectChildSa { .. } => None,
     };
     let change = match change {
@@ -391,6 +392,10 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
                 replaces: replaces.map(Spi::get),
             };
             wire::Change::PutChild(Kept::with(child, later.record()))
+        }
+        &StateChange::ReserveNumbers { inbound_spi, inbound, outbound } => {
+            let inbound_spi = inbound_spi.get();
+            wire::Change::Reserve(wire::ReserveNumbers { inbound_spi, inbound, outbound })
         }
         StateChange::RedirectChildSa { inbound_spi, remote, encapsulation } => {
             wire::Change::RedirectChild(wire::RedirectChildSa {
@@ -427,6 +432,11 @@ fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError
                 later: LaterFields::new(later, parameters.later),
             }
         }
+        wire::Change::Reserve(reserve) => StateChange::ReserveNumbers {
+            inbound_spi: spi_from_wire(reserve.inbound_spi)?,
+            inbound: reserve.inbound,
+            outbound: reserve.outbound,
+        },
         wire::Change::RedirectChild(redirect) => StateChange::RedirectChildSa {
             inbound_spi: spi_from_wire(redirect.inbound_spi)?,
             remote: host_from_wire(&redirect.remote)?,
@@ -550,6 +560,7 @@ fn child_to_wire(record: &ChildRecord) -> Kept<wire::ChildSa> {
         parameters: Some(Kept::with(parameters, record.later.parameters())),
         outbound_start: record.outbound_start,
         outbound_high: record.outbound_high,
+        outbound_reserve: record.outbound_reserve,
         floor: record.floor,
         horizon: record.horizon,
         edge: (*edge != ReplayEdge::at(record.floor)).then(|| edge_to_wire(edge)),
@@ -588,6 +599,7 @@ fn child_from_wire(
         ike: IkeSpi(child.ike),
         outbound_start: child.outbound_start,
         outbound_high: child.outbound_high,
+        outbound_reserve: child.outbound_reserve,
         floor: child.floor,
         horizon: child.horizon,
         edge,

@@ -144,6 +144,16 @@ pub enum StateChange {
         /// What a later release added to the record.
         later: LaterFields,
     },
+    /// Adds sequence numbers to those that a new Child SA starts with, so that it can carry a fast flow at once. It has
+    /// no effect unless it directly follows the [`Self::PutChildSa`] that creates the SA.
+    ReserveNumbers {
+        /// Its inbound SPI, which names the pair.
+        inbound_spi: Spi,
+        /// The numbers to move its horizon by.
+        inbound: u32,
+        /// Its [reserve](crate::ChildRecord::outbound_reserve) of outbound numbers.
+        outbound: u32,
+    },
     /// The peer of a Child SA is at another address or port now; all else goes on.
     RedirectChildSa {
         /// Its inbound SPI, which names the pair.
@@ -168,6 +178,7 @@ impl StateChange {
     fn level(&self) -> u32 {
         let parameters = match self {
             Self::PutChildSa { parameters, .. } => parameters,
+            Self::ReserveNumbers { .. } => return crate::level::LARGE_GRANTS,
             Self::RedirectChildSa { .. } => return crate::level::REDIRECTION,
             Self::PutIkeSa { login_revision: 1.., .. } => return crate::level::SAFE_OPERATIONS,
             Self::PutIkeSa { .. } | Self::DeleteIkeSa { .. } | Self::DeleteChildSa { .. } => {

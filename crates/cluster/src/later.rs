@@ -148,7 +148,7 @@ impl Fields for PutChildSa {
 }
 
 impl Fields for ChildSa {
-    const KNOWN: &'static [u32] = &[1, 2, 3, 4, 5, 6, 20, 21, 30, 40, 70, 71, 80];
+    const KNOWN: &'static [u32] = &[1, 2, 3, 4, 5, 6, 20, 21, 30, 40, 70, 71, 80, 160];
 }
 
 impl Fields for ChildParameters {

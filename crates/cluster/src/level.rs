@@ -12,7 +12,7 @@
 //! nobody, and nobody waits for it.
 
 /// What this release can read and write.
-pub const LEVEL: u32 = ACCESS_RULES;
+pub const LEVEL: u32 = LARGE_GRANTS;
 
 /// What operators get with the levels above `from`, up to `to`.
 pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
@@ -34,6 +34,7 @@ pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
             ACCESS_RULES,
             "peers get the connection that matches them most specifically, revoking a certificate closes its SAs",
         ),
+        (LARGE_GRANTS, "enough sequence numbers for tunnels at line rate"),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
@@ -93,6 +94,9 @@ pub const SAFE_OPERATIONS: u32 = 14;
 
 /// IKE records say what a peer proved and who vouched for it, and a peer gets the most specific connection.
 pub const ACCESS_RULES: u32 = 15;
+
+/// Grants of up to [`crate::numbers::GRANT_PACKETS_MAX`] numbers, and [`crate::StateChange::ReserveNumbers`].
+pub const LARGE_GRANTS: u32 = 16;
 
 /// The shared options that came after [`SETTINGS`], each with the level from which every member can parse it.
 const OPTIONS: [(&str, u32); 6] = [

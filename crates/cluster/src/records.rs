@@ -92,6 +92,9 @@ pub struct ChildRecord {
     pub outbound_start: u64,
     /// The end (exclusive) of all outbound numbers ever granted; never moves down.
     pub outbound_high: u64,
+    /// The outbound numbers that every owner has in addition to those that its rate calls for. They carry a flow that
+    /// suddenly becomes fast until the next grant is committed.
+    pub outbound_reserve: u32,
     /// Inbound numbers at or below may have been accepted by an earlier owner: refused.
     pub floor: u64,
     /// The highest inbound number the present owner may accept.
@@ -140,6 +143,11 @@ impl Digest<Spi> for ChildRecord {
             (0, 0) => numbers,
             (inbound, outbound) => numbers.word(inbound).word(outbound),
         };
+        let numbers = match self.outbound_reserve {
+            // A release below level `LARGE_GRANTS` computes the same digest.
+            0 => numbers,
+            reserve => numbers.word(reserve.into()),
+        };
         let mixer = mix_edge(numbers, &self.edge);
         let mixer = match self.settled.as_deref() {
             None => mixer,
@@ -176,7 +184,8 @@ impl ChildRecord {
             parameters,
             ike,
             outbound_start: first,
-            outbound_high: numbers::begin_outbound(first, esn),
+            outbound_high: numbers::begin_outbound(first, 0, esn),
+            outbound_reserve: 0,
             floor: 0,
             horizon: numbers::begin_horizon(0, esn),
             edge: ReplayEdge::at(0),
@@ -200,7 +209,8 @@ impl ChildRecord {
         if !mutated(Mutation::RangeReused) {
             self.outbound_start = self.outbound_high;
         }
-        self.outbound_high = numbers::begin_outbound(self.outbound_high, esn);
+        self.outbound_high =
+            numbers::begin_outbound(self.outbound_high, self.outbound_reserve, esn);
         if !mutated(Mutation::FloorNotMoved) {
             self.floor = self.horizon;
         }
@@ -234,8 +244,17 @@ impl ChildRecord {
         self.outbound_start == end && self.floor == self.horizon
     }
 
-    /// Moves the range or the horizon up, if the numbers are not used up.
-    pub(crate) fn grant(&mut self, item: GrantItem) -> Result<Effect, Refusal> {
+    /// Adds numbers to those that a new Child SA starts with. No worker may have the SA yet.
+    pub(crate) fn reserve(&mut self, inbound: u32, outbound: u32, level: u32) {
+        let esn = self.parameters.esn;
+        self.horizon = numbers::extend_horizon(self.horizon, inbound.into(), esn, level);
+        self.outbound_reserve = outbound.min(numbers::OUTBOUND_RESERVE_PACKETS);
+        self.outbound_high =
+            numbers::begin_outbound(self.outbound_start, self.outbound_reserve, esn);
+    }
+
+    /// Moves the range or the horizon up, if the numbers are not used up. `level` is the cluster's feature level.
+    pub(crate) fn grant(&mut self, item: GrantItem, level: u32) -> Result<Effect, Refusal> {
         let GrantItem { spi, direction, packets, bytes } = item;
         let esn = self.parameters.esn;
         let exhausted = Refusal::SequenceSpaceExhausted { spi, direction };
@@ -245,7 +264,7 @@ impl ChildRecord {
         match direction {
             Direction::Outbound => {
                 let start = self.outbound_high;
-                let end = numbers::extend_outbound(start, u64::from(packets), esn);
+                let end = numbers::extend_outbound(start, u64::from(packets), esn, level);
                 if end == start {
                     return Err(exhausted);
                 }
@@ -254,7 +273,7 @@ impl ChildRecord {
                 Ok(Effect::Granted { spi, range: SequenceRange::new(start, end) })
             }
             Direction::Inbound => {
-                let horizon = numbers::extend_horizon(self.horizon, u64::from(packets), esn);
+                let horizon = numbers::extend_horizon(self.horizon, u64::from(packets), esn, level);
                 if horizon == self.horizon {
                     return Err(exhausted);
                 }

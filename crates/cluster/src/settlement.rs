@@ -138,7 +138,7 @@ impl ChildRecord {
                 self.edge.right_edge = self.edge.right_edge.saturating_sub(1);
             }
         }
-        let high = numbers::begin_outbound(self.outbound_start, esn);
+        let high = numbers::begin_outbound(self.outbound_start, self.outbound_reserve, esn);
         self.outbound_high = self.outbound_high.max(high);
         let horizon = numbers::begin_horizon(self.edge.right_edge, esn);
         self.horizon = self.horizon.max(horizon);

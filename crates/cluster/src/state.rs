@@ -250,6 +250,16 @@ impl State {
             StateChange::PutChildSa { ike, parameters, replaces, later } => {
                 self.put_child(owner, *ike, (parameters, *replaces, later), undo, effects)?;
             }
+            // Numbers that are added to an SA in use must go through a grant, which tells the worker exactly the new ones.
+            // If a later change is refused, undoing the installation also undoes this.
+            StateChange::ReserveNumbers { inbound_spi, inbound, outbound } => {
+                if effects.last() == Some(&Effect::ChildInstalled(*inbound_spi)) {
+                    let level = self.membership.level();
+                    self.update_child(*inbound_spi, |child| {
+                        child.reserve(*inbound, *outbound, level)
+                    });
+                }
+            }
             StateChange::RedirectChildSa { inbound_spi, remote, encapsulation } => {
                 let way = (*remote, *encapsulation);
                 undo.push(self.redirect_child(owner, *inbound_spi, way)?);
@@ -452,7 +462,8 @@ impl State {
     }
 
     fn grant(&mut self, item: GrantItem) -> Result<Effect, Refusal> {
-        let moved = self.children.update(item.spi, |child| child.grant(item));
+        let level = self.membership.level();
+        let moved = self.children.update(item.spi, |child| child.grant(item, level));
         moved.unwrap_or(Err(Refusal::UnknownChildSa(item.spi)))
     }
 

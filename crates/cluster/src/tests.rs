@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 mod anew;
+mod large_grants;
 mod later;
 mod records;
 

@@ -95,7 +95,7 @@ pub(crate) struct Ike {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct StateChange {
-    #[prost(oneof = "Change", tags = "1, 2, 3, 4, 80")]
+    #[prost(oneof = "Change", tags = "1, 2, 3, 4, 80, 160")]
     pub(crate) change: Option<Change>,
     /// For deletions: the ownership whose record is meant.
     #[prost(message, optional, tag = "40")]
@@ -115,6 +115,19 @@ pub(crate) enum Change {
     /// Written from level `REDIRECTION` on.
     #[prost(message, tag = "80")]
     RedirectChild(RedirectChildSa),
+    /// Written from level `LARGE_GRANTS` on.
+    #[prost(message, tag = "160")]
+    Reserve(ReserveNumbers),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct ReserveNumbers {
+    #[prost(fixed32, tag = "1")]
+    pub(crate) inbound_spi: u32,
+    #[prost(uint32, tag = "2")]
+    pub(crate) inbound: u32,
+    #[prost(uint32, tag = "3")]
+    pub(crate) outbound: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -377,6 +390,9 @@ pub(crate) struct ChildSa {
     /// In snapshots alone: who reads the log counts for itself.
     #[prost(uint64, tag = "80")]
     pub(crate) order: u64,
+    /// Written from level `LARGE_GRANTS` on.
+    #[prost(uint32, tag = "160")]
+    pub(crate) outbound_reserve: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

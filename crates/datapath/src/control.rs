@@ -1,6 +1,7 @@
 //! What passes between a worker and the controller or other workers: tables and the lease to it, SAs and grants by ring,
 //! counts and events back.
 
+pub(crate) mod aggregation;
 pub(crate) mod alone;
 pub(crate) mod command;
 pub(crate) mod counters;

@@ -58,12 +58,14 @@ pub use capture::{
     COPIES_PER_BURST, CaptureCount, CaptureFate, CaptureFilter, CaptureProtocol, CaptureReader,
     Captured, Tap, tap,
 };
+#[cfg(any(test, feature = "testing"))]
+pub use control::aggregation::set_frame_packets;
 pub use control::alone::Controls;
 pub use control::command::{Refused, Retired, SaInfo, StoppedSa, WorkerCommand, WorkerEvent};
 pub use control::counters::{COUNTERS_LEN, Counters, CountersView, Metric};
 pub use control::events::{EventReceiver, EventSender, event_rings};
 pub use control::explain::Explanation;
-pub use control::handoff::{HANDOFF_RING, Handoff};
+pub use control::handoff::{HANDOFF_RING, Handoff, WORKERS_MAX};
 pub use control::ike_spis::IkeSpis;
 pub use control::lease::{LeaseCell, LeaseState};
 pub use control::mapped_ports::MappedPort;

@@ -10,6 +10,7 @@
 pub(crate) mod ahead;
 pub(crate) mod answer;
 pub(crate) mod awaited;
+pub(crate) mod backlog;
 pub(crate) mod classify;
 pub(crate) mod composed;
 pub(crate) mod cut;

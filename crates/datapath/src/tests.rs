@@ -1,6 +1,7 @@
 //! The worker from the outside: frames in, frames out, with real SAs against a peer.
 
 mod ahead;
+mod backlog;
 mod bench;
 mod bursts;
 mod capture;
@@ -28,6 +29,7 @@ mod outer_header;
 mod outside_v6;
 mod reassembly;
 mod reports;
+mod scattered_fragments;
 mod targets;
 mod transport;
 mod tunnel;

@@ -10,6 +10,7 @@ use crate::control::mutation::{Mutation, mutated};
 use crate::control::ring::RingReceiver;
 use crate::control::tables::{Pace, Tables, TablesReader};
 use crate::nodes::ahead::Ahead;
+use crate::nodes::backlog::Backlog;
 use crate::nodes::cut::SetAside;
 use crate::nodes::elsewhere::Refusals;
 use crate::nodes::inner::Connections;
@@ -18,6 +19,7 @@ use crate::nodes::reassembly::Reassembly;
 use crate::nodes::report::ReportsLeft;
 use crate::state::flows::{FLOWS, FlowInfo};
 use crate::state::holding::HELD_PACKETS_MIN;
+use crate::state::load::Load;
 use crate::state::sad::{SAS_PER_WORKER, Sad};
 use arrayvec::ArrayVec;
 use holdfast_crypto::AeadBurst;
@@ -153,6 +155,7 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) sad: Sad,
     /// What waits for its horizon.
     pub(crate) ahead: Ahead<P::Buf>,
+    pub(crate) backlog: Backlog,
     /// See [`WorkerLimits::held`].
     pub(crate) holding_budget: usize,
     /// A suspension that waits until the packets that have their horizon are released. Later commands wait behind it.
@@ -163,6 +166,7 @@ pub(crate) struct Nodes<P: Port> {
     /// Fragments from outside.
     pub(crate) reassembly: Reassembly<P::Buf>,
     pub(crate) handoff: Handoff<P::Buf>,
+    pub(crate) load: Load,
     pub(crate) handover: Handover<P::Buf>,
     pub(crate) aead: Box<dyn AeadBurst>,
     /// Low bits of our SPIs that name the worker.
@@ -191,12 +195,14 @@ impl<P: Port> Worker<P> {
                 events: EventSink::new(parts.events),
                 sad: Sad::new(parts.limits.sas, spi_mask.count_ones()),
                 ahead: Ahead::new(parts.limits.held, parts.limits.sas, spi_mask.count_ones()),
+                backlog: Backlog::default(),
                 holding_budget,
                 postponed: None,
                 v4: Connections::new(parts.limits.flows),
                 v6: Connections::new(parts.limits.flows / FLOWS_PER_FLOW_V6),
                 reassembly: Reassembly::new(),
                 handoff: parts.handoff,
+                load: Load::default(),
                 handover: Handover::new(holding_budget),
                 aead: parts.aead,
                 spi_mask,
@@ -222,7 +228,13 @@ impl<P: Port> Worker<P> {
         self.nodes.io.local_port_mut()
     }
 
-    /// One round: at most one burst from each port, and as many from the other workers.
+    /// Writes to the memory in which packets wait, so that a burst that has to wait causes no page faults.
+    pub fn touch_holding_memory(&mut self) {
+        self.nodes.ahead.touch();
+        self.nodes.handover.kept.touch();
+    }
+
+    /// One round: one burst from each port (more while a backlog is released), and as many from the other workers.
     ///
     /// The tables are looked at before the commands: so an SA whose installation was pushed before
     /// a table naming it was published is there when the table is. The lease is looked at after
@@ -247,6 +259,10 @@ impl<P: Port> Worker<P> {
         nodes.give_up_fragments(&context);
         packets += nodes.receive(&context, Side::Outside);
         packets += nodes.receive(&context, Side::Inside);
+        if nodes.backlog.is_draining() {
+            packets += nodes.receive_behind_backlog(&context, Side::Outside);
+            packets += nodes.receive_behind_backlog(&context, Side::Inside);
+        }
         packets += nodes.receive_local(&context);
         if !nodes.handoff.is_empty() {
             packets += nodes.take_over(&context);
@@ -498,10 +514,14 @@ impl<P: Port> Nodes<P> {
     /// Bursts of 128 or 256 were measured: they gain nothing with one SA, and cost 6% to 28% more with 100,000 SAs. A
     /// poll has a fixed cost, because it reads the clock twice for the lease and visits every node. A single packet
     /// therefore takes about 1,700 instructions in addition to its cipher.
-    fn receive(&mut self, context: &Context<'_>, side: Side) -> usize {
+    pub(crate) fn receive(&mut self, context: &Context<'_>, side: Side) -> usize {
         let mut burst = ArrayVec::new();
         let received = self.io.rx(side, &mut burst);
         if received > 0 {
+            // The two differ while a new owner keeps frames.
+            if context.lease != context.voice {
+                self.keep_tunnel_traffic(context, side, &mut burst);
+            }
             self.dispatch(context, side, &mut burst, Origin::Port);
         }
         received

@@ -42,6 +42,7 @@ pub struct OutboundSa {
     local: IpAddr,
     remote: IpAddr,
     limiter: Option<Box<Limiter>>,
+    reserve: u32,
 }
 
 const _: () = assert!(std::mem::offset_of!(OutboundSa, encapsulation) == 64);
@@ -66,6 +67,7 @@ impl OutboundSa {
         Self {
             care: Care::of(&key, parameters.mode, false),
             limiter: None,
+            reserve: 0,
             range,
             packets: 0,
             bytes: 0,
@@ -111,6 +113,17 @@ impl OutboundSa {
     pub fn limit(&mut self, limits: Limits) {
         self.limiter = (!limits.are_none()).then(|| Box::new(Limiter::new(limits)));
         self.care = Care::of(&self.key, self.mode, self.limiter.is_some());
+    }
+
+    /// Sets how many numbers at the end of the range are a reserve: more are requested before these are needed.
+    pub const fn set_reserve(&mut self, packets: u32) {
+        self.reserve = packets;
+    }
+
+    /// Returns the value of [`Self::set_reserve`].
+    #[must_use]
+    pub const fn reserve(&self) -> u32 {
+        self.reserve
     }
 
     /// What limits the way to the peer, if anything does.

@@ -230,6 +230,7 @@ impl Member {
             self.sas.name_meant(&mut changes, owner, self.replica.state());
             self.note_logins(&mut changes);
             let records = records_of(&changes);
+            let changes = self.with_reservations(now, changes);
             match self.replica.propose(now, &Command::Ike { owner, changes }) {
                 Ok(id) => {
                     self.exchanges.outbox.proposed(id, steps);

@@ -107,6 +107,24 @@ pub const GRANT_URGENT_MS: u64 = 5;
 /// The least time between a grant entry and an urgent one. It bounds the entries that peers can cause to 4000 a second.
 pub const GRANT_URGENT_PAUSE_US: u64 = 250;
 
+/// Up to this many grant requests a second, each SA gets the smallest step that its rate allows.
+pub const GRANTS_PER_S_RELAXED: u64 = 100_000;
+
+/// The smallest step doubles with each so many further requests a second...
+pub const GRANTS_PER_S_PER_DOUBLING: u64 = 10_000;
+
+/// ...up to this many times.
+pub const GRANT_DOUBLINGS_MAX: u64 = 6;
+
+/// A step that was doubled is at most the SA's traffic of this time, because it lengthens the ambiguous zone.
+pub const GRANT_STRETCH_MS_MAX: u64 = 2_000;
+
+/// The time over which the grant requests a second are averaged.
+pub const GRANT_DEMAND_MS: u64 = 250;
+
+/// The rate that a worker reported for an SA counts as current for this long. A busy SA reports with every request.
+pub const GRANT_RATE_VALID_MS: u64 = 200;
+
 /// A grant that was asked for is asked for again after this long, should it have been lost.
 pub const GRANT_RETRY_MS: u64 = 100;
 
@@ -240,12 +258,9 @@ pub const HANDOVER_PATIENCE_MS: u64 = 2_000;
 /// has stopped yet, so there is time.
 pub const HANDOVER_DRAIN_MS: u64 = 500;
 
-/// The shortest time over which it is measured how fast a peer counts.
-pub const PACE_MS: u64 = 250;
-
-/// Of what an SA receives, the time a successor can accept before it grants anything: so long frames may
-/// wait for it. And one millisecond more for so many Child SAs whose numbers are to be settled and loaded.
-pub const HANDOVER_AHEAD_MS: u64 = 50;
+/// Before a switchover, the horizon of a busy SA is moved this far ahead of its traffic, so that it lasts until the
+/// successor's first grant. One millisecond is added for every [`HANDOVER_CHILDREN_PER_MS`] Child SAs to settle and load.
+pub const HANDOVER_AHEAD_MS: u64 = 100;
 /// See [`HANDOVER_AHEAD_MS`].
 pub const HANDOVER_CHILDREN_PER_MS: usize = 100;
 

@@ -15,7 +15,9 @@ pub(crate) mod hearing;
 pub(crate) mod loading;
 pub(crate) mod renewal;
 pub(crate) mod renewals;
+mod reservation;
 pub(crate) mod slices;
+pub(crate) mod steps;
 pub(crate) mod strays;
 pub(crate) mod takeover;
 pub(crate) mod volume;
@@ -26,10 +28,11 @@ use crate::member::Member;
 use crate::sas::accounts::Accounts;
 use crate::sas::activity::Activity;
 use crate::sas::carrying::Carrying;
-use crate::sas::grants::{Grants, horizon_packets, is_urgent, outbound_packets, top_up_packets};
+use crate::sas::grants::{Grants, Traffic};
 use crate::sas::hearing::Hearing;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Census, Continuity, Renewals};
+use crate::sas::steps::{Step, horizon_packets, narrow, top_up_packets};
 use crate::sas::strays::Strays;
 use crate::sas::volume::{Volumes, numbers_worn};
 use crate::sas::warming::Warming;
@@ -38,6 +41,7 @@ use holdfast_cluster::{
     numbers,
 };
 use holdfast_datapath::WorkerCommand;
+use holdfast_ike::TakeoverPolicy;
 use holdfast_ipsec::{SequenceRange, Spi};
 use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
@@ -173,11 +177,6 @@ impl Sas {
     pub(crate) fn census(&self) -> Census {
         self.renewals.census()
     }
-
-    /// The packets that each busy SA may receive in so many milliseconds.
-    pub(crate) fn ahead(&self, ms: u64) -> impl Iterator<Item = (Spi, u64)> {
-        self.grants.ahead(ms)
-    }
 }
 
 impl Member {
@@ -218,7 +217,7 @@ impl Member {
         for item in grants.iter().filter(|item| item.direction == Direction::Outbound) {
             let Some(child) = self.replica.state().child(item.spi) else { continue };
             let (start, esn) = (child.outbound_high, child.parameters.esn);
-            let end = numbers::extend_outbound(start, u64::from(item.packets), esn);
+            let end = numbers::extend_outbound(start, u64::from(item.packets), esn, self.level());
             let range = SequenceRange::new(start, end);
             let worker = item.spi.worker(self.config.spi_mask());
             self.command(worker, WorkerCommand::Grant { id: item.spi, range });
@@ -238,11 +237,18 @@ impl Member {
         let used = next.saturating_sub(1);
         let carried = self.sas.volumes.carried(child, Direction::Outbound, (used, bytes));
         let wear = life.wear(&carried, spi).max(numbers_worn(granted, esn));
-        let packets = life.grant(&carried, granted, outbound_packets(rate_pps, esn));
+        let step = Step {
+            rate_pps,
+            doublings: self.sas.grants.demand.doublings(now),
+            level: self.level(),
+        };
+        let left = granted.saturating_sub(used);
+        let refill = u64::from(child.outbound_reserve).saturating_sub(left);
+        let packets = life.grant(&carried, granted, narrow(step.outbound(esn) + refill));
         self.mind_volume(now, spi, wear);
         if let Some(item) = self.grant_item((spi, Direction::Outbound), (life, carried), packets) {
             self.sas.grants.want_item(now, item);
-            if is_urgent(rate_pps, granted.saturating_sub(used)) {
+            if step.is_urgent(left) {
                 self.sas.grants.hurry();
             }
         }
@@ -255,7 +261,7 @@ impl Member {
         now: Nanos,
         spi: Spi,
         received: (u64, u64, u64),
-        waiting: u16,
+        waiting: u32,
         rate_pps: u64,
     ) {
         let (right_edge, horizon, bytes) = received;
@@ -267,28 +273,51 @@ impl Member {
         let accepted = (right_edge.min(horizon), bytes);
         let carried = self.sas.volumes.carried(child, Direction::Inbound, accepted);
         let carried = carried.with_ahead(right_edge, waiting.into());
-        // No successor is elected before the promises given to this owner have ended.
-        let ahead_ms = self.config.timing.promise_ns() / 1_000_000;
+        let doublings = match self.sas.grants.demand.doublings(now) {
+            1.. if self.policy(&child.parameters.connection) == TakeoverPolicy::Strict => 0,
+            doublings => doublings,
+        };
+        let step = Step { rate_pps, doublings, level: self.level() };
+        let ahead = step.inbound(self.horizon_ahead_ms());
         let (committed, esn) = (child.horizon, child.parameters.esn);
         let planned = self.sas.grants.planned_horizon(now, spi);
         let base = planned.map_or(committed, |planned| planned.max(committed));
         let wanted = match planned {
-            None => horizon_packets(rate_pps, ahead_ms, right_edge, base),
-            Some(_) if right_edge > committed => {
-                top_up_packets(rate_pps, ahead_ms, right_edge, base)
-            }
+            None => horizon_packets(ahead, right_edge, base),
+            Some(_) if right_edge > committed => top_up_packets(ahead, right_edge, base),
             Some(_) => 0,
         };
         let packets = life.grant(&carried, base, wanted);
-        self.sas.grants.note_pace(now, spi, right_edge);
+        let traffic = Traffic { at: now, right_edge, rate_pps };
+        self.sas.grants.note_traffic(spi, step.is_busy().then_some(traffic));
         self.mind_volume(now, spi, life.wear(&carried, spi));
         if let Some(item) = self.grant_item((spi, Direction::Inbound), (life, carried), packets) {
-            let horizon = numbers::extend_horizon(base, packets.into(), esn);
+            let horizon = numbers::extend_horizon(base, packets.into(), esn, step.level);
             self.sas.grants.want_horizon(now, item, horizon);
-            if is_urgent(rate_pps, committed.saturating_sub(right_edge)) {
+            if step.is_urgent(committed.saturating_sub(right_edge)) {
                 self.sas.grants.hurry();
             }
         }
+    }
+
+    /// Returns the time of traffic by which a horizon moves. No successor is elected in less time.
+    fn horizon_ahead_ms(&self) -> u64 {
+        self.config.timing.promise_ns() / 1_000_000
+    }
+
+    /// Returns the grants that the horizons of busy SAs lack to last for `ms`.
+    pub(crate) fn horizon_shortfalls(&self, now: Nanos, ms: u64) -> Vec<GrantItem> {
+        let shortfall = |(spi, needed): (Spi, u64)| {
+            let horizon = self.replica.state().child(spi)?.horizon;
+            let packets = narrow(needed.saturating_sub(horizon));
+            (packets > 0).then_some(GrantItem {
+                spi,
+                direction: Direction::Inbound,
+                packets,
+                bytes: 0,
+            })
+        };
+        self.sas.grants.forecast(now, ms).filter_map(shortfall).collect()
     }
 
     pub(crate) fn on_child_installed(&mut self, now: Nanos, ours: bool, spi: Spi) {

@@ -181,7 +181,7 @@ pub enum WorkerEvent {
         /// The horizon known here.
         horizon: u64,
         /// The packets that wait for a higher horizon. It has no meaning unless `right_edge` is above `horizon`.
-        waiting: u16,
+        waiting: u32,
         /// Octets of the inner packets accepted so far.
         bytes: u64,
         /// Estimated packets per second.

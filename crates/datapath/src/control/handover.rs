@@ -77,7 +77,7 @@ pub(crate) enum Stance {
 #[derive(Debug)]
 pub(crate) struct Handover<B> {
     pub(crate) stance: Stance,
-    kept: Kept<B>,
+    pub(crate) kept: Kept<B>,
     /// Kept frames wait for the next poll.
     treating: bool,
     missing_left: usize,
@@ -120,6 +120,11 @@ impl<B> Handover<B> {
     /// There is more to report or to treat: not the moment to sleep.
     pub(crate) fn is_busy(&self) -> bool {
         self.reporting.is_some() || self.treating
+    }
+
+    /// Returns whether kept frames wait to be processed by this worker.
+    pub(crate) fn is_releasing(&self) -> bool {
+        matches!(self.stance, Stance::Filling { .. } | Stance::Releasing) && self.kept.has_arrived()
     }
 
     /// All SAs go.
@@ -219,10 +224,15 @@ impl<P: Port> Nodes<P> {
     }
 
     fn release(&mut self, context: &Context<'_>) {
+        self.io.mark_leased();
         if let Some(since) = self.handover.kept.arrived_since() {
             self.events.note_pile(since, context.now);
         }
+        self.plan_retries(context);
         for _ in 0..RELEASED_BURSTS_PER_POLL {
+            if !self.handover.kept.has_arrived() || !self.may_release(context) {
+                break;
+            }
             let Some((side, mut burst)) = self.handover.kept.next_burst() else { break };
             self.dispatch(context, side, &mut burst, Origin::Port);
         }

@@ -27,7 +27,8 @@ use crate::state::sad::Sad;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
-use holdfast_ipsec::{AeadShape, DropReason, Spi};
+use holdfast_crypto::prefetch;
+use holdfast_ipsec::{AeadShape, DropReason, ICV_LEN, Spi};
 use holdfast_packet::{BURST, Nanos, PacketBuf, Port};
 
 /// While no more than this many packets wait, one poll releases all that are ready.
@@ -39,9 +40,8 @@ const RELEASED_BURSTS_PER_POLL: usize = 4;
 /// The packets that are released together. If the port refuses them, half a burst remains for other traffic.
 const RELEASED_TOGETHER: usize = BURST / 2;
 
-/// How long a release waits for room in the transmit ring. After that, the port counts as overloaded and refused frames
-/// are dropped as usual. It is shorter than the time that the controller waits for a suspension.
-const TRANSMIT_PATIENCE_MS: u64 = 50;
+/// The discarded packets that one poll frees.
+const FREED_PER_POLL: usize = 1_024;
 
 /// The queues that one poll checks for expired packets and unanswered requests.
 const QUEUES_VISITED_PER_POLL: usize = 32;
@@ -68,14 +68,17 @@ struct Ready<B> {
 #[derive(Debug)]
 pub(crate) struct Ahead<B> {
     queues: Queues<Early<B>>,
-    /// When the current release began.
-    releasing_since: Option<Nanos>,
 }
 
 impl<B: PacketBuf> Ahead<B> {
     /// Allocates room for `packets` packets of `sas` SAs.
     pub(crate) fn new(packets: usize, sas: usize, worker_bits: u32) -> Self {
-        Self { queues: Queues::new(packets, sas, worker_bits), releasing_since: None }
+        Self { queues: Queues::new(packets, sas, worker_bits) }
+    }
+
+    /// See [`Queues::touch`].
+    pub(crate) fn touch(&mut self) {
+        self.queues.touch();
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -101,12 +104,31 @@ impl<B: PacketBuf> Ahead<B> {
 
     /// Drops the packets of an SA that arrived before `oldest`, passes their copies to `end`, and returns their number.
     fn expire(&mut self, spi: Spi, oldest: Nanos, mut end: impl FnMut(Box<Captured>)) -> u64 {
-        let mut count = 0;
-        while self.queues.front(spi).is_some_and(|early| early.since < oldest) {
-            self.queues.pop(spi).and_then(|early| early.copy).into_iter().for_each(&mut end);
-            count += 1;
+        self.queues.pop_while(spi, |slot| {
+            slot.take_if(|early| early.since < oldest)
+                .and_then(|early| early.copy)
+                .into_iter()
+                .for_each(&mut end);
+        }) as u64
+    }
+
+    /// Frees the next portion of the discarded packets, and passes their copies to `end`.
+    fn free_discarded(&mut self, mut end: impl FnMut(Box<Captured>)) {
+        self.queues
+            .free_discarded(FREED_PER_POLL, |early| early.copy.into_iter().for_each(&mut end));
+    }
+
+    /// Prefetches for the next two releases from a long queue, whose packets have left the caches. A buffer's metadata
+    /// says where its packet lies, so the metadata is fetched one release earlier.
+    fn prefetch(&self, spi: Spi) {
+        let mut bufs = self.queues.packets(spi).filter_map(|early| early.packet.buf());
+        for esp in bufs.by_ref().take(RELEASED_TOGETHER).map(PacketBuf::bytes) {
+            // The inner headers follow the ESP header, and the trailer precedes the ICV.
+            let trailer = esp.get(esp.len().wrapping_sub(ICV_LEN + 1));
+            esp.first().into_iter().for_each(|first| prefetch(first, 2));
+            trailer.into_iter().for_each(|trailer| prefetch(trailer, 1));
         }
-        count
+        bufs.take(RELEASED_TOGETHER).for_each(PacketBuf::approach);
     }
 
     /// Takes out a burst of packets whose horizons are committed, and raises the horizons of their SAs to admit them.
@@ -118,22 +140,27 @@ impl<B: PacketBuf> Ahead<B> {
                 self.queues.end_turn(true);
                 continue;
             };
-            while let Some(early) = self.queues.front(spi)
-                && let Some(sequence) = early.packet.sequence().filter(|it| *it <= horizon)
-            {
-                let is_watched = early.copy.is_some() || ready.copy.is_some();
-                if ready.burst.len() >= RELEASED_TOGETHER || is_watched && !ready.burst.is_empty() {
-                    self.queues.end_turn(false);
-                    return ready;
-                }
-                let Some(early) = self.queues.pop(spi) else { break };
-                inbound.sa.extend_horizon(sequence);
-                ready.places.extend(place, 1);
-                ready.burst.push(early.packet);
-                ready.copy = early.copy;
-            }
             let is_ready =
                 |early: &Early<B>| early.packet.sequence().is_some_and(|it| it <= horizon);
+            let mut is_full = false;
+            let count = self.queues.pop_while(spi, |slot| {
+                let Some(early) = slot.as_ref().filter(|early| is_ready(early)) else { return };
+                let is_watched = early.copy.is_some() || ready.copy.is_some();
+                is_full =
+                    ready.burst.len() >= RELEASED_TOGETHER || is_watched && !ready.burst.is_empty();
+                let Some(early) = slot.take_if(|_| !is_full) else { return };
+                inbound.sa.extend_horizon(early.packet.sequence().unwrap_or(0));
+                ready.burst.push(early.packet);
+                ready.copy = early.copy;
+            });
+            if count > 0 {
+                ready.places.extend(place, count);
+            }
+            if is_full {
+                self.prefetch(spi);
+                self.queues.end_turn(false);
+                return ready;
+            }
             if !self.queues.move_to_front(spi, is_ready) {
                 inbound.sa.extend_horizon(horizon);
                 self.queues.end_turn(true);
@@ -153,41 +180,52 @@ fn too_early<P: Port>(io: &mut Io<P>) -> impl FnMut(Box<Captured>) {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Keeps an authentic packet if it is ahead of its horizon and there is room.
+    /// Keeps the first `packets` of an SA as long as they are authentic, ahead of the horizon, and there is room. Returns
+    /// their number.
     pub(crate) fn keep_ahead(
         &mut self,
         context: &Context<'_>,
         place: Place,
-        packet: &mut Arriving<P::Buf>,
-    ) -> bool {
+        packets: &mut [Arriving<P::Buf>],
+    ) -> usize {
         let free = self.free_holding_buffers();
         let Self { ahead, sad, events, .. } = self;
-        let (Some(inbound), Some(sequence)) = (sad.inbound_mut(place), packet.sequence()) else {
-            return false;
-        };
-        let spi = inbound.sa.spi();
-        let share = || share_of(context.tables.flow_seed, inbound.sa.remote());
-        if sequence <= inbound.sa.horizon() || !ahead.queues.admit(spi, free, share) {
-            return false;
+        let Some(inbound) = sad.inbound_mut(place) else { return 0 };
+        let (spi, horizon) = (inbound.sa.spi(), inbound.sa.horizon());
+        let number_if_ahead =
+            |packet: &Arriving<P::Buf>| packet.sequence().filter(|it| *it > horizon);
+        if packets.first().and_then(number_if_ahead).is_none() {
+            return 0;
         }
-        let before = inbound.sa.highest_authenticated();
-        if sequence <= before {
+        let share = || share_of(context.tables.flow_seed, inbound.sa.remote());
+        let room = ahead.queues.admit(spi, free, share);
+        let (mut highest, mut new) = (inbound.sa.highest_authenticated(), 0);
+        let early = packets.iter_mut().take(room).map_while(|packet| {
+            let sequence = number_if_ahead(packet)?;
+            new += usize::from(sequence > highest);
+            highest = highest.max(sequence);
+            Some(Early { since: context.now, packet: packet.take(), copy: None })
+        });
+        let kept = ahead.queues.extend(spi, early);
+        if kept == 0 {
+            return 0;
+        }
+        if new < kept {
             ahead.queues.note_reordered(spi);
         }
-        inbound.sa.note_ahead(sequence);
-        inbound.note_waiting(ahead.queues.len_of(spi).saturating_add(1));
+        inbound.sa.note_ahead(highest);
+        inbound.note_waiting(ahead.queues.len_of(spi));
         // Where the peer is, the next packet that is accepted tells.
-        inbound.note(context.now, before, |_| None, events, context.counters);
-        context.counters.add(Metric::Ahead, 1);
-        ahead.queues.push(spi, Early { since: context.now, packet: packet.take(), copy: None });
-        true
+        inbound.note_authentic(new, context.now, |_| None, events, context.counters);
+        context.counters.add(Metric::Ahead, kept as u64);
+        kept
     }
 
     /// The inbound SA of this SPI goes, or another takes its place.
     pub(crate) fn forget_ahead(&mut self, context: &Context<'_>, spi: Spi) {
         self.ahead.queues.void_horizon(spi);
-        let gone = self.ahead.expire(spi, Nanos::MAX, too_early(&mut self.io));
-        context.counters.drop_packets(DropReason::HorizonExceeded, gone);
+        let gone = self.ahead.queues.discard(spi);
+        context.counters.drop_packets(DropReason::HorizonExceeded, gone as u64);
     }
 
     /// Applies a committed horizon: at once, or step by step as the SA's waiting packets are released.
@@ -203,7 +241,7 @@ impl<P: Port> Nodes<P> {
     /// lease alone.
     #[inline]
     pub(crate) fn treat_ahead(&mut self, context: &Context<'_>) -> usize {
-        if self.ahead.queues.count() == 0 && !self.io.is_retrying() {
+        if self.ahead.queues.count() == 0 && !self.backlog.is_draining() {
             return 0;
         }
         let is_short = self.ahead.len() <= SHORT_BACKLOG_PACKETS;
@@ -222,11 +260,11 @@ impl<P: Port> Nodes<P> {
             self.io.mark_leased();
             self.visit_queues(context);
         }
+        self.ahead.free_discarded(too_early(&mut self.io));
         self.plan_retries(context);
         let mut released = 0;
         while released < most && self.ahead.is_releasing() {
-            self.io.flush();
-            if self.io.has_unsent() {
+            if !self.may_release(context) {
                 break;
             }
             let Ready { places, burst, copy } = self.ahead.next_burst(&mut self.sad);
@@ -242,22 +280,11 @@ impl<P: Port> Nodes<P> {
         released
     }
 
-    /// Has refused frames retried until the last released packet is sent. A capture would record each attempt as a drop,
-    /// so nothing is retried during one.
-    fn plan_retries(&mut self, context: &Context<'_>) {
-        let Self { ahead, io, .. } = self;
-        let is_busy = ahead.is_releasing() || io.is_retrying() && io.has_unsent();
-        ahead.releasing_since = is_busy.then(|| ahead.releasing_since.unwrap_or(context.now));
-        let is_patient = |since| context.now.ms_since(since) < TRANSMIT_PATIENCE_MS;
-        let may_retry = context.lease == LeaseState::Valid && !io.is_tapped();
-        io.retry_refused(may_retry && ahead.releasing_since.is_some_and(is_patient));
-    }
-
     fn drop_all_ahead(&mut self, context: &Context<'_>) {
         for _ in 0..self.ahead.queues.count() {
             let Some(spi) = self.ahead.queues.visit_next() else { continue };
-            let gone = self.ahead.expire(spi, Nanos::MAX, too_early(&mut self.io));
-            context.counters.drop_packets(DropReason::HorizonExceeded, gone);
+            let gone = self.ahead.queues.discard(spi);
+            context.counters.drop_packets(DropReason::HorizonExceeded, gone as u64);
         }
     }
 

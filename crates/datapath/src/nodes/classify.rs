@@ -182,6 +182,27 @@ pub(crate) fn usual_to_further(
     usual_esp(&packet).or_else(|| esp_in_udp(frame, &packet, tables.nat_traversal_port))
 }
 
+/// Returns whether a frame is plainly ESP from a peer or a packet for one. `false` leaves open what the frame is.
+#[inline]
+pub(crate) fn is_tunnel_traffic(side: Side, frame: &[u8], tables: &Tables) -> bool {
+    match side {
+        Side::Outside => {
+            usual_to_common(frame, tables.outside_mac.into(), tables, LeaseState::Valid)
+                .is_some_and(|packet| {
+                    usual_esp(&packet).is_some()
+                        || esp_in_udp(frame, &packet, tables.nat_traversal_port).is_some()
+                })
+        }
+        Side::Inside => {
+            UsualHeader::in_frame(frame, tables.inside_mac.into()).is_some_and(|packet| {
+                packet.destination != tables.inside
+                    && Some(packet.destination) != tables.member.v4_on(side)
+                    && packet.flow().is_some()
+            })
+        }
+    }
+}
+
 /// The SPI of a packet that is ESP, and where that lies.
 #[inline]
 pub(crate) fn usual_esp(packet: &UsualHeader) -> Option<(u32, EspAt)> {

@@ -36,6 +36,7 @@ use holdfast_ipsec::{
     Shape, Spi, TransportShape, UsualRun,
 };
 use holdfast_packet::{BURST, Flow, FlowKeyV6, PacketBuf, Port, Side, ipv4};
+use std::cell::OnceCell;
 use std::net::IpAddr;
 
 /// Time between two reports of unknown SPIs.
@@ -74,6 +75,11 @@ impl<B: PacketBuf> Arriving<B> {
     /// Bytes that were in front of the ESP packet in its frame.
     pub(crate) fn start(&self) -> usize {
         self.start.into()
+    }
+
+    /// Returns its buffer, unless it has left the nodes.
+    pub(crate) const fn buf(&self) -> Option<&B> {
+        self.buf.as_ref()
     }
 
     /// Its number, if it is authentic.
@@ -293,12 +299,14 @@ impl<P: Port> Nodes<P> {
         places: &Runs<Option<Place>>,
         arriving: &mut ArrayVec<Arriving<P::Buf>, BURST>,
     ) {
-        let is_busy = arriving.is_full();
+        let (len, load) = (arriving.len(), OnceCell::new());
         for (place, packets) in places.over(arriving) {
             let inbound = place.and_then(|place| self.sad.inbound_mut(place));
             let Some(limiter) = inbound.and_then(|inbound| inbound.sa.limiter()) else { continue };
+            let load =
+                *load.get_or_init(|| self.load.observe(context.counters, Side::Outside, len));
             for packet in packets.iter_mut().filter(|packet| packet.buf.is_some()) {
-                if !limiter.admits(context.now, is_busy) {
+                if !limiter.admits(context.now, load) {
                     packet.buf = None;
                     context.drop_packet(DropReason::OverLimit);
                 }
@@ -397,15 +405,15 @@ impl<P: Port> Nodes<P> {
                     _ => self.accept_usual::<_, S>(context, place, rest, &mut onward.v4),
                 };
                 authenticated += usual;
-                if usual == 0
+                let done = if usual > 0 { usual } else { self.keep_ahead(context, place, rest) };
+                if done == 0
                     && let Some(packet) = rest.first_mut()
-                    && !self.keep_ahead(context, place, packet)
                 {
                     authenticated += usize::from(packet.authentic);
                     let finished = self.finish::<GENERAL>(context, place, packet, onward);
                     finished.unwrap_or_else(|reason| context.drop_packet(reason));
                 }
-                rest = std::mem::take(&mut rest).get_mut(usual.max(1)..).unwrap_or_default();
+                rest = std::mem::take(&mut rest).get_mut(done.max(1)..).unwrap_or_default();
             }
         }
         context.counters.add(Metric::Authenticated, authenticated as u64);

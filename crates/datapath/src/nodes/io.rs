@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The length from which a burst counts as [`Metric::LongBursts`]. Some drivers deliver at most 32 frames at once,
 /// and two VLANs may share those.
-const LONG_BURST: usize = 16;
+pub(crate) const LONG_BURST: usize = 16;
 
 /// Whether frames that were made under a lease may still leave.
 ///
@@ -87,19 +87,32 @@ impl<P: Port> Queue<P> {
     }
 
     /// Drops and counts the frames that the port did not accept, and returns their length in bytes. If the queue retries,
-    /// they stay instead, unless that leaves no room for another frame.
+    /// they stay instead.
     #[cold]
     fn drop_refused(&mut self, counters: &Counters) -> u64 {
-        let (frames, bytes) = (self.outgoing.len() as u64, byte_count(&self.outgoing));
-        if self.retries && !self.outgoing.is_full() {
-            return bytes;
+        let bytes = byte_count(&self.outgoing);
+        if !self.retries {
+            self.drop_all(counters);
         }
+        bytes
+    }
+
+    #[cold]
+    fn drop_all(&mut self, counters: &Counters) {
+        let frames = self.outgoing.len() as u64;
         counters.drop_packets(DropReason::TxFull, frames);
         if let Some(side) = self.side {
             counters.add(Metric::tx_refused(side), frames);
         }
         self.outgoing.clear();
-        bytes
+    }
+
+    /// Collects a frame after a flush. If that made no room, the frames that wait for a retry are dropped.
+    fn push_after_flush(&mut self, frame: P::Buf, counters: &Counters) {
+        if self.outgoing.is_full() {
+            self.drop_all(counters);
+        }
+        self.outgoing.push(frame);
     }
 }
 
@@ -168,7 +181,7 @@ impl<P: Port> Io<P> {
         if queue.outgoing.is_full() {
             queue.flush(Metric::LOCAL_TX, &self.counters, &self.guard, None);
         }
-        queue.outgoing.push(frame);
+        queue.push_after_flush(frame, &self.counters);
     }
 
     /// Drops the packet if its sender forbids to cut it.
@@ -226,8 +239,10 @@ impl<P: Port> Io<P> {
         self.guard.leased = self.is_retrying();
     }
 
-    /// Sets whether frames for the targets that a port refuses stay for the next flush instead of being dropped.
-    pub(crate) fn retry_refused(&mut self, retries: bool) {
+    /// Sets whether frames for the targets that a port refuses stay for the next flush instead of being dropped, and
+    /// whether frames to the `outside` do so too.
+    pub(crate) fn retry_refused(&mut self, retries: bool, outside: bool) {
+        self.outside.retries = retries && outside;
         self.inside.retries = retries;
         if let Some(local) = &mut self.local {
             local.queue.retries = retries;
@@ -239,9 +254,15 @@ impl<P: Port> Io<P> {
         self.inside.retries
     }
 
-    /// Returns whether frames for the targets are collected and not sent yet.
+    /// Returns the other setting of [`Self::retry_refused`].
+    pub(crate) const fn is_retrying_outside(&self) -> bool {
+        self.outside.retries
+    }
+
+    /// Returns whether frames are collected and not sent yet.
     pub(crate) fn has_unsent(&self) -> bool {
         !self.inside.outgoing.is_empty()
+            || !self.outside.outgoing.is_empty()
             || self.local.as_ref().is_some_and(|local| !local.queue.outgoing.is_empty())
     }
 
@@ -274,7 +295,7 @@ impl<P: Port> Io<P> {
         if let Err(full) = queue.outgoing.try_push(frame) {
             let tap = self.tap.as_mut().map(|tap| (side, tap));
             queue.flush(Metric::tx(side), &self.counters, &self.guard, tap);
-            queue.outgoing.push(full.element());
+            queue.push_after_flush(full.element(), &self.counters);
         }
     }
 

@@ -145,8 +145,10 @@ impl<P: Port> Nodes<P> {
     #[cold]
     pub(crate) fn reassemble(&mut self, context: &Context<'_>, buf: P::Buf) -> Option<P::Buf> {
         let workers = u64::from(self.handoff.workers());
+        // The hash leaves out the identification, so that the fragmented packets of one peer stay in order.
         let worker_of = |datagram: &Flow| {
-            (workers > 1).then(|| (datagram.hash(context.tables.flow_seed) % workers) as u32)
+            (workers > 1)
+                .then(|| (datagram.of_source().hash(context.tables.flow_seed) % workers) as u32)
         };
         self.reassemble_at(context, buf, Kind::OutsideFragment, worker_of)
     }
@@ -162,7 +164,8 @@ impl<P: Port> Nodes<P> {
     ) -> Option<P::Buf> {
         let family = context.tables.siblings.family(sa);
         let worker_of = |datagram: &Flow| {
-            let at = datagram.hash(context.tables.flow_seed).checked_rem(family.len() as u64)?;
+            let peer = datagram.reversed().of_source();
+            let at = peer.hash(context.tables.flow_seed).checked_rem(family.len() as u64)?;
             family.get(at as usize).map(|sibling| sibling.worker)
         };
         self.reassemble_at(context, buf, Kind::InsideFragment, worker_of)

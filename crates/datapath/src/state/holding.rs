@@ -11,21 +11,30 @@ use crate::state::spi_table::SpiTable;
 use holdfast_ipsec::Spi;
 use holdfast_packet::siphash_2_4;
 use std::collections::VecDeque;
+use std::mem::MaybeUninit;
 use std::net::IpAddr;
 
 /// The smallest budget from which shares are computed. With fewer buffers, one peer can still hold half of this number,
 /// as far as the buffers go.
 pub const HELD_PACKETS_MIN: usize = 1 << 11;
 
-/// The largest budget of holding buffers. It bounds the work of a poll that drops or searches a whole queue.
-pub const HELD_PACKETS_MAX: usize = 1 << 15;
+/// The largest budget of holding buffers. Half of it lasts for 50 ms at 10 million packets a second.
+pub const HELD_PACKETS_MAX: usize = 1 << 20;
+
+/// The packets at the front of a reordered queue that are searched for ready ones. It bounds the work of a poll.
+const SEARCHED_PACKETS_MAX: usize = 1 << 14;
 
 /// The number of counters of held packets. Peers whose addresses hash to the same counter have one share together.
 const SHARES: usize = 4_096;
 
-/// Returns whether a user that holds `own` buffers may take one of the `free` ones.
-pub(crate) const fn may_hold(own: usize, free: usize) -> bool {
-    own < free
+/// Returns how many of the `free` buffers a user that holds `own` ones may take.
+pub(crate) const fn room(own: usize, free: usize) -> usize {
+    free.saturating_sub(own).div_ceil(2)
+}
+
+/// Writes to the unused capacity of a vector, so that the first packets that wait there cause no page faults.
+pub(crate) fn touch<T>(vector: &mut Vec<T>) {
+    std::hint::black_box(vector.spare_capacity_mut()).fill_with(MaybeUninit::zeroed);
 }
 
 /// Returns the index of a peer's counter. All addresses of an IPv6 /64 count as one peer.
@@ -54,6 +63,32 @@ fn join<T>(slots: &mut [Slot<T>], front: Ends, back: Ends) -> Ends {
     Some((first, last))
 }
 
+/// Moves slots from the front of a list to the `free` list as long as `take` empties them, and returns their number.
+#[inline]
+fn pop_while<T>(
+    slots: &mut [Slot<T>],
+    ends: &mut Ends,
+    free: &mut Option<usize>,
+    mut take: impl FnMut(&mut Option<T>),
+) -> usize {
+    let Some((first, last)) = *ends else { return 0 };
+    let (mut next, mut emptied, mut count) = (Some(first), None, 0);
+    while let Some(slot) = next.and_then(|at| slots.get_mut(at)) {
+        take(&mut slot.packet);
+        if slot.packet.is_some() {
+            break;
+        }
+        (emptied, next) = (next, slot.next);
+        count += 1;
+    }
+    // The slots are reused in the same order, which keeps a long queue sequential in memory.
+    if let Some(slot) = emptied.and_then(|at| slots.get_mut(at)) {
+        slot.next = free.replace(first);
+    }
+    *ends = next.map(|next| (next, last));
+    count
+}
+
 /// The queue of one SA.
 #[derive(Debug, Default)]
 struct Queue {
@@ -72,6 +107,8 @@ struct Queue {
 pub(crate) struct Queues<T> {
     slots: Vec<Slot<T>>,
     free: Option<usize>,
+    /// The packets that are dropped but not freed yet. They count in `len`.
+    discarded: Ends,
     len: usize,
     queues: SpiTable<Queue>,
     /// Every SA in `queues`, once. Only [`Self::visit_next`] removes a queue.
@@ -89,6 +126,7 @@ impl<T> Queues<T> {
         Self {
             slots: Vec::with_capacity(packets),
             free: None,
+            discarded: None,
             len: 0,
             queues: SpiTable::new(sas, worker_bits),
             rotation: VecDeque::with_capacity(sas),
@@ -104,50 +142,60 @@ impl<T> Queues<T> {
     }
 
     /// Returns the number of packets in the queue of an SA.
-    pub(crate) fn len_of(&self, spi: Spi) -> u16 {
-        self.queues.get(spi).map_or(0, |queue| u16::try_from(queue.len).unwrap_or(u16::MAX))
+    pub(crate) fn len_of(&self, spi: Spi) -> u32 {
+        self.queues.get(spi).map_or(0, |queue| queue.len as u32)
     }
 
-    /// Returns the number of queues, including empty ones that were not removed yet.
+    /// Returns the number of queues, including empty ones that were not removed yet. It is not 0 while any packet is
+    /// queued or discarded.
     #[inline]
     pub(crate) fn count(&self) -> usize {
         self.rotation.len()
     }
 
-    /// Returns whether the SA may queue a packet while `free` buffers of the budget are free, and creates its queue if
-    /// so. `share` computes [`share_of`] its peer.
-    pub(crate) fn admit(&mut self, spi: Spi, free: usize, share: impl FnOnce() -> usize) -> bool {
+    /// Touches the memory of all slots; see [`touch`].
+    pub(crate) fn touch(&mut self) {
+        touch(&mut self.slots);
+    }
+
+    /// Returns how many packets the SA may queue while `free` buffers of the budget are free, and creates its queue if
+    /// that is any. `share` computes [`share_of`] its peer.
+    pub(crate) fn admit(&mut self, spi: Spi, free: usize, share: impl FnOnce() -> usize) -> usize {
         let known = self.queues.get(spi).map(|queue| queue.share);
         let share = known.unwrap_or_else(share);
         let held = self.shares.get(share).map_or(usize::MAX, |held| *held as usize);
-        if !may_hold(held, free) || self.len >= self.slots.capacity() {
-            return false;
-        }
-        if known.is_none() {
+        let room = room(held, free).min(self.slots.capacity() - self.len);
+        if room > 0 && known.is_none() {
             if self.queues.insert(spi, Queue { share, ..Queue::default() }).is_err() {
-                return false;
+                return 0;
             }
             self.rotation.push_back(spi);
         }
-        true
+        room
     }
 
-    /// Appends a packet that was [admitted](Self::admit).
-    pub(crate) fn push(&mut self, spi: Spi, packet: T) {
-        let Some(queue) = self.queues.get_mut(spi) else { return };
-        let filled = Slot { packet: Some(packet), next: None };
-        let at = self.free.unwrap_or(self.slots.len());
-        match self.slots.get_mut(at) {
-            Some(slot) => self.free = std::mem::replace(slot, filled).next,
-            None => self.slots.push(filled),
+    /// Appends packets that were [admitted](Self::admit), and returns their number.
+    #[inline]
+    pub(crate) fn extend(&mut self, spi: Spi, packets: impl Iterator<Item = T>) -> usize {
+        let Some(queue) = self.queues.get_mut(spi) else { return 0 };
+        let mut count = 0;
+        for packet in packets {
+            let filled = Slot { packet: Some(packet), next: None };
+            let at = self.free.unwrap_or(self.slots.len());
+            match self.slots.get_mut(at) {
+                Some(slot) => self.free = std::mem::replace(slot, filled).next,
+                None => self.slots.push(filled),
+            }
+            queue.ends = join(&mut self.slots, queue.ends, Some((at, at)));
+            self.newest = Some(at);
+            count += 1;
         }
-        queue.ends = join(&mut self.slots, queue.ends, Some((at, at)));
-        queue.len += 1;
+        queue.len += count;
         if let Some(held) = self.shares.get_mut(queue.share) {
-            *held += 1;
+            *held += count as u32;
         }
-        self.len += 1;
-        self.newest = Some(at);
+        self.len += count;
+        count
     }
 
     /// Notes that the packets in the queue of an SA are not in the order of their numbers.
@@ -165,37 +213,60 @@ impl<T> Queues<T> {
         };
         let (mut ready, mut rest) = (None, None);
         let mut next = queue.ends.map(|(first, _)| first);
-        while let Some(at) = next
-            && let Some(slot) = self.slots.get_mut(at)
-        {
+        for _ in 0..SEARCHED_PACKETS_MAX {
+            let Some((at, slot)) = next.and_then(|at| Some((at, self.slots.get_mut(at)?))) else {
+                break;
+            };
             next = slot.next.take();
             let list =
                 if slot.packet.as_ref().is_some_and(&is_ready) { &mut ready } else { &mut rest };
             *list = join(&mut self.slots, *list, Some((at, at)));
         }
+        let unsearched = next.zip(queue.ends.map(|(_, last)| last));
+        rest = join(&mut self.slots, rest, unsearched);
         queue.ends = join(&mut self.slots, ready, rest);
         ready.is_some()
     }
 
-    /// Returns the oldest packet of an SA.
-    pub(crate) fn front(&self, spi: Spi) -> Option<&T> {
-        let (first, _) = self.queues.get(spi)?.ends?;
-        self.slots.get(first)?.packet.as_ref()
+    /// Returns the packets of an SA, oldest first.
+    #[inline]
+    pub(crate) fn packets(&self, spi: Spi) -> impl Iterator<Item = &T> {
+        let first = self.queues.get(spi).and_then(|queue| self.slots.get(queue.ends?.0));
+        std::iter::successors(first, |slot| self.slots.get(slot.next?))
+            .filter_map(|slot| slot.packet.as_ref())
     }
 
-    /// Removes the oldest packet of an SA.
-    pub(crate) fn pop(&mut self, spi: Spi) -> Option<T> {
-        let queue = self.queues.get_mut(spi)?;
-        let (first, last) = queue.ends?;
-        let slot = self.slots.get_mut(first)?;
-        let next = std::mem::replace(&mut slot.next, self.free.replace(first));
-        queue.ends = next.map(|next| (next, last));
-        queue.len -= 1;
+    /// Removes the oldest packets of an SA as long as `take` takes them out of their slots, and returns their number.
+    #[inline]
+    pub(crate) fn pop_while(&mut self, spi: Spi, mut take: impl FnMut(&mut Option<T>)) -> usize {
+        let Some(queue) = self.queues.get_mut(spi) else { return 0 };
+        let count = pop_while(&mut self.slots, &mut queue.ends, &mut self.free, &mut take);
+        queue.len -= count;
         if let Some(held) = self.shares.get_mut(queue.share) {
-            *held -= 1;
+            *held -= count as u32;
         }
-        self.len -= 1;
-        slot.packet.take()
+        self.len -= count;
+        count
+    }
+
+    /// Empties the queue of an SA in constant time, and returns how many packets it had. They keep their buffers until
+    /// [`Self::free_discarded`] gets to them.
+    pub(crate) fn discard(&mut self, spi: Spi) -> usize {
+        let Some(queue) = self.queues.get_mut(spi) else { return 0 };
+        self.discarded = join(&mut self.slots, self.discarded, queue.ends.take());
+        if let Some(held) = self.shares.get_mut(queue.share) {
+            *held -= queue.len as u32;
+        }
+        std::mem::take(&mut queue.len)
+    }
+
+    /// Passes at most `most` discarded packets to `end`.
+    pub(crate) fn free_discarded(&mut self, most: usize, mut end: impl FnMut(T)) {
+        let mut left = 0..most;
+        let take = |packet: &mut Option<T>| {
+            packet.take_if(|_| left.next().is_some()).into_iter().for_each(&mut end)
+        };
+        self.len -= pop_while(&mut self.slots, &mut self.discarded, &mut self.free, take);
     }
 
     /// Returns the packet that was appended last.
@@ -212,7 +283,7 @@ impl<T> Queues<T> {
     pub(crate) fn visit_next(&mut self) -> Option<Spi> {
         let spi = self.rotation.pop_front()?;
         let queue = self.queues.get(spi)?;
-        if queue.ends.is_none() && queue.raised_to.is_none() {
+        if queue.ends.is_none() && queue.raised_to.is_none() && self.discarded.is_none() {
             self.queues.remove(spi);
             return None;
         }
@@ -271,11 +342,9 @@ mod tests {
 
     /// Queues packets of an SA until it is refused, and returns how many were admitted.
     fn fill(queues: &mut Queues<usize>, spi: Spi, share: usize) -> usize {
-        let mut count = 0;
-        while queues.admit(spi, BUDGET - queues.len(), || share) {
-            queues.push(spi, count);
-            count += 1;
-        }
+        let room = queues.admit(spi, BUDGET - queues.len(), || share);
+        let count = queues.extend(spi, 0..room);
+        assert_eq!(queues.admit(spi, BUDGET - queues.len(), || share), 0);
         count
     }
 
@@ -296,11 +365,38 @@ mod tests {
             assert_eq!(counts, [32, 16]);
             assert_eq!(fill(&mut queues, spi(999), 3), 0, "there is no room for a third queue");
             for (spi, count) in sas.into_iter().zip(counts) {
-                assert!(std::iter::from_fn(|| queues.pop(spi)).eq(0..count));
+                let mut popped = Vec::new();
+                queues.pop_while(spi, |packet| popped.extend(packet.take_if(|it| *it < 5)));
+                queues.pop_while(spi, |packet| popped.extend(packet.take()));
+                assert!(popped.into_iter().eq(0..count));
             }
             assert_eq!([queues.visit_next(), queues.visit_next()], [None; 2]);
             assert_eq!((queues.len(), queues.count(), queues.slots.len()), (0, 0, 48));
         }
+    }
+
+    #[test]
+    fn a_discarded_queue_is_freed_in_portions() {
+        let mut queues = Queues::new(BUDGET, 2, 0);
+        assert_eq!(fill(&mut queues, spi(256), 1), 32);
+        assert_eq!((queues.discard(spi(256)), queues.len_of(spi(256))), (32, 0));
+        let mut freed = Vec::new();
+        queues.free_discarded(20, |packet| freed.push(packet));
+        assert_eq!((queues.len(), queues.visit_next()), (12, Some(spi(256))));
+        queues.free_discarded(20, |packet| freed.push(packet));
+        assert_eq!((queues.len(), queues.visit_next()), (0, None));
+        assert!(freed.into_iter().eq(0..32));
+    }
+
+    #[test]
+    fn only_the_front_of_a_reordered_queue_is_searched_and_nothing_is_lost() {
+        let len = SEARCHED_PACKETS_MAX + 2;
+        let mut queues = Queues::new(len, 1, 0);
+        assert_eq!(queues.admit(spi(256), 2 * len, || 0), len);
+        queues.extend(spi(256), 0..len);
+        queues.note_reordered(spi(256));
+        assert!(queues.move_to_front(spi(256), |packet| [1, len - 1].contains(packet)));
+        assert!(queues.packets(spi(256)).copied().eq([1, 0].into_iter().chain(2..len)));
     }
 
     #[test]

@@ -14,11 +14,13 @@
 //! to the front of `arrived`, in their order; and while anything is in `arrived` nothing from a port is
 //! treated: it goes behind.
 
-use crate::state::holding::may_hold;
+use crate::control::aggregation::frame_packets;
+use crate::state::holding::{room, touch};
 use crate::state::sad::Sad;
 use arrayvec::ArrayVec;
+use holdfast_crypto::prefetch;
 use holdfast_ipsec::Spi;
-use holdfast_packet::{BURST, Nanos, Side};
+use holdfast_packet::{BURST, Nanos, PacketBuf, Side};
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
@@ -109,12 +111,24 @@ impl<B> Kept<B> {
 
     /// Returns whether no further frame may be kept while `free` holding buffers are free.
     pub(crate) fn is_full(&self, free: usize) -> bool {
-        !may_hold(self.len(), free)
+        self.room(free) == 0
+    }
+
+    /// Returns how many further frames may be kept while `free` holding buffers are free.
+    pub(crate) fn room(&self, free: usize) -> usize {
+        room(self.len(), free)
+    }
+
+    /// Touches the memory for the frames; see [`touch`].
+    pub(crate) fn touch(&mut self) {
+        let mut arrived = Vec::from(std::mem::take(&mut self.arrived));
+        touch(&mut arrived);
+        self.arrived = arrived.into();
     }
 
     /// Returns whether a further frame may wait for its SA while `free` holding buffers are free.
     pub(crate) fn may_await(&self, free: usize) -> bool {
-        !self.is_full(free) && self.waiting.len() < AWAITING_FRAMES_MAX
+        !self.is_full(free) && self.waiting.len() * frame_packets() < AWAITING_FRAMES_MAX
     }
 
     /// Forgets what was asked for.
@@ -242,12 +256,20 @@ impl<B> Kept<B> {
     }
 
     /// The next frames of one side that arrived.
-    pub(crate) fn next_burst(&mut self) -> Option<(Side, ArrayVec<B, BURST>)> {
+    pub(crate) fn next_burst(&mut self) -> Option<(Side, ArrayVec<B, BURST>)>
+    where
+        B: PacketBuf,
+    {
         let side = self.arrived.front()?.side;
         let mut burst = ArrayVec::new();
         while !burst.is_full() && self.arrived.front().is_some_and(|next| next.side == side) {
             burst.extend(self.arrived.pop_front().map(|frame| frame.buf));
         }
+        // The frames have left the caches. A buffer's metadata says where its frame lies, so it is fetched a burst earlier.
+        let mut bufs = self.arrived.iter().map(|frame| &frame.buf);
+        let headers = bufs.by_ref().take(BURST).filter_map(|buf| buf.bytes().first());
+        headers.for_each(|first| prefetch(first, 2));
+        bufs.take(BURST).for_each(PacketBuf::approach);
         Some((side, burst))
     }
 }

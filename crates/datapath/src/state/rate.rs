@@ -1,5 +1,6 @@
 //! Packets per second of one SA, and when to ask for more numbers.
 
+use crate::control::aggregation::without_newest_burst;
 use holdfast_packet::Nanos;
 
 /// The time over which packets are counted before the estimate moves.
@@ -58,7 +59,8 @@ impl RateMeter {
     /// The greater of the estimate and what the running window shows, so that a flow that starts
     /// fast is seen before its first window ends. The packets of that took `piled_ns` to arrive, at least.
     pub(crate) fn pps(&self, now: Nanos, piled_ns: u64) -> u64 {
-        u64::from(self.rate_pps).max(self.pps_over(now.since(self.window_start).max(piled_ns)))
+        let running = Self { packets: without_newest_burst(self.packets), ..*self };
+        u64::from(self.rate_pps).max(running.pps_over(now.since(self.window_start).max(piled_ns)))
     }
 
     fn pps_over(&self, elapsed_ns: u64) -> u64 {
@@ -81,7 +83,7 @@ pub(crate) struct Asking {
     wait_ms: u8,
     /// The packets that waited for a horizon when the SA's queue was last extended or visited. An inbound SA reports
     /// this number with its request, and has no other room for it in its cache line.
-    pub(crate) waiting: u16,
+    pub(crate) waiting: u32,
 }
 
 impl Asking {

@@ -1,5 +1,6 @@
 //! The SAs that live on this worker, and what is asked for them.
 
+use crate::control::aggregation::frame_packets;
 use crate::control::command::{Refused, Retired, SaInfo, StoppedSa, WorkerEvent};
 use crate::control::counters::Counters;
 use crate::control::events::EventSink;
@@ -14,6 +15,10 @@ use std::net::{IpAddr, SocketAddr};
 /// Pairs of SAs one worker keeps: a hundred thousand peers behind a single queue, and some room. An
 /// installation beyond it is given back as retired.
 pub const SAS_PER_WORKER: usize = 131_072;
+
+/// So many numbers of a range never count as its reserve. Otherwise an SA whose lifetime does not allow a full reserve
+/// would request a grant with every packet.
+const ORDINARY_NUMBERS_MIN: u64 = 1_024;
 
 /// Time between two looks at where the packets of one SA come from.
 const LOOK_MS: u64 = 500;
@@ -50,7 +55,7 @@ impl Inbound {
     }
 
     /// Notes how many of the SA's packets wait for a horizon, for its next request.
-    pub(crate) fn note_waiting(&mut self, packets: u16) {
+    pub(crate) fn note_waiting(&mut self, packets: u32) {
         self.asking.waiting = packets;
     }
 
@@ -92,11 +97,24 @@ impl Inbound {
         events: &mut EventSink,
         counters: &Counters,
     ) {
+        let new = usize::from(self.sa.highest_authenticated() > before);
+        self.note_authentic(new, now, source, events, counters);
+    }
+
+    /// Does what [`note`](Self::note) does, for packets in a row of which `new` had higher numbers than all before.
+    #[inline]
+    pub(crate) fn note_authentic(
+        &mut self,
+        new: usize,
+        now: Nanos,
+        source: impl FnOnce(u64) -> Option<SocketAddr>,
+        events: &mut EventSink,
+        counters: &Counters,
+    ) {
         if self.sa.highest_authenticated() >= self.ask_from {
             // So it stays until the horizon is set again, whatever comes.
             self.ask_from = 0;
         }
-        let new = usize::from(self.sa.highest_authenticated() > before);
         self.note_new(new, now, source, events, counters);
     }
 
@@ -214,7 +232,7 @@ pub(crate) struct Outbound {
     pub(crate) sa: Box<OutboundSa>,
     rate: RateMeter,
     asking: Asking,
-    /// From this number on less than half is left of what there was when the range last grew.
+    /// See [`ask_outbound_from`].
     ask_from: u64,
     end_raised: bool,
     /// What goes in front of its packets.
@@ -228,7 +246,7 @@ const _: () = assert!(size_of::<Option<Outbound>>() == 128);
 impl Outbound {
     fn new(id: Spi, sa: Box<OutboundSa>) -> Self {
         Self {
-            ask_from: half_of(sa.range()),
+            ask_from: ask_outbound_from(&sa),
             outer: Outer::unknown(id, &sa),
             sa,
             rate: RateMeter::default(),
@@ -239,7 +257,7 @@ impl Outbound {
 
     fn grant(&mut self, range: SequenceRange) {
         self.sa.grant(range);
-        self.ask_from = half_of(self.sa.range());
+        self.ask_from = ask_outbound_from(&self.sa);
         self.asking.answered();
     }
 
@@ -313,9 +331,13 @@ impl Outbound {
     }
 }
 
-/// The number at which half of a range is gone.
-const fn half_of(range: &SequenceRange) -> u64 {
-    range.end().saturating_sub(range.len() / 2)
+/// Returns the number at which half of an SA's range is gone, without counting its reserve.
+fn ask_outbound_from(sa: &OutboundSa) -> u64 {
+    let len = sa.range().len();
+    let ordinary = len
+        .saturating_sub(sa.reserve().into())
+        .max(len.min(ORDINARY_NUMBERS_MIN / frame_packets() as u64));
+    sa.range().next().saturating_add(ordinary.div_ceil(2))
 }
 
 /// The next places to look at in the two tables.

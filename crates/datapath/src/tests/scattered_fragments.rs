@@ -86,7 +86,7 @@ fn scattered_outer_fragments_are_reassembled_and_reach_their_sa() {
                 let arrived: Vec<_> = arrived.iter().map(|frame| packet_of(frame)).collect();
                 assert_eq!(arrived, [one_hop_on(&packet)], "{identification}");
             }
-            assert_eq!(reassembling_workers(&benches), WORKERS);
+            assert_eq!(reassembling_workers(&benches), 1, "the packets of a peer stay in order");
         }
     }
 }
@@ -132,7 +132,7 @@ fn scattered_fragments_of_a_target_are_reassembled_for_transport_mode() {
                 assert_eq!(opened.len(), 1, "{identification}");
                 assert!(opened[0].len() == packet.len() && opened[0].ends_with(&payload));
             }
-            assert_eq!(reassembling_workers(&benches), sas.len());
+            assert_eq!(reassembling_workers(&benches), 1);
             for bench in &benches {
                 let [sealed, whole] =
                     [Metric::Sealed, Metric::Reassembled].map(|it| bench.metric(it));

@@ -103,6 +103,7 @@ impl Carrying {
                 StateChange::RedirectChildSa { inbound_spi, .. } => {
                     put.insert(RecordName::Child(*inbound_spi));
                 }
+                StateChange::ReserveNumbers { .. } => {}
                 StateChange::DeleteIkeSa { spi, under } => {
                     *under = Some(self.meant(RecordName::Ike(*spi), &put, owner, state));
                 }
@@ -339,6 +340,7 @@ fn record_of(change: &StateChange) -> RecordName {
         }
         StateChange::PutChildSa { parameters, .. } => RecordName::Child(parameters.inbound_spi),
         StateChange::RedirectChildSa { inbound_spi, .. }
+        | StateChange::ReserveNumbers { inbound_spi, .. }
         | StateChange::DeleteChildSa { inbound_spi, .. } => RecordName::Child(*inbound_spi),
     }
 }

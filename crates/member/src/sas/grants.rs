@@ -1,110 +1,36 @@
-//! Asking for sequence numbers in time and in batches.
+//! Requests sequence numbers in time and in batches. [`super::steps`] decides how many.
 //!
 //! ```text
 //!   RangeLow, HorizonLow ---> wanted ---> one Command::Grant per few ms ---> applied ---> worker
 //!                              ^                      |
 //!                              '---- asked again if nothing came back
 //! ```
-//!
-//! # How far the horizon lies ahead
-//!
-//! With the rate `r` the worker has measured, a grant moves the horizon to `r * T` numbers above the
-//! highest number that authenticated or above the horizon so far, whichever is higher, but by 64 at
-//! least and 65536 at most. `T` is the promise: the time for which a follower that heard the leader
-//! elects no other, 25 ms in the `default` profile, and so the shortest outage there is. It is asked for
-//! when half of the way is gone. A new SA, and each one at a takeover, has 128.
-//!
-//! So a steady peer above 2560 packets a second counts over what became ambiguous (at most twice `r * T`)
-//! in about the time of the outage and its end. A slower one would take 64 to 128 packets for it, which
-//! at 10 a second is up to 13 seconds: that is why an SA whose horizon moved in the last 13 seconds is
-//! renewed at once after a takeover, and any other when its peer is heard (see `renewals`).
-//!
-//! # While packets wait
-//!
-//! An SA normally has one request in the log. A flow that starts from idle outruns its first request, which was sized
-//! from a few packets. While packets wait at the worker, a further request therefore follows as soon as the horizon in
-//! the log is less than `r * T / 2` ahead of them. It moves the horizon to `r * T` ahead and no further, so the
-//! ambiguous zone does not grow.
 
 use crate::limits;
-use holdfast_cluster::{
-    Direction, GrantItem, Mutation, limits::GRANTS_MAX, mutated, numbers, small,
-};
+use crate::sas::steps::{Demand, OUTBOUND_PACKETS_MIN, narrow};
+use holdfast_cluster::{Direction, GrantItem, Mutation, limits::GRANTS_MAX, mutated};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Fewest outbound numbers asked for.
-const OUTBOUND_PACKETS_MIN: u64 = 1 << 10;
-
-/// Fewest numbers a horizon moves by.
-const HORIZON_PACKETS_MIN: u64 = 64;
-
-/// The same two where simulated clusters run on small numbers, and most outbound numbers there.
-const SMALL_PACKETS_MIN: u64 = 8;
-const SMALL_PACKETS_MAX: u64 = 16;
-
-/// Outbound numbers to ask for: a second of traffic, so that even many SAs make few entries.
-pub(crate) fn outbound_packets(rate_pps: u64, esn: bool) -> u32 {
-    let most = if esn {
-        numbers::OUTBOUND_GRANT_PACKETS_MAX_ESN
-    } else {
-        numbers::OUTBOUND_GRANT_PACKETS_MAX
-    };
-    let least = small(OUTBOUND_PACKETS_MIN, SMALL_PACKETS_MIN);
-    narrow(rate_pps.clamp(least, small(most, SMALL_PACKETS_MAX)))
-}
-
-/// Numbers to move a horizon by: some time's traffic ahead of the highest number that
-/// authenticated, for what lies between is ambiguous after a takeover.
-///
-/// When that time is at most the shortest outage of a takeover, a steady peer has counted beyond the
-/// ambiguous zone before its next packet meets the new owner, and notices nothing.
-pub(crate) fn horizon_packets(rate_pps: u64, ahead_ms: u64, right_edge: u64, horizon: u64) -> u32 {
-    let ahead = rate_pps.saturating_mul(ahead_ms) / 1_000;
-    let least = small(HORIZON_PACKETS_MIN, SMALL_PACKETS_MIN);
-    let ahead = ahead.clamp(least, numbers::HORIZON_GRANT_PACKETS_MAX);
-    let wanted = right_edge.max(horizon).saturating_add(ahead).saturating_sub(horizon);
-    narrow(wanted)
-}
-
-/// Returns how many numbers to add to a horizon that is `planned` but not committed, while packets wait for it.
-pub(crate) fn top_up_packets(rate_pps: u64, ahead_ms: u64, right_edge: u64, planned: u64) -> u32 {
-    let ahead = u64::from(horizon_packets(rate_pps, ahead_ms, 0, 0));
-    let missing = right_edge.saturating_add(ahead).saturating_sub(planned);
-    if missing > ahead / 2 { narrow(missing) } else { 0 }
-}
-
-/// Returns whether the numbers that an SA has `left` would run out during the pause between two batches and a commit.
-pub(crate) fn is_urgent(rate_pps: u64, left: u64) -> bool {
-    left <= rate_pps.saturating_mul(limits::GRANT_URGENT_MS) / 1_000
-}
-
-fn narrow(packets: u64) -> u32 {
-    u32::try_from(packets).unwrap_or(u32::MAX)
-}
-
-/// How fast a peer counts. What was so for a single time is not believed: numbers may have piled up.
+/// The latest report of a worker on the inbound traffic of a busy SA.
 #[derive(Debug, Clone, Copy)]
-struct Pace {
-    since: Nanos,
-    /// The highest number then.
-    from: u64,
-    /// In the last two times, and in the slower one of these.
-    last_pps: u64,
-    rate_pps: u64,
+pub(crate) struct Traffic {
+    pub(crate) at: Nanos,
+    /// The highest number that had authenticated.
+    pub(crate) right_edge: u64,
+    pub(crate) rate_pps: u64,
 }
 
-impl Pace {
-    fn note(&mut self, now: Nanos, right_edge: u64) {
-        let elapsed_ms = now.ms_since(self.since);
-        if elapsed_ms >= limits::PACE_MS {
-            let packets = right_edge.saturating_sub(self.from);
-            let last_pps = packets.saturating_mul(1_000) / elapsed_ms;
-            let rate_pps = last_pps.min(self.last_pps);
-            *self = Self { since: now, from: right_edge, last_pps, rate_pps };
-        }
+impl Traffic {
+    fn is_current(&self, now: Nanos) -> bool {
+        now.ms_since(self.at) < limits::GRANT_RATE_VALID_MS
+    }
+
+    /// Returns the number that the peer reaches by `time` if it keeps its rate.
+    fn number_at(&self, time: Nanos) -> u64 {
+        self.right_edge.saturating_add(self.rate_pps.saturating_mul(time.ms_since(self.at)) / 1_000)
     }
 }
 
@@ -131,8 +57,8 @@ pub(crate) struct Grants {
     asked: BTreeMap<(Spi, Direction), Asked>,
     /// Outbound numbers yet to be given up.
     giving_up: BTreeMap<Spi, u64>,
-    /// How fast the peers of busy SAs count.
-    paces: BTreeMap<Spi, Pace>,
+    busy: BTreeMap<Spi, Traffic>,
+    pub(crate) demand: Demand,
     flush_at: Nanos,
     /// The earliest time for a batch with an urgent request.
     urgent_at: Nanos,
@@ -182,21 +108,23 @@ impl Grants {
         }
     }
 
-    /// The peer of a busy SA has come to this number.
-    pub(crate) fn note_pace(&mut self, now: Nanos, spi: Spi, right_edge: u64) {
-        let begun = Pace { since: now, from: right_edge, last_pps: 0, rate_pps: 0 };
-        self.paces.entry(spi).or_insert(begun).note(now, right_edge);
+    /// Notes the traffic of a busy SA, or that the SA is not busy.
+    pub(crate) fn note_traffic(&mut self, spi: Spi, traffic: Option<Traffic>) {
+        match traffic {
+            Some(traffic) => self.busy.insert(spi, traffic),
+            None => self.busy.remove(&spi),
+        };
     }
 
-    /// What SAs receive in `ms`, where that is more than a successor has at once anyway: how far their
-    /// horizons should be ahead when the ownership is handed over. At most [`GRANTS_MAX`].
-    pub(crate) fn ahead(&self, ms: u64) -> impl Iterator<Item = (Spi, u64)> {
-        let least = small(numbers::INITIAL_HORIZON_PACKETS, SMALL_PACKETS_MIN);
-        let ahead = self
-            .paces
-            .iter()
-            .map(move |(spi, pace)| (*spi, pace.rate_pps.saturating_mul(ms) / 1_000));
-        ahead.filter(move |(_, packets)| *packets > least).take(GRANTS_MAX)
+    /// Returns the inbound rate of an SA that is busy now.
+    pub(crate) fn current_rate(&self, now: Nanos, spi: Spi) -> Option<u64> {
+        self.busy.get(&spi).filter(|traffic| traffic.is_current(now)).map(|it| it.rate_pps)
+    }
+
+    /// Returns the numbers that the peers of at most [`GRANTS_MAX`] busy SAs will have reached in `ms`.
+    pub(crate) fn forecast(&self, now: Nanos, ms: u64) -> impl Iterator<Item = (Spi, u64)> {
+        let busy = self.busy.iter().filter(move |(_, traffic)| traffic.is_current(now));
+        busy.map(move |(spi, traffic)| (*spi, traffic.number_at(now.plus_ms(ms)))).take(GRANTS_MAX)
     }
 
     /// So many outbound numbers are to be given up, in addition to those at the worker.
@@ -246,6 +174,7 @@ impl Grants {
             let horizon = self.wanted.remove(&key).and_then(|wanted| wanted.horizon);
             self.asked.insert(key, Asked { at: now, horizon });
         }
+        self.demand.add(now, batch.len() as u64);
         self.urgent_at = now.plus_us(limits::GRANT_URGENT_PAUSE_US);
         self.flush_at = now.plus_ms(limits::GRANT_BATCH_MS);
     }
@@ -273,7 +202,7 @@ impl Grants {
     /// The SA is gone.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.giving_up.remove(&spi);
-        self.paces.remove(&spi);
+        self.busy.remove(&spi);
         for direction in [Direction::Inbound, Direction::Outbound] {
             self.wanted.remove(&(spi, direction));
             self.asked.remove(&(spi, direction));
@@ -290,27 +219,17 @@ mod tests {
     }
 
     #[test]
-    fn sizes_follow_the_rate_within_bounds() {
-        assert_eq!(outbound_packets(10, false), 1_024);
-        assert_eq!(outbound_packets(20_000, false), 20_000);
-        assert_eq!(outbound_packets(10_000_000, false), 65_536);
-        assert_eq!(outbound_packets(10_000_000, true), 1 << 20);
-        assert_eq!(horizon_packets(10, 25, 100, 128), 64);
-        assert_eq!(horizon_packets(20_000, 25, 100, 128), 500);
-        assert_eq!(horizon_packets(20_000, 25, 5_128, 128), 5_500, "it went on in an outage");
-    }
-
-    #[test]
-    fn how_far_ahead_follows_the_pace_and_no_burst() {
+    fn only_sas_that_are_busy_now_have_a_forecast() {
         let mut grants = Grants::default();
-        for ms in (0..1_000).step_by(10) {
-            grants.note_pace(Nanos::from_ms(ms), spi(256), 2 * ms);
-            grants.note_pace(Nanos::from_ms(ms), spi(257), 0);
-        }
-        // Numbers that had piled up.
-        grants.note_pace(Nanos::from_ms(1_001), spi(256), 30_000);
-        assert_eq!(grants.ahead(500).collect::<Vec<_>>(), [(spi(256), 1_000)]);
-        assert_eq!(grants.ahead(10).count(), 0, "a successor has as many anyway");
+        let traffic =
+            |ms| Some(Traffic { at: Nanos::from_ms(ms), right_edge: 500, rate_pps: 8_000 });
+        grants.note_traffic(spi(256), traffic(990));
+        grants.note_traffic(spi(257), traffic(100));
+        grants.note_traffic(spi(258), traffic(990));
+        grants.note_traffic(spi(258), None);
+        let now = Nanos::from_ms(1_000);
+        assert_eq!(grants.forecast(now, 90).collect::<Vec<_>>(), [(spi(256), 1_300)]);
+        assert_eq!([256, 257].map(|it| grants.current_rate(now, spi(it))), [Some(8_000), None]);
     }
 
     #[test]
@@ -362,13 +281,6 @@ mod tests {
         grants.postpone(now);
         grants.hurry();
         assert_eq!(grants.due(), Some(now.plus_ms(limits::PROPOSE_RETRY_MS)));
-    }
-
-    #[test]
-    fn a_planned_horizon_is_topped_up_to_one_step_ahead_and_no_further() {
-        assert_eq!(top_up_packets(20_000, 25, 1_000, 1_250), 0);
-        assert_eq!(top_up_packets(20_000, 25, 1_000, 1_200), 300);
-        assert_eq!(top_up_packets(20_000, 25, 1_000, 400), 1_100);
     }
 
     #[test]

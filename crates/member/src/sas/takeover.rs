@@ -144,6 +144,7 @@ impl Member {
         self.sas.volumes.begin(child);
         let pairs = self.replica.state().children().len();
         let (mut inbound, mut outbound) = self.sas.warming.take(child, horizon, pairs);
+        outbound.set_reserve(child.outbound_reserve);
         if let Some(limits) = self.tables.limits(&child.parameters.connection) {
             inbound.limit(limits);
             outbound.limit(limits);

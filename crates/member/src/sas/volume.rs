@@ -30,6 +30,9 @@ const PACKET_BYTES: u64 = 1_500;
 /// spent.
 const AHEAD_PARTS: u64 = 20;
 
+/// The outbound reserve is at most one of so many parts of a lifetime in packets, because each failover counts it as used.
+const RESERVE_PARTS: u64 = 1_000;
+
 /// Outbound numbers of 32 bits from which on the SA is renewed before they are used up: three
 /// quarters of them (RFC 4303 section 3.3.3 forbids the counter to cycle).
 const WORN_OUT: u64 = 3 << 30;
@@ -66,6 +69,9 @@ pub(crate) enum Wear {
 }
 
 impl Carried {
+    /// The state of a new SA.
+    pub(crate) const NOTHING: Self = Self { packets: 0, bytes: 0, packet_bytes: PACKET_BYTES };
+
     /// So many octets were counted since number `first`, and `earlier_bytes` before.
     fn new(first: u64, last: u64, bytes: u64, earlier_bytes: u64) -> Self {
         let mean = bytes.checked_div(last.saturating_sub(first)).unwrap_or(0);
@@ -97,6 +103,13 @@ impl Volume {
         let ahead = |life: u64, carried| life.saturating_sub(carried).min(life / AHEAD_PARTS);
         let end = carried.packets.saturating_add(self.packets(carried, ahead));
         u32::try_from(end.saturating_sub(granted)).map_or(wanted, |most| most.min(wanted))
+    }
+
+    /// Returns the outbound reserve of a new SA, at most `wanted`. It leaves half of a part for ordinary grants.
+    pub(crate) fn reserve(self, wanted: u32) -> u32 {
+        let half_part = self.packets(&Carried::NOTHING, |life, _| life / AHEAD_PARTS / 2);
+        let skipped = if self.packets == 0 { u64::MAX } else { self.packets / RESERVE_PARTS };
+        u32::try_from(half_part.min(skipped)).map_or(wanted, |most| most.min(wanted))
     }
 
     /// How an SA stands that has a lifetime of `self`.
@@ -267,6 +280,15 @@ mod tests {
         assert_eq!(none.grant(&much, 1 << 60, 7), 7);
         assert_eq!(numbers_worn(3 << 30, false), Wear::Worn);
         assert_eq!(numbers_worn(3 << 30, true), Wear::Fresh);
+    }
+
+    #[test]
+    fn a_lifetime_bounds_the_outbound_reserve() {
+        let reserve = |packets, bytes| Volume { packets, bytes }.reserve(1 << 20);
+        assert_eq!(reserve(0, 0), 1 << 20);
+        assert_eq!(reserve(1 << 32, 100 << 30), 1 << 20);
+        assert_eq!(reserve(1_000_000, 0), 1_000);
+        assert_eq!(reserve(0, 600_000_000), 10_000);
     }
 
     #[test]

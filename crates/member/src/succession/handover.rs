@@ -38,8 +38,7 @@ use crate::plural::counted;
 use crate::succession::bulletin::MemberMessage;
 use holdfast_cluster::limits::SETTLE_ITEMS_MAX;
 use holdfast_cluster::{
-    Command, Direction, GrantItem, MemberId, Mutation, Owner, SettleItem, Settlement, level,
-    mutated,
+    Command, MemberId, Mutation, Owner, SettleItem, Settlement, level, mutated,
 };
 use holdfast_datapath::{StoppedSa, WorkerCommand};
 use holdfast_packet::{Nanos, Side};
@@ -197,12 +196,8 @@ impl Member {
         let owner = self.ownership.owner()?;
         let state = self.replica.state();
         let more_ms = state.children().len() / limits::HANDOVER_CHILDREN_PER_MS;
-        let ahead = self.sas.ahead(limits::HANDOVER_AHEAD_MS.saturating_add(more_ms as u64));
-        let item = |(spi, packets)| {
-            let packets = u32::try_from(packets).unwrap_or(u32::MAX);
-            GrantItem { spi, direction: Direction::Inbound, packets, bytes: 0 }
-        };
-        let grants: Vec<GrantItem> = ahead.map(item).collect();
+        let ahead_ms = limits::HANDOVER_AHEAD_MS.saturating_add(more_ms as u64);
+        let grants = self.horizon_shortfalls(now, ahead_ms);
         if grants.is_empty() {
             return None;
         }

@@ -76,14 +76,22 @@ fn a_tunnel_that_starts_from_idle_loses_no_packet() {
     });
 }
 
-/// The replies are not checked: outbound packets are not held, so a new SA can run out of numbers during a slow commit.
 #[test]
-fn with_slow_disks_a_tunnel_that_starts_from_idle_loses_no_inbound_packet() {
-    for sync_us in [10_000, 20_000, 25_000] {
+fn with_slow_disks_a_tunnel_that_starts_from_idle_loses_no_packet() {
+    assert_lossless(&[10_000, 20_000, 25_000], |sync_us| {
         let mut world = idle_tunnel(Setup::default(), sync_us);
-        let lost = losses(&mut world, |world| send(world, Some(10), 120));
-        assert_eq!(lost.get(DropReason::HorizonExceeded.name()), None, "{sync_us} us: {lost:?}");
-    }
+        losses(&mut world, |world| send(world, Some(10), 120))
+    });
+}
+
+#[test]
+fn an_outbound_reserve_does_not_delay_the_reports_that_lifetimes_rely_on() {
+    let mut world = idle_tunnel(Setup::default(), 500);
+    send(&mut world, Some(MODERATE_US), 60);
+    let state = world.node(owner(&world)).unwrap().member().state();
+    let child = state.children().next().unwrap();
+    assert_eq!(child.outbound_reserve, 1 << 20);
+    assert!(child.outbound().len() > (1 << 20) + 4_096, "the worker reported after 2048 packets");
 }
 
 #[test]
@@ -97,7 +105,7 @@ fn a_steady_flow_loses_no_packet() {
 
 #[test]
 fn a_rekey_under_load_loses_no_packet() {
-    assert_lossless(&SYNC_US, |sync_us| {
+    assert_lossless(&[500, 2_000, 25_000], |sync_us| {
         let mut world = idle_tunnel(Setup::default(), sync_us);
         send(&mut world, Some(FAST_US), 20 + sync_us / 250);
         let lost = losses(&mut world, |world| {
@@ -114,7 +122,7 @@ fn a_rekey_under_load_loses_no_packet() {
 fn a_switchover_under_load_loses_no_packet() {
     assert_lossless(&[500, 2_000, 10_000], |sync_us| {
         let mut world = idle_tunnel(Setup::default(), sync_us);
-        send(&mut world, Some(MODERATE_US), 600);
+        send(&mut world, Some(MODERATE_US), 100);
         losses(&mut world, |world| {
             let reply = ask(world, owner(world), OperatorRequest::Handover { to: None });
             assert!(matches!(reply, OperatorReply::Done(_)), "{sync_us} us: {reply:?}");

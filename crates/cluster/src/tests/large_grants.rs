@@ -1,0 +1,73 @@
+//! Grants and reservations of feature level 16.
+
+use super::*;
+
+const CHILD: u32 = 0x1000;
+
+fn apply(state: &mut State, command: &Command) -> Vec<Effect> {
+    assert_eq!(Command::decode(&command.encode().unwrap()).as_ref(), Ok(command));
+    state.apply(state.applied() + 1, command)
+}
+
+fn cluster_at(level: u32) -> State {
+    let mut state = State::new();
+    apply(&mut state, &Command::Members(MemberCommand::RaiseLevel(level)));
+    apply(&mut state, &Command::TakeOwnership { owner: owner(1, 1, 2) });
+    apply(&mut state, &exchange(vec![put_ike(IKE)]));
+    state
+}
+
+fn exchange(changes: Vec<StateChange>) -> Command {
+    Command::Ike { owner: owner(1, 1, 2), changes }
+}
+
+fn create() -> StateChange {
+    put_child(IKE, parameters(CHILD, false))
+}
+
+fn reserve() -> StateChange {
+    StateChange::ReserveNumbers { inbound_spi: spi(CHILD), inbound: 100_000, outbound: 200_000 }
+}
+
+/// Returns the horizon and the highest outbound number.
+fn granted(state: &State) -> (u64, u64) {
+    let child = state.child(spi(CHILD)).unwrap();
+    (child.horizon, child.outbound_high - 1)
+}
+
+#[test]
+fn the_limit_of_a_grant_depends_on_the_level_at_which_it_is_applied() {
+    for (level, most) in [(level::ACCESS_RULES, 1 << 16), (level::LARGE_GRANTS, 1 << 22)] {
+        let mut state = cluster_at(level);
+        apply(&mut state, &exchange(vec![create()]));
+        let item =
+            |direction| GrantItem { spi: spi(CHILD), direction, packets: u32::MAX, bytes: 0 };
+        let grants = [Direction::Inbound, Direction::Outbound].map(item).to_vec();
+        apply(&mut state, &Command::Grant { owner: owner(1, 1, 2), grants });
+        assert_eq!(granted(&state), (128 + most, 4_096 + most));
+    }
+}
+
+#[test]
+fn a_successor_treats_reserved_numbers_as_used() {
+    let mut state = cluster_at(level::LARGE_GRANTS);
+    let command = exchange(vec![create(), reserve()]);
+    assert_eq!(command.level(), level::LARGE_GRANTS);
+    assert_eq!(apply(&mut state, &command), [Effect::ChildInstalled(spi(CHILD))]);
+    assert_eq!(granted(&state), (100_128, 204_096));
+    assert_eq!(State::restore(&state.snapshot()).unwrap().hash(), state.hash());
+    apply(&mut state, &Command::TakeOwnership { owner: owner(2, 1, 3) });
+    let child = state.child(spi(CHILD)).unwrap();
+    assert_eq!((child.floor, child.outbound_start), (100_128, 204_097));
+    assert_eq!(child.outbound().len(), 204_096, "the successor has the reserve too");
+    assert_eq!(child.horizon, 100_128 + 128, "the ambiguous zone of the next failover is small");
+}
+
+#[test]
+fn a_reservation_does_not_change_an_sa_that_exists() {
+    let mut state = cluster_at(level::LARGE_GRANTS);
+    apply(&mut state, &exchange(vec![create()]));
+    apply(&mut state, &exchange(vec![reserve()]));
+    apply(&mut state, &exchange(vec![create(), reserve()]));
+    assert_eq!(granted(&state), (128, 4_096));
+}

@@ -1,0 +1,116 @@
+//! Works off packets that waited for a horizon or for a change of owner, without losing those that arrive meanwhile.
+//!
+//! A backlog can be tens of milliseconds of traffic. Released at full speed, it would overflow the transmit ring, and the
+//! receive ring would overflow while the worker is busy with it. So the release pauses while a port refuses frames, and
+//! the worker empties its receive rings between two portions. New packets queue up behind the backlog, which therefore
+//! shrinks by whatever capacity the worker has to spare.
+
+use crate::control::counters::Metric;
+use crate::control::lease::LeaseState;
+use crate::nodes::classify::is_tunnel_traffic;
+use crate::nodes::io::LONG_BURST;
+use crate::worker::{Context, Nodes};
+use arrayvec::ArrayVec;
+use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
+
+/// How long a release waits for room in a transmit ring. After that, the port counts as overloaded and refused frames
+/// are dropped as usual. It is shorter than the time that the controller waits for a suspension.
+const TRANSMIT_PATIENCE_MS: u64 = 50;
+
+/// A backlog that lasts longer means that the worker or a link is overloaded. From then on it is released at full speed,
+/// because a standing queue would only add delay.
+const CATCH_UP_MS: u64 = 2_000;
+
+/// The further bursts that a poll receives from a port during a release. Even at 32 frames each, they exceed what the
+/// poll releases.
+const FURTHER_BURSTS_MAX: usize = 8;
+
+/// The progress of a release.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Backlog {
+    /// When the release began.
+    since: Option<Nanos>,
+    /// When the ports had last accepted all frames.
+    sent_at: Nanos,
+}
+
+impl Backlog {
+    #[inline]
+    pub(crate) const fn is_draining(&self) -> bool {
+        self.since.is_some()
+    }
+
+    fn is_catching_up(&self, now: Nanos) -> bool {
+        self.since.is_some_and(|since| now.ms_since(since) < CATCH_UP_MS)
+    }
+}
+
+impl<P: Port> Nodes<P> {
+    fn has_backlog(&self) -> bool {
+        self.ahead.is_releasing() || self.handover.is_releasing()
+    }
+
+    /// Has refused frames retried until the last released packet is sent. A capture would record each attempt as a drop,
+    /// so nothing is retried during one. `context` judges packets by the lease alone.
+    pub(crate) fn plan_retries(&mut self, context: &Context<'_>) {
+        let has_rest = self.io.is_retrying() && self.io.has_unsent();
+        let is_busy = context.lease == LeaseState::Valid && (self.has_backlog() || has_rest);
+        let Self { backlog, io, handover, .. } = self;
+        if backlog.since.is_none() {
+            backlog.sent_at = context.now;
+        }
+        backlog.since = is_busy.then(|| backlog.since.unwrap_or(context.now));
+        let retries = backlog.is_catching_up(context.now)
+            && context.now.ms_since(backlog.sent_at) < TRANSMIT_PATIENCE_MS
+            && !io.is_tapped();
+        // Packets that waited for a horizon never leave to the outside, so a full ring there must not delay them.
+        let outside = handover.is_releasing() || io.is_retrying_outside() && has_rest;
+        io.retry_refused(retries, outside);
+    }
+
+    /// Sends what is collected, and returns whether the ports have room for the next portion of a backlog.
+    pub(crate) fn may_release(&mut self, context: &Context<'_>) -> bool {
+        self.io.flush();
+        let is_sent = !self.io.has_unsent();
+        if is_sent && self.io.is_retrying() {
+            self.backlog.sent_at = context.now;
+        }
+        is_sent
+    }
+
+    /// Empties the receive rings while a backlog is being released, and returns the number of frames.
+    #[inline(never)]
+    pub(crate) fn receive_behind_backlog(&mut self, context: &Context<'_>, side: Side) -> usize {
+        if !self.has_backlog() || !self.backlog.is_catching_up(context.now) {
+            return 0;
+        }
+        let mut packets = 0;
+        for _ in 0..FURTHER_BURSTS_MAX {
+            let received = self.receive(context, side);
+            packets += received;
+            if received < LONG_BURST {
+                break;
+            }
+        }
+        packets
+    }
+
+    /// Moves the tunnel traffic at the front of a burst behind the kept frames. It is a shortcut for
+    /// [`Self::without_lease`], whose cost would use up the capacity that is needed to catch up.
+    #[inline(never)]
+    pub(crate) fn keep_tunnel_traffic(
+        &mut self,
+        context: &Context<'_>,
+        side: Side,
+        burst: &mut ArrayVec<P::Buf, BURST>,
+    ) {
+        if self.io.is_tapped() {
+            return;
+        }
+        let room = self.handover.kept.room(self.free_holding_buffers());
+        let is_plain = |buf: &&P::Buf| is_tunnel_traffic(side, buf.bytes(), context.tables);
+        let count = burst.iter().take(room).take_while(is_plain).count();
+        burst.drain(..count).for_each(|buf| self.handover.kept.push(side, context.now, buf));
+        context.counters.add(Metric::Held, count as u64);
+    }
+}

@@ -1,0 +1,93 @@
+//! A new owner works off the frames that it kept, without overflowing its rings.
+
+use super::bench::*;
+use crate::{DropReason, MemberAddresses, Metric, WorkerCommand};
+use holdfast_packet::{BURST, Nanos, Side, frame};
+use std::net::Ipv4Addr;
+use std::ops::Range;
+
+const KEPT: u16 = 900;
+
+fn deliver(bench: &mut Bench, ports: Range<u16>) {
+    ports.for_each(|port| bench.receive(Side::Inside, &from_target(&reply(port))));
+}
+
+/// Returns a worker that has kept the replies to the first [`KEPT`] ports and is told to serve.
+fn new_owner() -> Bench {
+    let mut bench = Bench::new();
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    deliver(&mut bench, 0..KEPT);
+    while bench.poll().packets > 0 {}
+    assert_eq!(bench.metric(Metric::Held), u64::from(KEPT));
+    bench.command(WorkerCommand::Serve);
+    bench
+}
+
+/// Polls until the worker is done, and asserts that the peer got the replies to `ports` in order.
+fn assert_delivered(bench: &mut Bench, ports: Range<u16>) {
+    let mut sent = bench.sent(Side::Outside);
+    while bench.poll().packets > 0 || bench.worker.has_work() {
+        sent.extend(bench.sent(Side::Outside));
+    }
+    sent.extend(bench.sent(Side::Outside));
+    let opened: Vec<_> = sent.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
+    assert_eq!(opened, ports.map(|port| one_hop_on(&reply(port))).collect::<Vec<_>>());
+    assert_eq!(bench.drops().len(), 0, "{:?}", bench.drops());
+}
+
+#[test]
+fn kept_frames_wait_for_room_in_the_transmit_ring() {
+    let mut bench = new_owner();
+    bench.worker.port_mut(Side::Outside).limit_tx(50);
+    assert_delivered(&mut bench, 0..KEPT);
+}
+
+#[test]
+fn kept_frames_do_not_wait_forever_for_a_port_that_sends_nothing() {
+    let mut bench = new_owner();
+    bench.worker.port_mut(Side::Outside).limit_tx(0);
+    bench.poll();
+    bench.now = bench.now.plus_ms(50);
+    for _ in 0..5 {
+        bench.poll();
+    }
+    assert_eq!(bench.dropped(DropReason::TxFull), u64::from(KEPT));
+    assert!(!bench.worker.has_work());
+}
+
+#[test]
+fn a_poll_that_releases_kept_frames_receives_as_many_even_from_a_driver_with_short_bursts() {
+    let mut bench = new_owner();
+    bench.worker.port_mut(Side::Inside).limit_rx(32);
+    deliver(&mut bench, KEPT..KEPT + 256);
+    bench.poll();
+    assert_eq!(bench.metric(Metric::Sealed), 256);
+    assert_eq!(bench.worker.port(Side::Inside).waiting(), 0);
+    assert_delivered(&mut bench, 0..KEPT + 256);
+}
+
+#[test]
+fn a_worker_that_cannot_catch_up_gives_its_backlog_precedence() {
+    let mut bench = new_owner();
+    bench.poll();
+    bench.now = bench.now.plus_ms(2_000);
+    deliver(&mut bench, KEPT..KEPT + 256);
+    bench.poll();
+    assert_eq!(bench.worker.port(Side::Inside).waiting(), 256 - BURST);
+}
+
+#[test]
+fn a_packet_for_the_member_itself_does_not_wait_behind_kept_frames() {
+    let own = Ipv4Addr::new(192, 0, 2, 201);
+    let mut bench = new_owner();
+    bench.tables.member = MemberAddresses {
+        v4: [None, Some(own)],
+        to_kernel: [true; 2],
+        ..MemberAddresses::default()
+    };
+    bench.publish();
+    let packet = frame::udp_packet(target_address(1), 7000, own, 7000, b"heartbeat");
+    bench.receive(Side::Inside, &from_target(&packet));
+    assert!(bench.poll().punts_pushed);
+    assert_eq!(bench.metric(Metric::Held), u64::from(KEPT));
+}

@@ -1,0 +1,85 @@
+//! The sequence numbers that a new Child SA starts with.
+//!
+//! A rekeyed SA gets all of its predecessor's traffic at once, and an idle SA may get any rate at any time. Waiting for
+//! a first grant would cost packets, so the entry that creates the SA also reserves numbers for it.
+//!
+//! Unused outbound numbers only make the sequence jump after a failover, so every SA gets enough for the fastest worker.
+//! Unused inbound numbers become the ambiguous zone, so an SA only gets those that its predecessor's rate justifies.
+
+use crate::member::Member;
+use crate::sas::steps::{Step, horizon_packets};
+use crate::sas::volume::Carried;
+use holdfast_cluster::{IkeSpi, StateChange, level, limits::CHANGES_MAX, numbers, small};
+use holdfast_ipsec::{ChildSaParameters, Spi};
+use holdfast_packet::Nanos;
+
+/// The outbound reserve where simulated clusters run on small numbers.
+const SMALL_RESERVE_PACKETS: u32 = 8;
+
+impl Member {
+    /// Inserts a reservation after each change that creates a Child SA, as far as the entry has room.
+    pub(crate) fn with_reservations(
+        &self,
+        now: Nanos,
+        changes: Vec<StateChange>,
+    ) -> Vec<StateChange> {
+        if self.level() < level::LARGE_GRANTS {
+            return changes;
+        }
+        let mut room = CHANGES_MAX.saturating_sub(changes.len());
+        let mut all = Vec::with_capacity(changes.len() + 1);
+        for change in changes {
+            let reservation = match &change {
+                StateChange::PutChildSa { ike, parameters, replaces, .. } if room > 0 => {
+                    self.reservation(now, *ike, parameters, *replaces)
+                }
+                _ => None,
+            };
+            room -= usize::from(reservation.is_some());
+            all.push(change);
+            all.extend(reservation);
+        }
+        all
+    }
+
+    fn reservation(
+        &self,
+        now: Nanos,
+        ike: IkeSpi,
+        parameters: &ChildSaParameters,
+        replaces: Option<Spi>,
+    ) -> Option<StateChange> {
+        let inbound_spi = parameters.inbound_spi;
+        if self.replica.state().child(inbound_spi).is_some() {
+            return None;
+        }
+        let life = self.volume(&parameters.connection);
+        let predecessor = replaces.or_else(|| self.rekeyed_by_us(ike, parameters));
+        let rate_pps = predecessor.and_then(|old| self.sas.grants.current_rate(now, old));
+        let inbound = rate_pps.map_or(0, |rate_pps| {
+            // In a steady flow the horizon lies up to two steps ahead, so a failover finds no larger zone here.
+            let step = Step { rate_pps, doublings: 0, level: self.level() };
+            let step = step.inbound(self.horizon_ahead_ms() * 3 / 2);
+            let horizon = numbers::begin_horizon(0, parameters.esn);
+            life.grant(
+                &Carried::NOTHING,
+                horizon,
+                horizon_packets(step.saturating_sub(horizon), 0, 0),
+            )
+        });
+        let outbound =
+            life.reserve(small(numbers::OUTBOUND_RESERVE_PACKETS, SMALL_RESERVE_PACKETS));
+        Some(StateChange::ReserveNumbers { inbound_spi, inbound, outbound })
+    }
+
+    /// Returns the SA that a new one replaces in a rekey that this side initiated. The change does not name it.
+    fn rekeyed_by_us(&self, ike: IkeSpi, parameters: &ChildSaParameters) -> Option<Spi> {
+        let state = self.replica.state();
+        state.children_of(ike).find(|spi| {
+            self.ike.is_closing_child(*spi)
+                && state
+                    .child(*spi)
+                    .is_some_and(|old| old.parameters.selectors == parameters.selectors)
+        })
+    }
+}
