@@ -1,10 +1,12 @@
-//! Who may ask what: there is a socket for those who order, and one beside it for those who only look.
+//! Access control. The daemon has one socket for all requests, and a second socket for read-only
+//! requests.
 
 use crate::RequestKind;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// The socket of those who only look, beside the one for everything: `holdfast.sock.read`.
+/// Returns the path of the read-only socket, which is next to the main socket:
+/// `holdfast.sock.read`.
 #[must_use]
 pub fn readers_socket(socket: &Path) -> PathBuf {
     let mut name = OsString::from(socket);
@@ -13,7 +15,8 @@ pub fn readers_socket(socket: &Path) -> PathBuf {
 }
 
 impl RequestKind {
-    /// Whether it changes nothing, and its answer has neither keys nor what is in packets.
+    /// Returns whether the request is read-only: it changes nothing, and its response contains
+    /// neither keys nor packet contents.
     #[must_use]
     pub const fn only_reads(&self) -> bool {
         match self {

@@ -1,104 +1,108 @@
-//! Copies of packets. They are in clear on the inside; keys are in none.
+//! Packet capture messages. Packets captured on the inside network are plaintext, but no capture
+//! contains keys.
 
 use prost::Message;
 use serde::Serialize;
 
-/// Begins a capture on the member, also on one that is not the owner, and asks for its first
-/// [`CapturePage`]. A member has one capture at a time; it ends with the connection.
+/// A command to start a packet capture and return its first [`CapturePage`]. The member does not
+/// have to be the owner. A member runs one capture at a time, which ends when the API connection
+/// closes.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct CaptureRequest {
-    /// "outside" or "inside"; empty for both.
+    /// The network to capture on: "outside" or "inside"; empty for both.
     #[prost(string, tag = "1")]
     pub side: String,
-    /// Only packets with an address in this network, such as "10.77.0.0/16"; empty for any.
+    /// Captures only packets with an address in this network, such as "10.77.0.0/16"; empty for any
+    /// address.
     #[prost(string, tag = "2")]
     pub host: String,
-    /// Only packets of this IP protocol.
+    /// Captures only packets of this IP protocol.
     #[prost(uint32, optional, tag = "3")]
     pub protocol: Option<u32>,
-    /// Only ARP.
+    /// Captures only ARP packets.
     #[prost(bool, tag = "4")]
     pub arp: bool,
-    /// Only packets with this port.
+    /// Captures only packets with this port.
     #[prost(uint32, optional, tag = "5")]
     pub port: Option<u32>,
-    /// Only ESP packets with this SPI.
+    /// Captures only ESP packets with this SPI.
     #[prost(uint32, optional, tag = "6")]
     pub spi: Option<u32>,
-    /// Only packets that are dropped.
+    /// Captures only dropped packets.
     #[prost(bool, tag = "7")]
     pub dropped: bool,
-    /// Only packets dropped for the reason of this name; empty for any.
+    /// Captures only packets that are dropped for the reason with this name; empty for any reason.
     #[prost(string, tag = "8")]
     pub drop_reason: String,
-    /// At most so many octets of each; 0 for as many as there can be.
+    /// The maximum number of bytes to capture from each packet; 0 for as many as possible.
     #[prost(uint32, tag = "9")]
     pub snap_len: u32,
 }
 
-/// Asks for the next page of the capture that was begun on the same connection.
+/// A request for the next page of the capture that was started on the same API connection.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct CaptureNextRequest {}
 
-/// What was captured since the page before.
+/// The packets captured since the previous page.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct CapturePage {
-    /// The packets, by time.
+    /// The packets, in chronological order.
     #[prost(message, repeated, tag = "1")]
     pub packets: Vec<CapturedPacket>,
-    /// The sides; packets name them by their place here.
+    /// The interfaces, which packets refer to by index.
     #[prost(message, repeated, tag = "2")]
     pub interfaces: Vec<CaptureInterface>,
-    /// Whether more packets wait already.
+    /// Whether more packets are already waiting.
     #[prost(bool, tag = "3")]
     pub more: bool,
-    /// Whether the member speaks for the common address.
+    /// Whether the member is the owner (active node).
     #[prost(bool, tag = "4")]
     pub owner: bool,
-    /// The member's clock, Unix nanoseconds.
+    /// The member's current time, in Unix nanoseconds.
     #[prost(uint64, tag = "5")]
     pub now_unix_ns: u64,
-    /// How many octets of a packet are kept.
+    /// The maximum number of bytes that are kept of each packet.
     #[prost(uint32, tag = "6")]
     pub snap_len: u32,
 }
 
-/// One side of the member.
+/// An interface on which packets are captured.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct CaptureInterface {
     /// "outside" or "inside".
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The port's device.
+    /// The name of the port's network device.
     #[prost(string, tag = "2")]
     pub device: String,
-    /// Packets copied since the beginning.
+    /// The number of packets captured since the capture started.
     #[prost(uint64, tag = "3")]
     pub copied: u64,
-    /// Packets wanted and not copied since the beginning, because too many came at once.
+    /// The number of matching packets that were missed since the capture started, because too many
+    /// arrived at once.
     #[prost(uint64, tag = "4")]
     pub missed: u64,
 }
 
-/// One packet.
+/// A captured packet.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct CapturedPacket {
-    /// When it was received or sent, Unix nanoseconds.
+    /// The time at which the packet was received or sent, in Unix nanoseconds.
     #[prost(uint64, tag = "1")]
     pub unix_ns: u64,
-    /// The place of its side in the page's list.
+    /// The index of the packet's interface in [`CapturePage::interfaces`].
     #[prost(uint32, tag = "2")]
     pub interface: u32,
-    /// Whether it was sent, not received.
+    /// Whether the packet was sent rather than received.
     #[prost(bool, tag = "3")]
     pub sent: bool,
-    /// How long it was, in octets of the whole frame.
+    /// The original length of the whole frame, in bytes.
     #[prost(uint32, tag = "4")]
     pub length: u32,
-    /// As much of the frame as was kept.
+    /// The captured part of the frame.
     #[prost(bytes = "vec", tag = "5")]
     pub bytes: Vec<u8>,
-    /// Why it went no further; empty when it did.
+    /// The reason why the packet was dropped; empty if it was not dropped.
     #[prost(string, tag = "6")]
     pub drop_reason: String,
 }

@@ -1,4 +1,4 @@
-//! The CLI's side of the socket.
+//! The blocking client that the CLI uses to talk to the daemon.
 
 use crate::{
     Event, EventCursor, FrameError, FrameReader, Request, RequestKind, Response, ResponseKind,
@@ -10,27 +10,28 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Pages of events at a time: more than a member keeps. What comes beyond them is for the next time.
+/// The maximum number of event pages that one call fetches, which is more than a member keeps.
+/// Further pages are left for the next call.
 const EVENT_PAGES_MAX: usize = 1_000;
 
-/// Why a question got no answer.
+/// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// No daemon listens on the socket, or this user may not open it.
     #[error("cannot reach the daemon at {path}: {source}")]
     Connect {
-        /// The socket.
+        /// The path of the socket.
         path: PathBuf,
-        /// What the system said.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// The connection broke or the answer took too long.
+    /// The connection broke or the response timed out.
     #[error("the daemon did not answer: {0}")]
     Io(#[from] io::Error),
     /// The other side does not speak this protocol.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The answer cannot be decoded, or it is of a kind this CLI does not know.
+    /// The response cannot be decoded, or is of a kind that this CLI does not know.
     #[error(
         "cannot understand the daemon's response; check that `holdfast` and holdfastd are from the same release"
     )]
@@ -45,14 +46,15 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the daemon's socket, or where this user may not open it to the one for those who only look; each later read and write waits at most `timeout`.
+    /// Connects to the daemon's socket, or to its read-only socket if this user may not open the
+    /// main socket. Each later read and write waits at most `timeout`.
     ///
     /// # Errors
-    /// [`ClientError::Connect`] if nobody listens there.
+    /// [`ClientError::Connect`] if no daemon listens on the socket or this user may not open it.
     pub fn connect(path: &Path, timeout: Duration) -> Result<Self, ClientError> {
         let connect = || -> io::Result<UnixStream> {
             let stream = UnixStream::connect(path).or_else(|error| match error.kind() {
-                // Those who only look have a socket of their own.
+                // Users with read-only access have a separate socket.
                 ErrorKind::PermissionDenied => {
                     UnixStream::connect(readers_socket(path)).map_err(|_| error)
                 }
@@ -67,10 +69,10 @@ impl Client {
         Ok(Self { stream, reader: FrameReader::default() })
     }
 
-    /// Asks one question and waits for its answer.
+    /// Sends one request and waits for the response.
     ///
     /// # Errors
-    /// When the connection breaks, the answer is late or is not understood.
+    /// Fails if the connection breaks, or if the response times out or cannot be decoded.
     pub fn call(&mut self, kind: RequestKind) -> Result<ResponseKind, ClientError> {
         self.stream.write_all(&encode_frame(&Request { kind: Some(kind) })?)?;
         let message = self.read_message()?;
@@ -79,10 +81,10 @@ impl Client {
         response.kind.ok_or(ClientError::NotUnderstood)
     }
 
-    /// All events behind `cursor`, which goes on behind them.
+    /// Returns all events after `cursor`, and advances the cursor past them.
     ///
     /// # Errors
-    /// As [`call`](Self::call).
+    /// Same as [`call`](Self::call).
     pub fn events(&mut self, cursor: &mut EventCursor) -> Result<Vec<Event>, ClientError> {
         let mut events = Vec::new();
         for _ in 0..EVENT_PAGES_MAX {
@@ -104,7 +106,7 @@ impl Client {
                 return Ok(message);
             }
             let read = match self.stream.read(&mut piece) {
-                // A socket with a time limit is interrupted by signals that somebody waits for.
+                // A handled signal interrupts a read on a socket that has a timeout.
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 outcome => outcome?,
             };
@@ -122,7 +124,7 @@ mod tests {
     use crate::{Done, Handover};
 
     #[test]
-    fn a_question_gets_its_answer() {
+    fn client_sends_the_request_and_returns_the_response() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let mut client = Client { stream: ours, reader: FrameReader::default() };
         let answer = Response {
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_closes_is_an_error_not_a_hang() {
+    fn client_returns_an_error_if_the_daemon_closes_the_socket() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         drop(theirs);
         let mut client = Client { stream: ours, reader: FrameReader::default() };
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_socket_is_named() {
+    fn connect_error_names_the_missing_socket() {
         let nowhere = Path::new("/nonexistent/holdfast.sock");
         let error = Client::connect(nowhere, Duration::from_millis(10)).unwrap_err();
         assert!(error.to_string().contains("/nonexistent/holdfast.sock"));

@@ -1,51 +1,54 @@
-//! Connections that the cluster may begin itself.
+//! Messages about the connections that the cluster can initiate.
 
 use prost::Message;
 use serde::Serialize;
 
-/// Asks for [`Dials`].
+/// A request for [`Dials`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct DialsRequest {}
 
-/// Begins a connection now. Answered by [`Dials`] with this one alone, once it stands or takes long, and by a failure
-/// when it cannot be begun.
+/// A command to initiate a connection now. The response is a [`Dials`] with only this connection,
+/// sent once the connection is up or has taken too long. If the connection cannot be initiated, the
+/// response is a failure.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StartConnection {
-    /// Its name.
+    /// The name of the connection.
     #[prost(string, tag = "1")]
     pub name: String,
 }
 
-/// The connections that say where their peers are, by name. Only the owner knows.
+/// The connections that have peer addresses configured and so can be initiated, sorted by name.
+/// Only the owner has this information.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Dials {
-    /// A row for each.
+    /// One entry for each connection.
     #[prost(message, repeated, tag = "1")]
     pub dials: Vec<Dial>,
 }
 
-/// How such a connection is.
+/// The state of a connection that the cluster can initiate.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Dial {
-    /// Its name.
+    /// The name of the connection.
     #[prost(string, tag = "1")]
     pub connection: String,
-    /// When it is begun: `now`, `on-traffic` or `never`.
+    /// The trigger for initiating the connection: `now`, `on-traffic` or `never`.
     #[prost(string, tag = "2")]
     pub start: String,
-    /// `up`, `dialling` or `down`.
+    /// The state: `up`, `dialling` (being initiated) or `down`.
     #[prost(string, tag = "3")]
     pub state: String,
-    /// Where the present attempt goes, or the next one.
+    /// The peer address of the current or next attempt.
     #[prost(string, tag = "4")]
     pub address: String,
-    /// Since when it is up or dialled; 0 when it is down.
+    /// The time at which the connection came up or initiation began, in Unix milliseconds; 0 if it
+    /// is down.
     #[prost(uint64, tag = "5")]
     pub since_unix_ms: u64,
-    /// When it is dialled next; 0 when nothing asks for that.
+    /// The time of the next attempt, in Unix milliseconds; 0 if none is scheduled.
     #[prost(uint64, tag = "6")]
     pub next_attempt_unix_ms: u64,
-    /// Why the last attempt failed, in one word; empty once it is up.
+    /// The reason why the last attempt failed, in one word; empty once the connection is up.
     #[prost(string, tag = "7")]
     pub last_refusal: String,
 }

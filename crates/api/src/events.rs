@@ -1,60 +1,63 @@
-//! What happened at a member, and how much of it its log tells.
+//! Messages that read a member's event log and change its log level.
 
 use prost::Message;
 use serde::Serialize;
 
-/// Asks for [`Events`].
+/// A request for [`Events`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct EventsRequest {
-    /// Only those behind the one with this number; 0 for all that are kept.
+    /// Selects only events with a number above this value; 0 for all stored events.
     #[prost(uint64, tag = "1")]
     pub after: u64,
-    /// Only those from this moment on, Unix milliseconds.
+    /// Selects only events at or after this time, in Unix milliseconds.
     #[prost(uint64, tag = "2")]
     pub since_unix_ms: u64,
 }
 
-/// A page of what happened, the earliest first. Whoever wants to follow asks again, behind the last one.
+/// A page of the event log, oldest first. To follow the log, request the events after the last one
+/// on the page.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Events {
-    /// When the daemon started, Unix milliseconds: numbers begin anew with it.
+    /// The time at which the daemon started, in Unix milliseconds. Event numbers start over when
+    /// the daemon restarts.
     #[prost(uint64, tag = "1")]
     pub started_unix_ms: u64,
     /// The events.
     #[prost(message, repeated, tag = "2")]
     pub events: Vec<Event>,
-    /// Whether there are more behind them.
+    /// Whether more events follow this page.
     #[prost(bool, tag = "3")]
     pub more: bool,
 }
 
-/// One thing that happened.
+/// An entry in the event log.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Event {
-    /// Its number since the daemon's start, from 1.
+    /// The event's sequence number, counted from 1 since the daemon started.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// When, Unix milliseconds.
+    /// The time of the event, in Unix milliseconds.
     #[prost(uint64, tag = "2")]
     pub unix_ms: u64,
-    /// `error`, `warn` or `info`.
+    /// The severity: `error`, `warn` or `info`.
     #[prost(string, tag = "3")]
     pub level: String,
-    /// What kind of event it is; the names stay from release to release.
+    /// The name of the event type. These names are stable across releases.
     #[prost(string, tag = "4")]
     pub event: String,
-    /// What happened, one line.
+    /// A one-line description of the event.
     #[prost(string, tag = "5")]
     pub message: String,
-    /// The epoch of the owner that this member knew; 0 for none.
+    /// The ownership epoch that this member knew at the time; 0 if it knew none.
     #[prost(uint64, tag = "6")]
     pub epoch: u64,
-    /// Its particulars by name.
+    /// The event's structured fields, by name.
     #[prost(btree_map = "string, string", tag = "7")]
     pub fields: std::collections::BTreeMap<String, String>,
 }
 
-/// A reader's place among the events of one member: each is yielded once, also when the daemon starts anew.
+/// A reader's position in the event log of one member. It yields each event once, even across
+/// daemon restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct EventCursor {
     next: EventsRequest,
@@ -62,20 +65,21 @@ pub struct EventCursor {
 }
 
 impl EventCursor {
-    /// Before the first event from this moment on, Unix milliseconds.
+    /// Creates a cursor before the first event at or after this time, in Unix milliseconds.
     #[must_use]
     pub const fn since(since_unix_ms: u64) -> Self {
         Self { next: EventsRequest { after: 0, since_unix_ms }, started_unix_ms: 0 }
     }
 
-    /// What to ask the member for next.
+    /// Returns the next request to send to the member.
     #[must_use]
     pub const fn question(&self) -> EventsRequest {
         self.next
     }
 
-    /// Takes the answer to [`question`](Self::question) and goes on behind it. `None` when the daemon has started
-    /// anew: its numbers begin with 1 again, so the next question is to be asked at once.
+    /// Processes the response to [`question`](Self::question) and advances the cursor past it.
+    /// Returns `None` if the daemon has restarted: event numbers then start from 1 again, so the
+    /// caller should send the next request immediately.
     pub fn take(&mut self, page: Events) -> Option<Events> {
         let known = std::mem::replace(&mut self.started_unix_ms, page.started_unix_ms);
         if known != 0 && known != page.started_unix_ms {
@@ -89,13 +93,13 @@ impl EventCursor {
     }
 }
 
-/// Has the log tell more, or less, for a while. Answered by [`Done`](crate::Done).
+/// A command to change the log level temporarily. The response is [`Done`](crate::Done).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SetLogLevel {
-    /// A level, or filters, as `level` in `[log]`.
+    /// A log level or a list of filters, in the syntax of the `level` option in `[log]`.
     #[prost(string, tag = "1")]
     pub filter: String,
-    /// For so long; then it is as configured again.
+    /// The duration of the change, after which the configured level applies again.
     #[prost(uint32, tag = "2")]
     pub seconds: u32,
 }
@@ -110,14 +114,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_goes_on_behind_the_last_event_and_begins_anew_with_the_daemon() {
+    fn event_cursor_advances_past_each_page_and_resets_when_the_daemon_restarts() {
         let mut cursor = EventCursor::since(5);
         assert_eq!(cursor.take(page(70, 1..4)).map(|page| page.events.len()), Some(3));
         assert_eq!(cursor.question(), EventsRequest { after: 3, since_unix_ms: 5 });
         assert!(cursor.take(page(70, 4..4)).is_some());
         assert_eq!(cursor.question().after, 3, "nothing new");
 
-        // What the new daemon sent was behind a number of the old one.
+        // The restarted daemon filtered this page by an event number from its previous run.
         assert_eq!(cursor.take(page(90, 4..6)), None);
         assert_eq!(cursor.question().after, 0);
         assert_eq!(cursor.take(page(90, 1..6)).map(|page| page.events.len()), Some(5));

@@ -1,87 +1,88 @@
-//! What becomes of the packets of a flow.
+//! Messages that explain how the gateway would handle the packets of a flow.
 
 use crate::sas::ChildSa;
 use prost::Message;
 use serde::Serialize;
 
-/// Asks for [`Explanation`]; the owner knows.
+/// A request for an [`Explanation`]. Only the owner can answer it.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ExplainRequest {
-    /// The IP protocol's number.
+    /// The IP protocol number.
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
-    /// The address of one end.
+    /// The address of one end of the flow.
     #[prost(string, tag = "2")]
     pub source: String,
-    /// Its port, if it is known.
+    /// The source port, if known.
     #[prost(uint32, optional, tag = "3")]
     pub source_port: Option<u32>,
-    /// The address of the other end; empty for the service.
+    /// The address of the other end of the flow; empty for the service address.
     #[prost(string, tag = "4")]
     pub destination: String,
-    /// Its port, if it is known.
+    /// The destination port, if known.
     #[prost(uint32, optional, tag = "5")]
     pub destination_port: Option<u32>,
-    /// How long a packet is meant, in octets without its frame; 0 for none in particular.
+    /// The packet length in bytes, without the Ethernet header; 0 if unspecified.
     #[prost(uint32, tag = "6")]
     pub length: u32,
 }
 
-/// What becomes of the packets of a flow, and why.
+/// An explanation of how the gateway handles the packets of a flow, and why.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Explanation {
     /// "tcp", "udp", "icmp" or the protocol's number.
     #[prost(string, tag = "1")]
     pub protocol: String,
-    /// The end at the peer, inside the tunnel.
+    /// The peer's end of the flow, inside the tunnel.
     #[prost(string, tag = "2")]
     pub source: String,
-    /// The end at the service.
+    /// The service's end of the flow.
     #[prost(string, tag = "3")]
     pub destination: String,
-    /// The worker that has its SA.
+    /// The index of the worker that holds the flow's SA.
     #[prost(uint32, tag = "4")]
     pub worker: u32,
-    /// The pair of Child SAs whose policy takes it; none when there is no such policy.
+    /// The Child SA pair whose policy matches the flow; `None` if no policy matches.
     #[prost(message, optional, tag = "5")]
     pub child_sa: Option<ChildSa>,
-    /// Whether the flow is remembered with a target.
+    /// Whether the flow is in the flow table, with a target assigned.
     #[prost(bool, tag = "6")]
     pub known: bool,
-    /// Since its last packet from the peer, milliseconds, when it is known.
+    /// The time since the flow's last packet from the peer, in milliseconds, if known.
     #[prost(uint64, optional, tag = "7")]
     pub idle_ms: Option<u64>,
-    /// Its row in the table of the targets; none while its ports are not known.
+    /// The flow's row in the load-balancing table; `None` if the ports are unknown.
     #[prost(uint64, optional, tag = "8")]
     pub row: Option<u64>,
-    /// The target of its next packet; empty when there is none, or while its ports are not known.
+    /// The target of the flow's next packet; empty if there is no target or the ports are unknown.
     #[prost(string, tag = "9")]
     pub target: String,
-    /// From the peer to the target.
+    /// The path of packets from the peer to the target.
     #[prost(message, optional, tag = "10")]
     pub to_target: Option<Journey>,
-    /// From the target to the peer.
+    /// The path of packets from the target to the peer.
     #[prost(message, optional, tag = "11")]
     pub to_peer: Option<Journey>,
 }
 
-/// What packets meet on their way in one direction.
+/// The processing of a flow's packets in one direction.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Journey {
-    /// What is found, in the order it is looked for.
+    /// The lookups and their results, in processing order.
     #[prost(message, repeated, tag = "1")]
     pub steps: Vec<Step>,
-    /// The reason packets are dropped for, as in [`DropReason`](crate::DropReason); empty when they
-    /// arrive.
+    /// The name of the [`DropReason`](crate::DropReason) for which the packets are dropped; empty
+    /// if they are delivered.
     #[prost(string, tag = "2")]
     pub drop_reason: String,
-    /// What becomes of the packets, one sentence.
+    /// A one-sentence description of what happens to the packets.
     #[prost(string, tag = "3")]
     pub outcome: String,
-    /// What to do about it; empty when they arrive.
+    /// The suggested fix; empty if the packets are delivered.
     #[prost(string, tag = "4")]
     pub next_action: String,
-    /// The longest packet that goes whole, in octets without its frame; 0 when none arrives.
+    /// The length of the longest packet that is delivered without fragmentation, in bytes without
+    /// the Ethernet header; 0 if no packet is delivered.
     #[prost(uint32, tag = "5")]
     pub whole_max: u32,
 }
@@ -89,10 +90,10 @@ pub struct Journey {
 /// One step of a [`Journey`].
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Step {
-    /// What is looked for, one word.
+    /// A one-word name for the lookup.
     #[prost(string, tag = "1")]
     pub what: String,
-    /// What is found.
+    /// The result of the lookup.
     #[prost(string, tag = "2")]
     pub found: String,
 }

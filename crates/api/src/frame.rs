@@ -1,6 +1,7 @@
 //! Length-prefixed frames.
 
-/// Longest message either side accepts: a list of some ten thousand SAs.
+/// The maximum size of a message that either side accepts, which is enough for a list of about ten
+/// thousand SAs.
 pub const FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 const PREFIX_BYTES: usize = 4;
@@ -13,7 +14,7 @@ pub enum FrameError {
     TooLong(usize),
 }
 
-/// `message` with its length in front.
+/// Encodes `message` with a length prefix.
 ///
 /// # Errors
 /// [`FrameError::TooLong`] if the message exceeds [`FRAME_BYTES_MAX`].
@@ -30,29 +31,30 @@ pub fn encode_frame(message: &impl prost::Message) -> Result<Vec<u8>, FrameError
     Ok(frame)
 }
 
-/// Puts frames together again from pieces of any size.
+/// A buffer that reassembles frames from chunks of any size.
 #[derive(Debug, Default)]
 pub struct FrameReader {
     bytes: Vec<u8>,
-    /// The number of bytes at the front of `bytes` that were consumed. Removing them after each message would take
-    /// quadratic time.
+    /// The number of bytes at the front of `bytes` that were consumed. Removing them after each
+    /// message would take quadratic time.
     consumed: usize,
     /// The number of bytes of a skipped message that have not arrived yet.
     to_skip: usize,
 }
 
 impl FrameReader {
-    /// Takes what arrived.
+    /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         let skipped = self.to_skip.min(bytes.len());
         self.to_skip -= skipped;
         self.bytes.extend_from_slice(bytes.get(skipped..).unwrap_or_default());
     }
 
-    /// The next whole message, if it has arrived.
+    /// Returns the next message if it has arrived completely.
     ///
     /// # Errors
-    /// [`FrameError::TooLong`]: close the connection, nothing after it can be understood.
+    /// [`FrameError::TooLong`]. The caller should close the connection, because the following bytes
+    /// cannot be decoded.
     pub fn next_message(&mut self) -> Result<Option<Vec<u8>>, FrameError> {
         let Some(length) = self.next_length() else { return Ok(None) };
         if length > FRAME_BYTES_MAX {
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_survives_arrival_byte_by_byte() {
+    fn frame_is_reassembled_from_single_bytes() {
         let mut reader = FrameReader::default();
         let frame = encode_frame(&request()).unwrap();
         for byte in &frame[..frame.len() - 1] {
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn two_messages_in_one_piece_come_out_in_order() {
+    fn two_frames_in_one_chunk_are_read_in_order() {
         let mut reader = FrameReader::default();
         reader.push(&[0, 0, 0, 1, 7, 0, 0, 0, 2, 8, 9]);
         assert_eq!(reader.next_message(), Ok(Some(vec![7])));
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn many_messages_in_one_piece_move_each_byte_at_most_once() {
+    fn reading_many_frames_from_one_chunk_moves_each_byte_at_most_once() {
         let mut reader = FrameReader::default();
         reader.push(&vec![0; 200_000]);
         let (mut messages, mut moved, mut stored) = (0, 0, reader.bytes.len());
@@ -152,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn an_absurd_length_is_refused_before_any_of_it_is_stored() {
+    fn oversized_frame_is_rejected_from_its_length_prefix() {
         let mut reader = FrameReader::default();
         reader.push(&[0xff; 4]);
         assert_eq!(reader.next_message(), Err(FrameError::TooLong(u32::MAX as usize)));

@@ -1,10 +1,11 @@
-//! The operator's API: what the CLI asks a member and what the member answers.
+//! The management API between the `holdfast` CLI and a cluster member.
 //!
-//! What it is: messages (prost, so that an older CLI understands a newer member), their framing on
-//! a Unix socket, and a blocking client.
+//! This crate contains the protobuf messages, their framing on a Unix socket, and a blocking
+//! client. Protobuf (prost) lets an older CLI understand a newer member.
 //!
-//! What it is not: it knows nothing of how a member works; every type here is made of numbers,
-//! names and texts. Keys have a place in the shared configuration alone, and only go out to who asks for them.
+//! The crate does not depend on a member's internals: every type consists of numbers, names and
+//! text. Secret keys appear only in the cluster-wide configuration, and are sent only when a
+//! request explicitly asks for them.
 //!
 //! ```text
 //!   holdfast (CLI)                                   holdfastd (controller)
@@ -14,12 +15,12 @@
 //!   frame = length (u32, big endian, of what follows) | message
 //! ```
 //!
-//! Contract:
-//! * one request, one response, in order, on one connection;
-//! * a frame is at most [`FRAME_BYTES_MAX`] bytes; a longer one closes the connection;
-//! * fields are only ever added, tags are never used again;
-//! * `serde_json` renders every message with stable `snake_case` names; numbers of more than 53
-//!   bits of meaning (SPIs) are hexadecimal texts there.
+//! # Contract
+//! * Each request gets one response, in order, on the same connection.
+//! * A frame is at most [`FRAME_BYTES_MAX`] bytes long. A longer frame closes the connection.
+//! * Fields are only ever added, and tags are never reused.
+//! * `serde_json` renders every message with stable `snake_case` names. Numbers with more than 53
+//!   significant bits (SPIs) are rendered as hexadecimal strings.
 #![forbid(unsafe_code)]
 
 mod access;

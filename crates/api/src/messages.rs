@@ -1,4 +1,5 @@
-//! The messages. Tags are never used again; times are Unix milliseconds, durations name their unit.
+//! The request and response messages. Protobuf tags are never reused. Times are Unix milliseconds,
+//! and each duration has its unit in its name.
 
 use crate::capture::{CaptureNextRequest, CapturePage, CaptureRequest};
 use crate::dials::{Dials, DialsRequest, StartConnection};
@@ -14,10 +15,10 @@ use crate::store::{StoreList, StoreListRequest};
 use prost::{Enumeration, Message, Oneof};
 use serde::Serialize;
 
-/// A question or an order to the member the socket belongs to.
+/// A query or a command for the member that listens on the socket.
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
-    /// What is asked; `None` when a newer CLI asks something this member does not know.
+    /// The request; `None` if a newer CLI sent a kind of request that this member does not know.
     #[prost(
         oneof = "RequestKind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 110, 120, 130, 131, 132, 140, 150, 160, 170, 171"
@@ -25,170 +26,173 @@ pub struct Request {
     pub kind: Option<RequestKind>,
 }
 
-/// What can be asked.
+/// The kinds of [`Request`].
 #[derive(Clone, PartialEq, Oneof)]
 pub enum RequestKind {
-    /// Somebody joins the cluster, leaves it, or takes another's place.
+    /// Adds, removes or replaces a member.
     #[prost(message, tag = "50")]
     ChangeMembers(ChangeMembers),
-    /// Give the change of the members up.
+    /// Cancels the membership change that is in progress.
     #[prost(message, tag = "51")]
     CancelMemberChange(CancelMemberChange),
-    /// The state of the member and its cluster at a glance.
+    /// Requests a summary of the state of the member and its cluster.
     #[prost(message, tag = "1")]
     Status(StatusRequest),
-    /// Every security association.
+    /// Lists the security associations.
     #[prost(message, tag = "2")]
     SaList(SaListRequest),
-    /// Flows and the targets they go to.
+    /// Lists the flows and their targets.
     #[prost(message, tag = "3")]
     FlowList(FlowListRequest),
-    /// Every target.
+    /// Lists the targets (backends).
     #[prost(message, tag = "4")]
     TargetList(TargetListRequest),
-    /// Drain a target or take it back into service.
+    /// Drains a target or returns it to service.
     #[prost(message, tag = "5")]
     TargetSet(TargetSet),
-    /// Drain a target with a deadline.
+    /// Drains a target with a deadline.
     #[prost(message, tag = "120")]
     TargetDrain(TargetDrain),
-    /// The cluster as this member sees it.
+    /// Requests this member's view of the cluster.
     #[prost(message, tag = "6")]
     ClusterStatus(ClusterStatusRequest),
-    /// Give the common address to another member.
+    /// Moves the common address (cluster VIP) to another member.
     #[prost(message, tag = "7")]
     Handover(Handover),
-    /// Why packets were dropped, and how many.
+    /// Requests the counts of dropped packets by reason.
     #[prost(message, tag = "8")]
     DropReasons(DropReasonsRequest),
-    /// The records of the common store.
+    /// Lists the SA records in the replicated store.
     #[prost(message, tag = "40")]
     StoreList(StoreListRequest),
-    /// What becomes of the packets of a flow.
+    /// Explains how the gateway would handle the packets of a flow.
     #[prost(message, tag = "70")]
     Explain(ExplainRequest),
-    /// Copies of packets.
+    /// Starts a packet capture.
     #[prost(message, tag = "71")]
     Capture(CaptureRequest),
-    /// More of them.
+    /// Requests the next page of the packet capture.
     #[prost(message, tag = "72")]
     CaptureNext(CaptureNextRequest),
-    /// The peers that could not get in.
+    /// Lists the peers that were recently refused.
     #[prost(message, tag = "90")]
     Refusals(RefusalsRequest),
-    /// The configuration that all members share.
+    /// Requests the cluster-wide configuration.
     #[prost(message, tag = "100")]
     Settings(SettingsRequest),
-    /// Change it.
+    /// Changes the cluster-wide configuration.
     #[prost(message, tag = "101")]
     ChangeSettings(ChangeSettings),
-    /// The last change stays.
+    /// Confirms the last configuration change, so that it is not rolled back.
     #[prost(message, tag = "102")]
     ConfirmSettings(ConfirmSettings),
-    /// Apply what was edited in the member's file.
+    /// Applies the edits in the member's local configuration file.
     #[prost(message, tag = "132")]
     ReloadSettings(ReloadSettings),
-    /// Close or rekey security associations.
+    /// Closes or rekeys security associations.
     #[prost(message, tag = "110")]
     ChangeSas(ChangeSas),
-    /// The connections that the cluster may begin itself.
+    /// Lists the connections that the cluster can initiate.
     #[prost(message, tag = "130")]
     Dials(DialsRequest),
-    /// Begin one of them.
+    /// Initiates a connection.
     #[prost(message, tag = "131")]
     StartConnection(StartConnection),
-    /// Use the certificates as their files are now.
+    /// Reloads the member's certificates from their files.
     #[prost(message, tag = "140")]
     TakeCertificates(TakeCertificates),
-    /// The hook runner or the guardian reports its state.
+    /// Reports the state of the hook runner or the guardian (crash monitor).
     #[prost(message, tag = "150")]
     ServiceReport(crate::ServiceReport),
-    /// The upgrade that waits for it is final.
+    /// Finalizes the pending upgrade.
     #[prost(message, tag = "160")]
     Finalize(Finalize),
-    /// What happened.
+    /// Requests a page of the event log.
     #[prost(message, tag = "170")]
     Events(EventsRequest),
-    /// Have the log tell more for a while.
+    /// Changes the log level temporarily.
     #[prost(message, tag = "171")]
     SetLogLevel(SetLogLevel),
 }
 
-/// Has the member read the files again that prove it to the others.
+/// A command to reload the certificate files with which the member authenticates to the other
+/// members.
 #[derive(Clone, PartialEq, Message)]
 pub struct TakeCertificates {}
 
-/// Somebody joins the cluster, leaves it, or both at once: one takes the other's place.
+/// A command to add a member, remove a member, or replace one member with another.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChangeMembers {
-    /// Who joins.
+    /// The member to add.
     #[prost(message, optional, tag = "1")]
     pub add: Option<NewMember>,
-    /// Who leaves for good.
+    /// The ID of the member to remove permanently.
     #[prost(uint64, optional, tag = "2")]
     pub remove: Option<u64>,
 }
 
-/// Who joins.
+/// A member that joins the cluster.
 #[derive(Clone, PartialEq, Message)]
 pub struct NewMember {
-    /// Its number, never used before in this cluster.
+    /// The member's ID, which must never have been used in this cluster.
     #[prost(uint64, tag = "1")]
     pub member: u64,
-    /// Where it listens for the others.
+    /// The address on which the member listens for the other members.
     #[prost(string, tag = "2")]
     pub address: String,
-    /// Whether it votes and never owns.
+    /// Whether the member is a witness, which votes but never becomes the owner.
     #[prost(bool, tag = "3")]
     pub witness: bool,
 }
 
-/// Gives the change of the members up.
+/// A command to cancel the membership change that is in progress.
 #[derive(Clone, PartialEq, Message)]
 pub struct CancelMemberChange {}
 
-/// Ends an upgrade: the cluster's level rises, and the release before cannot return.
+/// A command to finalize an upgrade. It raises the cluster's feature level, after which members
+/// cannot be rolled back to the previous release.
 #[derive(Clone, PartialEq, Message)]
 pub struct Finalize {}
 
-/// Asks for [`Status`].
+/// A request for [`Status`].
 #[derive(Clone, PartialEq, Message)]
 pub struct StatusRequest {}
 
-/// Asks for [`FlowList`]: one page of it, which tells what to ask for the next.
+/// A request for one page of a [`FlowList`]. Each page contains the request for the next page.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FlowListRequest {
-    /// At most this many flows, on all pages together; 0 for all.
+    /// The maximum number of flows on all pages together; 0 for no limit.
     #[prost(uint64, tag = "1")]
     pub limit: u64,
-    /// Only flows of this worker and those behind it.
+    /// The index of the first worker whose flows are listed.
     #[prost(uint32, tag = "2")]
     pub worker: u32,
-    /// The place in that worker's table where the page begins.
+    /// The position in that worker's flow table at which the page starts.
     #[prost(uint32, tag = "3")]
     pub place: u32,
-    /// How many flows the pages before had.
+    /// The number of flows on the previous pages.
     #[prost(uint64, tag = "4")]
     pub listed: u64,
 }
 
-/// Asks for [`TargetList`].
+/// A request for [`TargetList`].
 #[derive(Clone, PartialEq, Message)]
 pub struct TargetListRequest {}
 
-/// Drains a target (it gets no new flows) or takes it back into service.
+/// A command to drain a target, so that it gets no new flows, or to return it to service.
 #[derive(Clone, PartialEq, Message)]
 pub struct TargetSet {
     /// The target's name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Whether it shall drain.
+    /// `true` to drain the target, `false` to return it to service.
     #[prost(bool, tag = "2")]
     pub draining: bool,
 }
 
-/// Drains a target and moves its remaining flows to other targets at a deadline. This is a request of its own so that a
-/// member of an earlier release refuses it instead of ignoring the deadline.
+/// A command to drain a target and move its remaining flows to other targets at a deadline. This is
+/// a separate request so that a member running an older release rejects it instead of ignoring the
+/// deadline.
 #[derive(Clone, PartialEq, Message)]
 pub struct TargetDrain {
     /// The target's name.
@@ -199,26 +203,26 @@ pub struct TargetDrain {
     pub deadline_s: u32,
 }
 
-/// Asks for [`ClusterStatus`].
+/// A request for [`ClusterStatus`].
 #[derive(Clone, PartialEq, Message)]
 pub struct ClusterStatusRequest {}
 
-/// Gives the common address to another member.
+/// A command to move the common address (cluster VIP) to another member: a planned switchover.
 #[derive(Clone, PartialEq, Message)]
 pub struct Handover {
-    /// To this member; without it, to the one that is furthest ahead.
+    /// The ID of the new owner; `None` selects the member that is most up to date.
     #[prost(uint64, optional, tag = "1")]
     pub to: Option<u64>,
 }
 
-/// Asks for [`DropReasons`].
+/// A request for [`DropReasons`].
 #[derive(Clone, PartialEq, Message)]
 pub struct DropReasonsRequest {}
 
-/// The answer to one [`Request`].
+/// The response to one [`Request`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Response {
-    /// What is answered; `None` when a newer member answers something this CLI does not know.
+    /// The response; `None` if a newer member sent a kind of response that this CLI does not know.
     #[prost(
         oneof = "ResponseKind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 70, 71, 90, 100, 101, 110, 130, 170"
@@ -226,7 +230,7 @@ pub struct Response {
     pub kind: Option<ResponseKind>,
 }
 
-/// What can be answered.
+/// The kinds of [`Response`].
 #[derive(Clone, PartialEq, Oneof, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResponseKind {
@@ -251,7 +255,7 @@ pub enum ResponseKind {
     /// Answers a [`DropReasonsRequest`].
     #[prost(message, tag = "7")]
     DropReasons(DropReasons),
-    /// Answers an order that was carried out.
+    /// Answers a command that succeeded.
     #[prost(message, tag = "8")]
     Done(Done),
     /// Answers a [`StoreListRequest`].
@@ -269,7 +273,7 @@ pub enum ResponseKind {
     /// Answers a [`SettingsRequest`].
     #[prost(message, tag = "100")]
     Settings(Box<Settings>),
-    /// Answers a [`ChangeSettings`] that only asks.
+    /// Answers a [`ChangeSettings`] that is a dry run.
     #[prost(message, tag = "101")]
     SettingsPlan(SettingsPlan),
     /// Answers a [`ChangeSas`].
@@ -283,28 +287,28 @@ pub enum ResponseKind {
     Events(Events),
 }
 
-/// An order was carried out.
+/// The response to a command that succeeded.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Done {
-    /// Names the operation in the log.
+    /// The ID under which the operation appears in the log.
     #[prost(uint64, tag = "1")]
     pub operation: u64,
-    /// What was done, one line.
+    /// A one-line description of the result.
     #[prost(string, tag = "2")]
     pub text: String,
 }
 
-/// Why a request was not carried out.
+/// The response to a request that was refused or failed.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Failure {
-    /// The kind, from which the exit code follows.
+    /// The kind of failure, which determines the CLI's exit code.
     #[prost(enumeration = "FailureKind", tag = "1")]
     #[serde(serialize_with = "by_name::<FailureKind, _>")]
     pub kind: i32,
-    /// What happened, one line.
+    /// A one-line description of the failure.
     #[prost(string, tag = "2")]
     pub message: String,
-    /// What to do about it; may be empty.
+    /// The suggested fix; may be empty.
     #[prost(string, tag = "3")]
     pub next_action: String,
 }
@@ -313,13 +317,13 @@ pub struct Failure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum FailureKind {
-    /// It was tried and did not work.
+    /// The operation was attempted and failed.
     Failed = 0,
-    /// The request makes no sense here.
+    /// The request is invalid.
     Usage = 1,
-    /// The cluster is not in a state to do this.
+    /// The current state of the cluster does not allow the operation.
     Degraded = 2,
-    /// Only the owner can do this.
+    /// The request must be sent to the owner (the active node).
     NotOwner = 3,
 }
 
@@ -334,15 +338,15 @@ impl Named for FailureKind {
     }
 }
 
-/// How well the member is.
+/// The overall health of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum Health {
-    /// Nothing to do.
+    /// No action is needed.
     Ok = 0,
-    /// It works, but a further failure may not be survived.
+    /// The cluster works, but might not survive another failure.
     Degraded = 1,
-    /// Nobody speaks for the common address.
+    /// No member serves the common address (cluster VIP).
     Failed = 2,
 }
 
@@ -356,21 +360,22 @@ impl Named for Health {
     }
 }
 
-/// What a member is in its cluster.
+/// The role of a member in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum Role {
-    /// Takes over when the owner fails.
+    /// The member takes over if the owner fails.
     Standby = 0,
-    /// Speaks for the common address.
+    /// The member is the active node: it serves the common address (cluster VIP).
     Owner = 1,
-    /// Asks for votes, or leads without owning yet.
+    /// The member is requesting votes, or is the Raft leader but not the owner yet.
     Candidate = 2,
-    /// Does not answer.
+    /// The member does not respond.
     Unreachable = 3,
-    /// Waits out the longest lease after its start, before it votes.
+    /// The member has just started, and waits for the longest possible ownership lease to expire
+    /// before it votes.
     Quarantined = 4,
-    /// Votes and never owns.
+    /// The member votes but never becomes the owner.
     Witness = 50,
 }
 
@@ -387,112 +392,120 @@ impl Named for Role {
     }
 }
 
-/// Something is wrong, and what to do about it.
+/// A problem and its suggested fix.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Problem {
-    /// What is wrong.
+    /// A description of the problem.
     #[prost(string, tag = "1")]
     pub what: String,
-    /// The next action.
+    /// The suggested fix.
     #[prost(string, tag = "2")]
     pub next_action: String,
 }
 
-/// One ownership of the common address.
+/// A period during which one member owns the common address (cluster VIP).
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Ownership {
-    /// The owner.
+    /// The owner's member ID.
     #[prost(uint64, tag = "1")]
     pub member: u64,
-    /// Its boot counter.
+    /// The owner's boot counter.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// The Raft term in which it took the address.
+    /// The Raft term in which the owner acquired the address.
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
-    /// Since when, as this member saw it, Unix milliseconds.
+    /// The time at which the responding member saw the ownership begin, in Unix milliseconds.
     #[prost(uint64, tag = "4")]
     pub since_unix_ms: u64,
 }
 
-/// A member as another one sees it.
+/// The state of one member, as seen by the responding member.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct MemberInfo {
-    /// Its number.
+    /// The member's ID.
     #[prost(uint64, tag = "1")]
     pub member: u64,
-    /// Its address for replication.
+    /// The member's replication address.
     #[prost(string, tag = "2")]
     pub address: String,
-    /// What it is.
+    /// The member's [`Role`].
     #[prost(enumeration = "Role", tag = "3")]
     #[serde(serialize_with = "by_name::<Role, _>")]
     pub role: i32,
-    /// Whether this is the member that answers.
+    /// Whether this is the responding member.
     #[prost(bool, tag = "4")]
     pub this: bool,
-    /// How far its log is known to agree with the leader's; only the leader knows.
+    /// The highest index up to which the member's log is known to match the leader's. Only the
+    /// leader reports it.
     #[prost(uint64, optional, tag = "5")]
     pub matched_index: Option<u64>,
-    /// Whether connections to it stand.
+    /// Whether the connections to the member are established.
     #[prost(bool, tag = "6")]
     pub connected: bool,
-    /// Whether it could serve, by its own account: `fit`, or what is in the way; empty when it has
-    /// not been heard lately.
+    /// The member's own report of whether it can serve traffic: `fit`, or the reason why it cannot.
+    /// Empty if no report has arrived recently.
     #[prost(string, tag = "20")]
     pub fitness: String,
-    /// Whether it votes and never owns.
+    /// Whether the member is a witness, which votes but never becomes the owner.
     #[prost(bool, tag = "50")]
     pub witness: bool,
-    /// The release of its program; empty while this member has not heard it.
+    /// The release that the member runs; empty until the responding member has heard from it.
     #[prost(string, tag = "51")]
     pub release: String,
-    /// What its program can read and write; 0 while this member has not heard it.
+    /// The feature level that the member's release supports; 0 until the responding member has
+    /// heard from it.
     #[prost(uint32, tag = "52")]
     pub level: u32,
-    /// "voter", "learner" or "leaving".
+    /// The membership state: "voter", "learner" or "leaving".
     #[prost(string, tag = "53")]
     pub standing: String,
-    /// The usual round trip from the member that answers, microseconds; absent while it gets no answer.
+    /// The typical round-trip time from the responding member, in microseconds; `None` while there
+    /// are no replies.
     #[prost(uint64, optional, tag = "60")]
     pub round_trip_us: Option<u64>,
-    /// Days for which its certificate is valid, less than 0 when it has ended; known of who is connected.
+    /// The number of days until the member's certificate expires; negative if it has expired. Known
+    /// only for connected members.
     #[prost(int64, optional, tag = "64")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_days: Option<i64>,
-    /// The ways to it that have failed, from 1, where there are two; the other one serves.
+    /// The failed links to the member, numbered from 1, if it has two links. The other link carries
+    /// the traffic.
     #[prost(uint32, repeated, tag = "65")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing_ways: Vec<u32>,
-    /// Child SAs that it has yet to make ready before it could serve; absent when there are none.
+    /// The number of Child SAs that the member must still prepare before it can take over; `None`
+    /// if there are none.
     #[prost(uint64, optional, tag = "66")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unready_sas: Option<u64>,
-    /// The destinations that have never answered this member's health probes: a whole network (`outside`, `inside`), or
-    /// only the hosts on a network (`gateway`, `targets`).
+    /// The destinations that have never answered this member's health probes: a whole network
+    /// (`outside`, `inside`), or only the hosts on a network (`gateway`, `targets`).
     #[prost(string, repeated, tag = "67")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unverified: Vec<String>,
-    /// Whether its guardian is connected to the member that answers; absent when that member cannot know.
+    /// Whether the member's guardian (crash monitor) is connected to the responding member; `None`
+    /// if the responding member cannot know.
     #[prost(bool, optional, tag = "150")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub guardian_connected: Option<bool>,
-    /// The reason why its guardian would not report a crash. Only the member itself knows it.
+    /// The reason why the member's guardian (crash monitor) would not report a crash. Only the
+    /// member itself knows this.
     #[prost(message, optional, tag = "151")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub guardian_problem: Option<Problem>,
 }
 
-/// Connections from or to members that were refused, under a name.
+/// A counter of refusals with one reason, such as refused connections between members.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Refusal {
-    /// Why.
+    /// The name of the reason.
     #[prost(string, tag = "1")]
     pub reason: String,
-    /// How often since the start.
+    /// The number of refusals since the daemon started.
     #[prost(uint64, tag = "2")]
     pub count: u64,
-    /// What to do about it, where the reason does not say all.
+    /// The suggested fix, if the reason does not make it obvious.
     #[prost(string, tag = "3")]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub next_action: String,
@@ -501,80 +514,82 @@ pub struct Refusal {
 /// The cluster as one member sees it.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct ClusterStatus {
-    /// The member that answers.
+    /// The ID of the responding member.
     #[prost(uint64, tag = "1")]
     pub member: u64,
-    /// Its boot counter.
+    /// The responding member's boot counter.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
     /// The Raft term.
     #[prost(uint64, tag = "3")]
     pub term: u64,
-    /// The leader of that term.
+    /// The ID of the current term's Raft leader.
     #[prost(uint64, optional, tag = "4")]
     pub leader: Option<u64>,
-    /// Highest committed index known here.
+    /// The highest log index that the responding member knows to be committed.
     #[prost(uint64, tag = "5")]
     pub commit_index: u64,
-    /// Highest index applied here.
+    /// The highest log index that the responding member has applied.
     #[prost(uint64, tag = "6")]
     pub applied_index: u64,
-    /// Every member.
+    /// All members.
     #[prost(message, repeated, tag = "7")]
     pub members: Vec<MemberInfo>,
-    /// The owner.
+    /// The current owner (active node).
     #[prost(message, optional, tag = "8")]
     pub owner: Option<Ownership>,
-    /// Equal on members with equal applied index; shows that they agree.
+    /// A hash of the replicated state. Members with the same applied index must have the same hash.
     #[prost(string, tag = "9")]
     pub state_hash: String,
-    /// Refused connections, by reason.
+    /// The refused connections between members, by reason.
     #[prost(message, repeated, tag = "10")]
     pub refusals: Vec<Refusal>,
-    /// What every member can read and write.
+    /// The cluster's feature level, which every member can read and write.
     #[prost(uint32, tag = "50")]
     pub level: u32,
-    /// How far the change of the members is; empty when none is under way.
+    /// The progress of the current membership change; empty if there is none.
     #[prost(string, tag = "51")]
     pub change: String,
-    /// Ids that were removed and are not used again.
+    /// The IDs of removed members, which cannot be reused.
     #[prost(uint64, repeated, tag = "52")]
     pub retired: Vec<u64>,
-    /// How often a survivor was made the whole cluster.
+    /// The number of times that the cluster was rebuilt from a single surviving member.
     #[prost(uint64, tag = "53")]
     pub generation: u64,
-    /// Whether a preferred member gets the address back: `never`, `idle` or `now`.
+    /// The failback policy, which decides when a preferred member gets the common address back:
+    /// `never`, `idle` or `now`.
     #[prost(string, tag = "20")]
     pub takeback: String,
-    /// A member gets it back only after it has been fit for so long.
+    /// The time for which a member must have been healthy before a failback to it, in milliseconds.
     #[prost(uint64, tag = "21")]
     pub hold_down_ms: u64,
-    /// The members, the one that should own first.
+    /// The member IDs in order of preference for ownership, most preferred first.
     #[prost(uint64, repeated, tag = "22")]
     pub preference: Vec<u64>,
-    /// How many of the others could take the common address over at once; only the leader knows.
+    /// The number of other members that could take over immediately. Only the leader reports it.
     #[prost(uint32, optional, tag = "23")]
     pub successors_ready: Option<u32>,
-    /// Days for which every authority that this member trusts is valid, less than 0 when one has ended.
+    /// The number of days until the first CA certificate that this member trusts expires; negative
+    /// if one has expired.
     #[prost(int64, optional, tag = "64")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub authority_days: Option<i64>,
-    /// Members and targets whose certificate is of another authority than this member's newest one: they are left out
-    /// once that is the only one.
+    /// The members and targets whose certificates were not issued by this member's newest CA. They
+    /// will be locked out once only that CA is trusted.
     #[prost(string, repeated, tag = "65")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub of_former_authority: Vec<String>,
-    /// The level that waits for [`Finalize`], where one does.
+    /// The feature level that [`Finalize`] would activate, if an upgrade is pending.
     #[prost(uint32, optional, tag = "160")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub level_held_back: Option<u32>,
-    /// What comes with that level.
+    /// The features that `level_held_back` would enable.
     #[prost(string, repeated, tag = "161")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub held_back: Vec<String>,
 }
 
-/// One flow and where it goes.
+/// A flow and its target.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Flow {
     /// "tcp", "udp", "icmp" or the protocol's number.
@@ -589,14 +604,14 @@ pub struct Flow {
     /// Name of the target.
     #[prost(string, tag = "4")]
     pub target: String,
-    /// Since the last packet, milliseconds.
+    /// The time since the last packet, in milliseconds.
     #[prost(uint64, tag = "5")]
     pub idle_ms: u64,
-    /// The worker that carries it.
+    /// The index of the worker that handles the flow.
     #[prost(uint32, tag = "6")]
     pub worker: u32,
-    /// "local" when its target is on the member's own host, so that it never uses the inside
-    /// network; else "distributed".
+    /// "local" if the target is on the member's own host, so that the flow never uses the inside
+    /// network; otherwise "distributed".
     #[prost(string, tag = "60")]
     pub way: String,
 }
@@ -607,90 +622,97 @@ pub struct FlowList {
     /// The flows.
     #[prost(message, repeated, tag = "1")]
     pub flows: Vec<Flow>,
-    /// Whether there are more.
+    /// Whether there are more flows.
     #[prost(bool, tag = "2")]
     pub truncated: bool,
-    /// Workers that did not answer in time: their flows, or some of them, are missing.
+    /// The workers that did not respond in time. Some or all of their flows are missing from the
+    /// list.
     #[prost(uint32, repeated, tag = "3")]
     pub silent_workers: Vec<u32>,
-    /// What to ask for the next page, when there is one and more are wanted.
+    /// The request for the next page, if there are more flows and the limit has not been reached.
     #[prost(message, optional, tag = "4")]
     #[serde(skip)]
     pub next: Option<FlowListRequest>,
-    /// How many flows there are; known with the last page, and not by members of earlier releases.
+    /// The total number of flows. Set only on the last page, and never by members running older
+    /// releases.
     #[prost(uint64, optional, tag = "5")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flows_total: Option<u64>,
 }
 
-/// One target.
+/// A target (backend server).
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Target {
-    /// Its name.
+    /// The target's name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Its address.
+    /// The target's IP address.
     #[prost(string, tag = "2")]
     pub address: String,
-    /// Its share of new flows, relative to the others'.
+    /// The target's share of new flows, relative to the other targets.
     #[prost(uint32, tag = "3")]
     pub weight: u32,
-    /// Whether it gets no new flows.
+    /// Whether the target is draining, and so gets no new flows.
     #[prost(bool, tag = "4")]
     pub draining: bool,
-    /// Its MAC address; empty while it has not answered.
+    /// The target's MAC address; empty until it has been resolved.
     #[prost(string, tag = "5")]
     pub mac: String,
-    /// "clear" or "marked".
+    /// The way packets are delivered to the target: "clear" (unencapsulated) or "marked"
+    /// (GUE-encapsulated and authenticated).
     #[prost(string, tag = "60")]
     pub delivery: String,
-    /// Whether it knows who owns the common address: "absent" (it runs no holdfast-target),
-    /// "standby" (this member has nothing to tell), "pending", "acknowledged" or "refused".
+    /// The state of the owner announcement to the target: "absent" (the target does not run
+    /// `holdfast-target`), "standby" (this member has nothing to announce), "pending",
+    /// "acknowledged" or "refused".
     #[prost(string, tag = "61")]
     pub notice: String,
-    /// The epoch it acknowledged, or the later one it knows when it refused.
+    /// The ownership epoch that the target acknowledged or, if it refused the announcement, the
+    /// later epoch that it knows.
     #[prost(uint64, optional, tag = "62")]
     pub epoch: Option<u64>,
-    /// How long it has not acknowledged, milliseconds.
+    /// The time for which the owner announcement has been unacknowledged, in milliseconds.
     #[prost(uint64, optional, tag = "63")]
     pub waiting_ms: Option<u64>,
-    /// How often it was told without acknowledging.
+    /// The number of times that the owner announcement was sent without being acknowledged.
     #[prost(uint32, optional, tag = "64")]
     pub attempts: Option<u32>,
-    /// Whether its services answer, when it said so lately.
+    /// Whether the target's services respond; `None` without a recent report from the target.
     #[prost(bool, optional, tag = "65")]
     pub healthy: Option<bool>,
-    /// How busy it is, when it said so lately.
+    /// The target's load in percent; `None` without a recent report from the target.
     #[prost(uint32, optional, tag = "66")]
     pub load_percent: Option<u32>,
-    /// TCP sockets it has in use, when it said so lately.
+    /// The number of TCP sockets in use on the target; `None` without a recent report from the
+    /// target.
     #[prost(uint64, optional, tag = "67")]
     pub sockets: Option<u64>,
-    /// Connections it was given by this owner.
+    /// The number of flows that this owner has assigned to the target.
     #[prost(uint64, tag = "68")]
     pub connections: u64,
-    /// Marked packets it refused.
+    /// The number of GUE-encapsulated ("marked") packets that the target rejected.
     #[prost(uint64, optional, tag = "69")]
     pub marks_refused: Option<u64>,
-    /// Packets it dropped because they should have come marked.
+    /// The number of packets that the target dropped because they should have been GUE-encapsulated
+    /// ("marked").
     #[prost(uint64, optional, tag = "600")]
     pub clear_dropped: Option<u64>,
-    /// Notices it refused as stale, of whomever.
+    /// The number of owner announcements, from any member, that the target rejected as stale.
     #[prost(uint64, optional, tag = "601")]
     pub notices_refused: Option<u64>,
-    /// Whether it gets new connections, by its own account.
+    /// Whether the target accepts new flows, according to its own report.
     #[prost(bool, tag = "602")]
     pub open: bool,
-    /// The member on whose host it is, if it is one's.
+    /// The ID of the member that runs on the same host as the target, if any.
     #[prost(uint64, optional, tag = "603")]
     pub member: Option<u64>,
-    /// Seconds until the deadline of its drain, if the drain has one; 0 once the deadline has passed.
+    /// Seconds until the target's drain deadline, if it has one; 0 once the deadline has passed.
     #[prost(uint64, optional, tag = "120")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_deadline_s: Option<u64>,
 }
 
-/// Every target.
+/// The list of all targets (backends).
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct TargetList {
     /// The targets, in the order of the configuration.
@@ -698,21 +720,21 @@ pub struct TargetList {
     pub targets: Vec<Target>,
 }
 
-/// One reason packets were dropped for.
+/// A reason for dropping packets, and its counter.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct DropReason {
-    /// Its name.
+    /// The name of the reason.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Packets.
+    /// The number of packets dropped for this reason.
     #[prost(uint64, tag = "2")]
     pub packets: u64,
-    /// What it means, one sentence.
+    /// A one-sentence explanation of the reason.
     #[prost(string, tag = "3")]
     pub description: String,
 }
 
-/// Every reason, also those that never happened; losses at the ports among them.
+/// All drop reasons, including losses at the network ports and reasons whose count is zero.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct DropReasons {
     /// The reasons.
@@ -720,33 +742,33 @@ pub struct DropReasons {
     pub reasons: Vec<DropReason>,
 }
 
-/// The state of a member and its cluster at a glance.
+/// A summary of the state of a member and its cluster.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Status {
     /// Version of the daemon.
     #[prost(string, tag = "1")]
     pub version: String,
-    /// How well it is.
+    /// The member's overall [`Health`].
     #[prost(enumeration = "Health", tag = "2")]
     #[serde(serialize_with = "by_name::<Health, _>")]
     pub health: i32,
-    /// What is wrong, the most urgent first.
+    /// The current problems, most urgent first.
     #[prost(message, repeated, tag = "3")]
     pub problems: Vec<Problem>,
-    /// The common address.
+    /// The common address (cluster VIP).
     #[prost(string, tag = "4")]
     pub common_address: String,
-    /// The inside address.
+    /// The gateway's address on the inside network.
     #[prost(string, tag = "5")]
     pub inside_address: String,
-    /// Role of the member that answers.
+    /// The [`Role`] of the responding member.
     #[prost(enumeration = "Role", tag = "6")]
     #[serde(serialize_with = "by_name::<Role, _>")]
     pub role: i32,
-    /// What is left of this member's lease in microseconds; 0 without one.
+    /// The remaining time of this member's ownership lease, in microseconds; 0 if it has no lease.
     #[prost(uint64, tag = "7")]
     pub lease_left_us: u64,
-    /// The cluster.
+    /// This member's view of the cluster.
     #[prost(message, optional, tag = "8")]
     pub cluster: Option<ClusterStatus>,
     /// Number of IKE SAs.
@@ -755,16 +777,17 @@ pub struct Status {
     /// The Child SAs, a few hundred at most.
     #[prost(message, repeated, tag = "10")]
     pub child_sas: Vec<ChildSa>,
-    /// Every target.
+    /// All targets.
     #[prost(message, repeated, tag = "11")]
     pub targets: Vec<Target>,
-    /// Reasons with packets: losses at the ports, then drops by workers, the most frequent first each.
+    /// The drop reasons with a non-zero count: first losses at the ports, then drops by workers.
+    /// Each group is sorted by count, highest first.
     #[prost(message, repeated, tag = "12")]
     pub drops: Vec<DropReason>,
-    /// The member's clock, Unix milliseconds.
+    /// The member's current time, in Unix milliseconds.
     #[prost(uint64, tag = "13")]
     pub now_unix_ms: u64,
-    /// The daemon's start, Unix milliseconds.
+    /// The time at which the daemon started, in Unix milliseconds.
     #[prost(uint64, tag = "14")]
     pub started_unix_ms: u64,
     /// Whether the outside port has link.
@@ -773,32 +796,33 @@ pub struct Status {
     /// Whether the inside port has link.
     #[prost(bool, tag = "16")]
     pub inside_up: bool,
-    /// The implementation of AES-GCM in use, as `[dpdk] aead` names it.
+    /// The AES-GCM implementation in use, named as in the `[dpdk] aead` option.
     #[prost(string, tag = "17")]
     pub aead: String,
     /// Number of Child SAs.
     #[prost(uint64, tag = "60")]
     pub child_sas_total: u64,
-    /// How many of them are ready for a takeover.
+    /// The number of Child SAs that are ready for a failover.
     #[prost(uint64, tag = "61")]
     pub child_sas_ready: u64,
-    /// Times the log was written and synced, since the start.
+    /// The number of times that the replicated log was written and synced to disk since the daemon
+    /// started.
     #[prost(uint64, tag = "150")]
     pub disk_writes: u64,
-    /// How long all of them took together, microseconds.
+    /// The total duration of the `disk_writes`, in microseconds.
     #[prost(uint64, tag = "151")]
     pub disk_writes_us: u64,
-    /// Octets that are free on the log's disk.
+    /// The free space on the disk that holds the replicated log, in bytes.
     #[prost(uint64, tag = "152")]
     pub disk_free_bytes: u64,
-    /// Entries of the replicated log that were committed, since the start.
+    /// The number of log entries committed since the daemon started.
     #[prost(uint64, tag = "153")]
     pub commits: u64,
-    /// How long all of them took together since this member had them, microseconds: at the leader, since they were
-    /// proposed.
+    /// The total commit latency of the `commits`, in microseconds. It is measured from when this
+    /// member received each entry or, on the leader, from when the entry was proposed.
     #[prost(uint64, tag = "154")]
     pub commits_us: u64,
-    /// The other common addresses.
+    /// The additional common addresses (cluster VIPs).
     #[prost(string, repeated, tag = "155")]
     pub further_common_addresses: Vec<String>,
 }
@@ -821,7 +845,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_status_survives_the_wire() {
+    fn status_response_round_trips_through_protobuf() {
         let status = Status {
             version: "1".into(),
             health: Health::Degraded.into(),
@@ -835,8 +859,8 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_a_newer_cli_decodes_to_no_kind() {
-        // Field 1000, an empty message.
+    fn unknown_request_from_a_newer_cli_decodes_with_kind_none() {
+        // An empty message in field 1000.
         let request = Request::decode([0xc2u8, 0x3e, 0x00].as_slice()).unwrap();
         assert_eq!(request.kind, None);
     }

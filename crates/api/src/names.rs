@@ -1,10 +1,10 @@
-//! Names of enumerated values, for people and for JSON.
+//! Names of enum values, for display and for JSON.
 
 use serde::Serializer;
 
 /// An enumerated value with a stable `snake_case` name.
 pub trait Named: TryFrom<i32> + Copy {
-    /// The name, as in the JSON output.
+    /// Returns the name, as it appears in JSON output.
     fn name(self) -> &'static str;
 }
 

@@ -1,9 +1,10 @@
-//! What everybody goes by who asks whether a member is of use: load balancers, and the appliance after an upgrade.
+//! The readiness check that external load balancers use, and that the appliance uses after an
+//! upgrade.
 
 use crate::{Role, Status};
 
 impl Status {
-    /// Whether this member serves, or could at once.
+    /// Returns whether this member is the owner, or a standby that could take over immediately.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let members = self.cluster.iter().flat_map(|cluster| &cluster.members);

@@ -1,48 +1,50 @@
-//! Peers that could not get in. Never a key.
+//! Messages that list refused peers. They never contain keys.
 
 use prost::Message;
 use serde::Serialize;
 
-/// Asks for [`Refusals`].
+/// A request for [`Refusals`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RefusalsRequest {}
 
-/// The last peers that the member asked has refused, the latest first. Only the owner hears peers.
+/// The peers that the responding member has refused recently, newest first. Only the owner receives
+/// messages from peers.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Refusals {
-    /// A row for each peer and reason.
+    /// One entry for each combination of peer and reason.
     #[prost(message, repeated, tag = "1")]
     pub refusals: Vec<RefusedPeer>,
 }
 
-/// A peer that could not get in, or did not get all it asked for.
+/// A peer that was refused, or that was granted only part of what it requested.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct RefusedPeer {
-    /// Its address and port.
+    /// The peer's address and port.
     #[prost(string, tag = "1")]
     pub peer: String,
-    /// Who it says it is; empty when it did not get that far.
+    /// The identity that the peer claimed; empty if the exchange did not get that far.
     #[prost(string, tag = "2")]
     pub identity: String,
-    /// The connection it was refused for, or those whose keys did not fit; empty when it got to none.
+    /// The connection for which the peer was refused, or the connections whose keys did not match;
+    /// empty if no connection was selected.
     #[prost(string, tag = "3")]
     pub connection: String,
-    /// Why, in one word.
+    /// The reason, in one word.
     #[prost(string, tag = "4")]
     pub reason: String,
-    /// What it offered.
+    /// The values that the peer proposed.
     #[prost(string, tag = "5")]
     pub offered: String,
-    /// What would be accepted.
+    /// The values that the gateway would accept.
     #[prost(string, tag = "6")]
     pub accepted: String,
-    /// How often.
+    /// The number of refusals.
     #[prost(uint64, tag = "7")]
     pub count: u64,
-    /// When first.
+    /// The time of the first refusal, in Unix milliseconds.
     #[prost(uint64, tag = "8")]
     pub first_unix_ms: u64,
-    /// When last.
+    /// The time of the latest refusal, in Unix milliseconds.
     #[prost(uint64, tag = "9")]
     pub last_unix_ms: u64,
 }

@@ -1,50 +1,51 @@
-//! The security associations.
+//! Messages that list, close and rekey security associations (SAs).
 
 use crate::names::{Named, by_name, ike_spi, spi};
 use prost::{Enumeration, Message};
 use serde::Serialize;
 
-/// Asks for [`SaList`]: one page of it, which tells what to ask for the next.
+/// A request for one page of a [`SaList`]. Each page contains the request for the next page.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SaListRequest {
-    /// At most this many of each kind, on all pages together; 0 for all.
+    /// The maximum number of IKE SAs, and of Child SAs, on all pages together; 0 for no limit.
     #[prost(uint64, tag = "1")]
     pub limit: u64,
-    /// Only IKE SAs behind the one with this SPI of ours.
+    /// Lists only the IKE SAs after the one with this local SPI.
     #[prost(uint64, optional, tag = "2")]
     pub after_ike_spi: Option<u64>,
-    /// Only Child SAs behind the one with this inbound SPI.
+    /// Lists only the Child SAs after the one with this inbound SPI.
     #[prost(uint32, optional, tag = "3")]
     pub after_child_spi: Option<u32>,
 }
 
-/// Closes or rekeys the security associations of which all that is said here is true; something must be.
+/// A command to close or rekey the SAs that match all the given filters. At least one filter is
+/// required.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ChangeSas {
-    /// What is to be done to them.
+    /// The [`SaChange`] to apply.
     #[prost(enumeration = "SaChange", tag = "1")]
     pub change: i32,
     /// Either side's SPI of an IKE SA.
     #[prost(uint64, optional, tag = "2")]
     pub ike_spi: Option<u64>,
-    /// Our SPI of a pair of Child SAs, which names it.
+    /// The inbound SPI that identifies a Child SA pair.
     #[prost(uint32, optional, tag = "3")]
     pub child_spi: Option<u32>,
     /// The peer's address, with or without its port, or its identity; empty for any.
     #[prost(string, tag = "4")]
     pub peer: String,
-    /// The connection they belong to; empty for any.
+    /// The name of the SAs' connection; empty for any.
     #[prost(string, tag = "5")]
     pub connection: String,
 }
 
-/// What can be done to security associations.
+/// An operation on security associations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum SaChange {
-    /// Each gets a successor with new keys.
+    /// Replaces each SA with a successor that has new keys.
     Rekey = 0,
-    /// Both sides forget them.
+    /// Deletes the SAs on both sides.
     Close = 1,
 }
 
@@ -57,17 +58,18 @@ impl Named for SaChange {
     }
 }
 
-/// What a [`ChangeSas`] has begun: each peer has a say in it yet.
+/// The operations that a [`ChangeSas`] has started. Each still has to be negotiated with its peer.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct ChangedSas {
-    /// What is being done.
+    /// The [`SaChange`] that is being applied.
     #[prost(enumeration = "SaChange", tag = "1")]
     #[serde(serialize_with = "by_name::<SaChange, _>")]
     pub change: i32,
-    /// To so many IKE SAs.
+    /// The number of affected IKE SAs.
     #[prost(uint64, tag = "2")]
     pub ike_sas: u64,
-    /// To so many pairs of Child SAs, those of the IKE SAs included.
+    /// The number of affected Child SA pairs, including the pairs that belong to the affected IKE
+    /// SAs.
     #[prost(uint64, tag = "3")]
     pub child_sas: u64,
 }
@@ -83,29 +85,31 @@ pub struct IkeSa {
     #[prost(uint64, tag = "2")]
     #[serde(serialize_with = "ike_spi")]
     pub responder_spi: u64,
-    /// The connection it belongs to.
+    /// The name of the SA's connection.
     #[prost(string, tag = "3")]
     pub connection: String,
     /// The peer's address and port.
     #[prost(string, tag = "4")]
     pub peer: String,
-    /// Who the peer proved to be.
+    /// The peer's authenticated identity.
     #[prost(string, tag = "5")]
     pub identity: String,
-    /// Its state.
+    /// The state of the SA.
     #[prost(string, tag = "6")]
     pub state: String,
-    /// Whether a standby could continue it.
+    /// Whether a standby could take over the SA.
     #[prost(bool, tag = "7")]
     pub takeover_ready: bool,
-    /// What a new owner does about it: renew, sync, strict or reestablish.
+    /// The failover policy that a new owner applies to the SA: `renew`, `sync`, `strict` or
+    /// `reestablish`.
     #[prost(string, tag = "30")]
     pub policy: String,
-    /// What the peer was refused of late, and why; empty on members that do not own it.
+    /// The peer's recently refused request, and the reason; empty unless the responding member is
+    /// the owner.
     #[prost(string, tag = "90")]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub refused: String,
-    /// The addresses that the peer has from a pool.
+    /// The pool addresses assigned to the peer.
     #[prost(string, repeated, tag = "91")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lease: Vec<String>,
@@ -114,19 +118,19 @@ pub struct IkeSa {
 /// One pair of Child SAs.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct ChildSa {
-    /// SPI of what we receive; names the pair.
+    /// The SPI of the inbound SA, which identifies the pair.
     #[prost(uint32, tag = "1")]
     #[serde(serialize_with = "spi")]
     pub inbound_spi: u32,
-    /// SPI of what we send.
+    /// The SPI of the outbound SA.
     #[prost(uint32, tag = "2")]
     #[serde(serialize_with = "spi")]
     pub outbound_spi: u32,
-    /// Our SPI of the IKE SA it belongs to.
+    /// The local SPI of the parent IKE SA.
     #[prost(uint64, tag = "3")]
     #[serde(serialize_with = "ike_spi")]
     pub ike_spi: u64,
-    /// The connection it belongs to.
+    /// The name of the pair's connection.
     #[prost(string, tag = "4")]
     pub connection: String,
     /// The peer's address.
@@ -135,60 +139,68 @@ pub struct ChildSa {
     /// Algorithm, encapsulation and sequence numbers, e.g. "aes256gcm16 udp esn".
     #[prost(string, tag = "6")]
     pub suite: String,
-    /// Our side's traffic selectors.
+    /// The local traffic selectors.
     #[prost(string, repeated, tag = "7")]
     pub local_ts: Vec<String>,
     /// The peer's traffic selectors.
     #[prost(string, repeated, tag = "8")]
     pub remote_ts: Vec<String>,
-    /// Every outbound number below this one has been granted to somebody.
+    /// The end of the reserved outbound sequence numbers: every lower number has been granted to an
+    /// owner.
     #[prost(uint64, tag = "9")]
     pub outbound_granted_end: u64,
-    /// Inbound numbers at or below this one were accepted by an earlier owner or are refused.
+    /// The lower bound of inbound sequence numbers: numbers at or below it were accepted by a
+    /// previous owner or are rejected.
     #[prost(uint64, tag = "10")]
     pub inbound_floor: u64,
-    /// Inbound numbers above this one are refused until it is moved.
+    /// The upper bound of inbound sequence numbers: higher numbers are rejected until the bound is
+    /// raised.
     #[prost(uint64, tag = "11")]
     pub inbound_horizon: u64,
-    /// Whether a standby could continue it at once.
+    /// Whether a standby could take over the pair immediately.
     #[prost(bool, tag = "12")]
     pub takeover_ready: bool,
-    /// Why not; empty when ready.
+    /// The reason why `takeover_ready` is false; empty if it is true.
     #[prost(string, tag = "13")]
     pub takeover_reason: String,
-    /// What a new owner does about it: renew, sync, strict or reestablish.
+    /// The failover policy that a new owner applies to the pair: `renew`, `sync`, `strict` or
+    /// `reestablish`.
     #[prost(string, tag = "30")]
     pub policy: String,
-    /// How far it has come since the last takeover; empty on members that do not own it.
+    /// The pair's recovery progress since the last failover; empty unless the responding member is
+    /// the owner.
     #[prost(string, tag = "31")]
     pub continuity: String,
-    /// "tunnel" or "transport"; empty from a member of an earlier release, which has tunnels only.
+    /// "tunnel" or "transport"; empty if the member runs an older release that supports only tunnel
+    /// mode.
     #[prost(string, tag = "32")]
     pub mode: String,
-    /// What it has carried since the member asked owns it; none of other members.
+    /// The traffic counters since the responding member became the owner; `None` on other members.
     #[prost(message, optional, tag = "33")]
     pub traffic: Option<Traffic>,
 }
 
-/// What a pair of Child SAs has carried. Octets are those of the packets inside.
+/// The traffic counters of a Child SA pair. The byte counts are those of the inner packets.
 #[derive(Clone, Copy, PartialEq, Eq, Message, Serialize)]
 pub struct Traffic {
     /// Packets from the peer that were accepted.
     #[prost(uint64, tag = "1")]
     pub packets_in: u64,
-    /// Their octets.
+    /// Bytes in the packets accepted from the peer.
     #[prost(uint64, tag = "2")]
     pub octets_in: u64,
     /// Packets sent to the peer.
     #[prost(uint64, tag = "3")]
     pub packets_out: u64,
-    /// Their octets.
+    /// Bytes in the packets sent to the peer.
     #[prost(uint64, tag = "4")]
     pub octets_out: u64,
-    /// Packets that the peer sent and that were not accepted: lost on their way, or late.
+    /// Packets that the peer sent and that were not accepted, because they were lost or arrived too
+    /// late.
     #[prost(uint64, tag = "8")]
     pub missing: u64,
-    /// Packets refused because their numbers were accepted before, may have been, or are too old.
+    /// Packets rejected by anti-replay: their sequence numbers were or may have been accepted
+    /// before, or are too old.
     #[prost(uint32, tag = "5")]
     pub replayed: u32,
     /// Packets refused because their ICV is wrong.
@@ -208,13 +220,15 @@ pub struct SaList {
     /// Child SAs.
     #[prost(message, repeated, tag = "2")]
     pub child_sas: Vec<ChildSa>,
-    /// How many IKE SAs there are; 0 from a member of an earlier release, which lists all.
+    /// The total number of IKE SAs; 0 if the member runs an older release, which lists all SAs on
+    /// one page.
     #[prost(uint64, tag = "3")]
     pub ike_sas_total: u64,
-    /// How many Child SAs there are; 0 from a member of an earlier release, which lists all.
+    /// The total number of Child SAs; 0 if the member runs an older release, which lists all SAs on
+    /// one page.
     #[prost(uint64, tag = "4")]
     pub child_sas_total: u64,
-    /// What to ask for the next page, when there is one.
+    /// The request for the next page, if there is one.
     #[prost(message, optional, tag = "5")]
     #[serde(skip)]
     pub next: Option<SaListRequest>,

@@ -1,20 +1,21 @@
-//! Reports of the services that run beside a daemon.
+//! Status reports from the auxiliary services that run alongside a daemon.
 
 use crate::Problem;
 use prost::{Enumeration, Message};
 
-/// A service that runs beside a daemon.
+/// An auxiliary service that runs alongside a daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum Service {
-    /// `holdfast hooks`. Its problems are problems in the member's status.
+    /// `holdfast hooks`, the hook runner. Its problems are listed in the member's status.
     Hooks = 0,
-    /// `holdfast guardian`. Its problem is the reason why it would not report a crash.
+    /// `holdfast guardian`, the crash monitor. Its problem is the reason why it would not report a
+    /// crash.
     Guardian = 1,
 }
 
-/// The current state of a service, answered by [`Done`](crate::Done). The daemon forgets a report after a few seconds,
-/// so a service repeats it for as long as it runs.
+/// The current state of a service, answered by [`Done`](crate::Done). The daemon forgets a report
+/// after a few seconds, so a service repeats it for as long as it runs.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ServiceReport {
     /// The service that reports.

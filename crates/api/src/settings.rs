@@ -1,121 +1,126 @@
-//! The configuration that all members share: shown, changed, confirmed.
+//! Messages that show and change the cluster-wide configuration, and confirm changes.
 
 use crate::names::{Named, by_name};
 use prost::{Enumeration, Message};
 use serde::Serialize;
 
-/// Asks for [`Settings`].
+/// A request for [`Settings`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SettingsRequest {
-    /// Whether to show keys in clear. Otherwise each key is shown as a digest, which stands for the key in a later
-    /// change.
+    /// Whether to show secret keys in plaintext. Otherwise each key is shown as a digest, which a
+    /// later change can use in place of the key.
     #[prost(bool, tag = "1")]
     pub with_keys: bool,
 }
 
-/// One part of the shared configuration: an entry of a list, or one key of a section.
+/// One item of the cluster-wide configuration: a list entry, or one option of a section.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Setting {
-    /// The section and the key, or the list and the entry's name: `takeover.idle_s`, `connection.road`.
+    /// The section and option, or the list and entry name: `takeover.idle_s`, `connection.road`.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The higher, the later in its list.
+    /// The sort key within the entry's list; higher ranks come later.
     #[prost(uint64, tag = "2")]
     #[serde(skip)]
     pub rank: u64,
-    /// Its lines in a configuration file; absent where it goes away.
+    /// The setting's lines in a configuration file; `None` if the setting is removed.
     #[prost(string, optional, tag = "3")]
     pub text: Option<String>,
 }
 
-/// Changes the shared configuration, or tells what a change would do: [`SettingsPlan`].
+/// A command to change the cluster-wide configuration, or to preview a change as a
+/// [`SettingsPlan`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ChangeSettings {
-    /// What it is to be.
+    /// The new settings.
     #[prost(message, repeated, tag = "1")]
     pub settings: Vec<Setting>,
-    /// Whether there is nothing beside these; otherwise all others stay.
+    /// Whether `settings` replaces the whole configuration. Otherwise settings that are not listed
+    /// are kept.
     #[prost(bool, tag = "2")]
     pub whole: bool,
-    /// Instead: as it was in this revision.
+    /// A revision to roll back to, instead of applying `settings`.
     #[prost(uint64, optional, tag = "3")]
     pub back_to: Option<u64>,
-    /// Who wants it, or what for.
+    /// A note on the author or the purpose of the change.
     #[prost(string, tag = "4")]
     pub note: String,
-    /// Goes back by itself unless it is confirmed within so many seconds; 0 for a change that stays.
+    /// The number of seconds after which the change is rolled back unless it is confirmed; 0 if it
+    /// needs no confirmation.
     #[prost(uint32, tag = "5")]
     pub confirm_within_s: u32,
-    /// Only tell what it would do.
+    /// Whether this is a dry run, which only reports what would change.
     #[prost(bool, tag = "6")]
     pub plan: bool,
-    /// Users whose entries it changes stay connected.
+    /// Whether users stay connected even if the change modifies their entries.
     #[prost(bool, tag = "7")]
     pub spares_users: bool,
 }
 
-/// The latest revision stays.
+/// A command to confirm the latest revision, so that it is not rolled back.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ConfirmSettings {}
 
-/// Makes the member reread its own file and apply the edits in it. The answer comes once the edits are in force or
-/// refused.
+/// A command to reread the member's local configuration file and apply its edits. The response is
+/// sent once the edits have been applied or rejected.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ReloadSettings {}
 
-/// The shared configuration, as one member has it.
+/// The cluster-wide configuration, as stored on one member.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Settings {
-    /// The revision in force; 0 while each member goes by its own file, which is shown then.
+    /// The current revision; 0 while each member uses its local file, in which case that file is
+    /// shown.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The one that this member uses.
+    /// The revision that this member uses.
     #[prost(uint64, tag = "2")]
     pub used_revision: u64,
-    /// Why it cannot use the one in force; empty when it can.
+    /// The reason why this member cannot use the current revision; empty if it can.
     #[prost(string, tag = "3")]
     pub problem: String,
-    /// Sections that this member uses as they were before, until its next start.
+    /// The changed sections that take effect only when this member restarts.
     #[prost(string, repeated, tag = "4")]
     pub at_next_start: Vec<String>,
     /// The settings.
     #[prost(message, repeated, tag = "5")]
     pub settings: Vec<Setting>,
-    /// The last changes, the latest first.
+    /// The most recent changes, newest first.
     #[prost(message, repeated, tag = "6")]
     pub revisions: Vec<Revision>,
 }
 
-/// One change that was made.
+/// A change in the history of the configuration.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Revision {
-    /// Its number.
+    /// The revision number.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// When.
+    /// The time of the change, in Unix seconds.
     #[prost(uint64, tag = "2")]
     pub unix_s: u64,
-    /// Who wanted it, or what for.
+    /// A note on the author or the purpose of the change.
     #[prost(string, tag = "3")]
     pub note: String,
-    /// What it changed, by name.
+    /// The names of the changed settings.
     #[prost(string, repeated, tag = "4")]
     pub changed: Vec<String>,
-    /// Goes back unless it is confirmed within so many seconds from when it was made; 0 when it stays.
+    /// The number of seconds after the change at which it is rolled back unless confirmed; 0 if it
+    /// is permanent.
     #[prost(uint32, tag = "5")]
     pub confirm_within_s: u32,
 }
 
-/// What a change would do.
+/// A preview of the effects of a configuration change.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct SettingsPlan {
-    /// The revision it would be; the present one where nothing would change.
+    /// The revision that the change would create; the current revision if nothing would change.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// What would change.
+    /// The settings that would change.
     #[prost(message, repeated, tag = "2")]
     pub changes: Vec<SettingChange>,
-    /// Whose security associations would end.
+    /// The security associations that would be closed, by connection.
     #[prost(message, repeated, tag = "3")]
     pub ends: Vec<EndingSas>,
     /// Sections that take effect at each member's next start.
@@ -123,13 +128,13 @@ pub struct SettingsPlan {
     pub at_next_start: Vec<String>,
 }
 
-/// What would become of one setting.
+/// The planned change to one setting.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct SettingChange {
-    /// Which one.
+    /// The name of the setting.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// What.
+    /// The [`SettingChangeKind`].
     #[prost(enumeration = "SettingChangeKind", tag = "2")]
     #[serde(serialize_with = "by_name::<SettingChangeKind, _>")]
     pub kind: i32,
@@ -139,11 +144,11 @@ pub struct SettingChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum SettingChangeKind {
-    /// It has other contents, or another place in its list.
+    /// The setting has a different value, or a different position in its list.
     Changed = 0,
-    /// It is new.
+    /// The setting is added.
     Added = 1,
-    /// It goes.
+    /// The setting is removed.
     Removed = 2,
 }
 
@@ -157,16 +162,16 @@ impl Named for SettingChangeKind {
     }
 }
 
-/// Security associations that a change ends.
+/// The security associations of one connection that a change would close.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct EndingSas {
-    /// Of which connection.
+    /// The name of the connection.
     #[prost(string, tag = "1")]
     pub connection: String,
-    /// Peers that lose all they have.
+    /// The number of IKE SAs that would be closed, together with all their Child SAs.
     #[prost(uint64, tag = "2")]
     pub ike_sas: u64,
-    /// Child SAs of others that end.
+    /// The number of Child SAs that would be closed while their IKE SAs remain.
     #[prost(uint64, tag = "3")]
     pub child_sas: u64,
 }

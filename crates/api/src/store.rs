@@ -1,25 +1,26 @@
-//! The common store: which records there are and under whom they stand. Never a key.
+//! Messages that list the SA records in the replicated store, and the owner of each record. They
+//! never contain keys.
 
 use crate::messages::{Ownership, Refusal};
 use crate::names::{Named, by_name, ike_spi, spi};
 use prost::{Enumeration, Message};
 use serde::Serialize;
 
-/// Asks for [`StoreList`]: one page of it, which tells what to ask for the next. Any member answers,
-/// from what it has applied itself.
+/// A request for one page of a [`StoreList`]. Each page contains the request for the next page. Any
+/// member can respond, from the log entries that it has applied.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoreListRequest {
-    /// The common address whose store is meant; empty for the one there is.
+    /// The common address (cluster VIP) whose store is listed; empty for the cluster's only store.
     #[prost(string, tag = "1")]
     pub address: String,
-    /// At most the records of this many IKE SAs and this many Child SAs, on all pages together; 0 for
-    /// all. The counts are of all.
+    /// The maximum number of IKE SAs, and of Child SAs, whose records are listed on all pages
+    /// together; 0 for no limit. The counts in the response always cover all records.
     #[prost(uint64, tag = "2")]
     pub limit: u64,
-    /// Only IKE SAs behind the one with this SPI of ours.
+    /// Lists only the IKE SAs after the one with this local SPI.
     #[prost(uint64, optional, tag = "3")]
     pub after_ike_spi: Option<u64>,
-    /// Only Child SAs behind the one with this inbound SPI.
+    /// Lists only the Child SAs after the one with this inbound SPI.
     #[prost(uint32, optional, tag = "4")]
     pub after_child_spi: Option<u32>,
 }
@@ -32,7 +33,7 @@ pub enum RecordKind {
     IkeSa = 0,
     /// A pair of Child SAs ("phase 2").
     ChildSa = 1,
-    /// Which Child SA belongs to which IKE SA.
+    /// The link from a Child SA to its parent IKE SA.
     Relation = 2,
 }
 
@@ -46,17 +47,18 @@ impl Named for RecordKind {
     }
 }
 
-/// How a record stands.
+/// The failover state of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum RecordReadiness {
-    /// Recorded or carried on by the present owner: a successor can carry it on.
+    /// The current owner created or adopted the record, so a new owner could take it over.
     Ready = 0,
-    /// Of an earlier owner; the present one has it and has not put it under itself yet.
+    /// The record is from a previous owner. The current owner has it but has not adopted it yet.
     Inherited = 1,
-    /// Its SA is being re-established.
+    /// The record's SA is being re-established.
     Pending = 2,
-    /// Its SA could not be carried on nor re-established; the record is kept for a time.
+    /// The record's SA could be neither taken over nor re-established. The record is kept for a
+    /// limited time.
     Failed = 3,
 }
 
@@ -71,104 +73,106 @@ impl Named for RecordReadiness {
     }
 }
 
-/// One record.
+/// A record in the replicated store.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct StoreRecord {
-    /// What it is of.
+    /// The [`RecordKind`].
     #[prost(enumeration = "RecordKind", tag = "1")]
     #[serde(serialize_with = "by_name::<RecordKind, _>")]
     pub kind: i32,
-    /// Our SPI of the IKE SA it is of or belongs to.
+    /// The local SPI of the IKE SA that the record describes or belongs to.
     #[prost(uint64, tag = "2")]
     #[serde(serialize_with = "ike_spi")]
     pub ike_spi: u64,
-    /// Our SPI of the pair of Child SAs; 0 in records of IKE SAs.
+    /// The inbound SPI of the Child SA pair; 0 in IKE SA records.
     #[prost(uint32, tag = "3")]
     #[serde(serialize_with = "spi")]
     pub inbound_spi: u32,
-    /// The connection it belongs to.
+    /// The name of the SA's connection.
     #[prost(string, tag = "4")]
     pub connection: String,
-    /// The peer's address; empty where only the owner knows it.
+    /// The peer's address; empty if only the owner knows it.
     #[prost(string, tag = "5")]
     pub peer: String,
-    /// The member under which it stands.
+    /// The ID of the member that owns the record.
     #[prost(uint64, tag = "6")]
     pub owner_member: u64,
-    /// The boot of that member.
+    /// The boot counter of the member that owns the record.
     #[prost(uint64, tag = "7")]
     pub owner_incarnation: u64,
-    /// The epoch under which it stands.
+    /// The ownership epoch that the record belongs to.
     #[prost(uint64, tag = "8")]
     pub epoch: u64,
-    /// How it stands.
+    /// The record's [`RecordReadiness`].
     #[prost(enumeration = "RecordReadiness", tag = "9")]
     #[serde(serialize_with = "by_name::<RecordReadiness, _>")]
     pub readiness: i32,
-    /// Why it is pending or failed; else empty.
+    /// The reason why the record is pending or failed; otherwise empty.
     #[prost(string, tag = "10")]
     pub reason: String,
-    /// How long a pending or failed record is kept, from when its owner said so.
+    /// The time for which a pending or failed record is kept after its owner set that state, in
+    /// milliseconds.
     #[prost(uint64, tag = "11")]
     pub keep_ms: u64,
-    /// "tunnel" or "transport" in records of Child SAs; else empty.
+    /// "tunnel" or "transport" in Child SA records; otherwise empty.
     #[prost(string, tag = "12")]
     pub mode: String,
 }
 
-/// The store of one common address.
+/// A summary of the replicated store of one common address (cluster VIP), with a page of its
+/// records.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct StoreList {
     /// The common address.
     #[prost(string, tag = "1")]
     pub common_address: String,
-    /// The member that answers.
+    /// The ID of the responding member.
     #[prost(uint64, tag = "2")]
     pub member: u64,
-    /// The last entry this answer contains.
+    /// The index of the last log entry that this response reflects.
     #[prost(uint64, tag = "3")]
     pub applied_index: u64,
-    /// Entries known here to be committed and not applied yet.
+    /// The number of log entries that this member knows to be committed but has not applied yet.
     #[prost(uint64, tag = "4")]
     pub lag_entries: u64,
-    /// Whether this member hears of new entries: it leads, or knows who does.
+    /// Whether this member receives new log entries: it is the leader, or knows the leader.
     #[prost(bool, tag = "5")]
     pub follows: bool,
-    /// The present owner.
+    /// The current owner.
     #[prost(message, optional, tag = "6")]
     pub owner: Option<Ownership>,
-    /// Records of IKE SAs.
+    /// The number of IKE SA records.
     #[prost(uint64, tag = "7")]
     pub ike_sas: u64,
-    /// Records of pairs of Child SAs; as many relations.
+    /// The number of Child SA pair records, which equals the number of relation records.
     #[prost(uint64, tag = "8")]
     pub child_sas: u64,
-    /// Records of IKE SAs and Child SAs under an earlier owner.
+    /// The number of IKE SA and Child SA records that still belong to a previous owner.
     #[prost(uint64, tag = "9")]
     pub inherited: u64,
-    /// Records whose SA is being re-established.
+    /// The number of records whose SA is being re-established.
     #[prost(uint64, tag = "10")]
     pub pending: u64,
-    /// Records whose SA could not be carried on.
+    /// The number of records whose SA could not be taken over.
     #[prost(uint64, tag = "11")]
     pub failed: u64,
-    /// Whether a successor could carry on now, as far as this member knows.
+    /// Whether a standby could take over now, as far as this member knows.
     #[prost(bool, tag = "12")]
     pub takeover_ready: bool,
-    /// Why, or why not.
+    /// The explanation of `takeover_ready`.
     #[prost(string, tag = "13")]
     pub takeover_reason: String,
-    /// A page of the records: of IKE SAs, then of Child SAs with their relations.
+    /// A page of records: first IKE SAs, then Child SAs with their relations.
     #[prost(message, repeated, tag = "14")]
     pub records: Vec<StoreRecord>,
-    /// Whether there are more.
+    /// Whether there are more records.
     #[prost(bool, tag = "15")]
     pub truncated: bool,
-    /// Changes that were refused, by reason, since this member started; a delete by a stale owner
-    /// or of a stale record is among them.
+    /// The changes to the store that were rejected since this member started, by reason. They
+    /// include deletes by a stale owner and deletes of a stale record.
     #[prost(message, repeated, tag = "16")]
     pub refused_changes: Vec<Refusal>,
-    /// What to ask for the next page, when there is one and more are wanted.
+    /// The request for the next page, if there are more records and the limit has not been reached.
     #[prost(message, optional, tag = "17")]
     #[serde(skip)]
     pub next: Option<StoreListRequest>,

@@ -1,5 +1,4 @@
-//! Carrying records on after a takeover, holding those that cannot be, and refusing whoever means
-//! another record than there is.
+//! Adopts SA records after a takeover, marks SAs as inactive, and rejects changes to stale records.
 
 use crate::effect::{Effect, Refusal};
 use crate::records::{Hold, RecordName, Standing};
@@ -8,11 +7,11 @@ use crate::{IkeSpi, Owner, limits};
 use holdfast_ipsec::Spi;
 
 impl State {
-    /// Puts records under `owner` and clears them under `from`, in one entry. A hold stays: that
-    /// the record has a new owner does not make its SA run.
+    /// Reassigns records from `from` to `owner` in one entry. A hold is kept, because a new owner
+    /// does not make an inactive SA active.
     ///
-    /// Records stand alone: one that was deleted or re-recorded meanwhile is left as it is, and
-    /// only a record that stands under somebody else than both is refused.
+    /// Records are handled independently. A record that was deleted or rewritten in the meantime is
+    /// skipped. Only a record that belongs to a third owner is rejected.
     pub(crate) fn carry_on(
         &mut self,
         owner: Owner,
@@ -40,7 +39,7 @@ impl State {
         Ok(effects)
     }
 
-    /// Puts a record under `owner` with a hold, or without one.
+    /// Assigns a record to `owner`, and sets or clears its hold.
     pub(crate) fn hold(
         &mut self,
         owner: Owner,
@@ -62,8 +61,8 @@ impl State {
         Ok(vec![Effect::Held { record, hold: hold.cloned() }])
     }
 
-    /// Refuses a change that means a record of another ownership than the one there is. What is
-    /// not there is no refusal, and `None` is how older releases wrote it.
+    /// Rejects a change if the record does not belong to the expected owner `under`. A missing
+    /// record passes, and so does `None`, which older releases wrote.
     pub(crate) fn check_standing(
         &self,
         record: RecordName,

@@ -1,4 +1,4 @@
-//! Commands and snapshots to bytes and back, checked completely on the way in.
+//! Encoding and decoding of commands and snapshots. Decoding validates its input.
 
 mod parameters;
 
@@ -22,46 +22,47 @@ use prost::Message;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// Why bytes are no command or no snapshot.
+/// An error in encoding or decoding a command or a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// Written by a newer release: upgrade this member before the others use new features.
+    /// The data was written by a newer release. Upgrade this member before the others use new
+    /// features.
     #[error(
         "the data was written by a newer release (format {found}; this release reads up to format {known}): upgrade this member"
     )]
     Newer {
         /// The major version found.
         found: u32,
-        /// The highest one this release reads.
+        /// The highest major version that this release reads.
         known: u32,
     },
-    /// The cluster is of a level this release does not know: there may be fields in its records that
-    /// would be lost here, in the next snapshot.
+    /// The cluster's feature level is higher than this release supports. Its records may have
+    /// fields that this member would lose in its next snapshot.
     #[error(
         "the cluster is at feature level {found}, but this release supports only feature level {known}: upgrade this member"
     )]
     Level {
         /// The cluster's level.
         found: u32,
-        /// The highest one this release reads and writes.
+        /// The highest feature level that this release supports.
         known: u32,
     },
-    /// Not the protobuf messages of this release.
+    /// The bytes are not a valid protobuf message of the expected type.
     #[error("the data is malformed")]
     Malformed,
     /// A field is absent or outside its range.
     #[error("{0} is missing or out of range")]
     Invalid(&'static str),
-    /// Longer than [`limits::COMMAND_BYTES_MAX`].
+    /// The command is longer than [`limits::COMMAND_BYTES_MAX`].
     #[error("a change of {0} bytes is too large for one entry of the replicated log")]
     TooLarge(usize),
 }
 
 impl Command {
-    /// The log entry for this command. Contains keys: zeroized on drop.
+    /// Encodes the command as a log entry. The result contains keys and is zeroized on drop.
     ///
     /// # Errors
-    /// [`CodecError::TooLarge`] when it does not fit into one entry.
+    /// Returns [`CodecError::TooLarge`] if the command does not fit into one entry.
     pub fn encode(&self) -> Result<Zeroizing<Vec<u8>>, CodecError> {
         let message =
             wire::Command { version_major: wire::VERSION_MAJOR, body: Some(body_to_wire(self)) };
@@ -73,10 +74,10 @@ impl Command {
         Ok(bytes)
     }
 
-    /// Reads a log entry.
+    /// Decodes a log entry.
     ///
     /// # Errors
-    /// [`CodecError`] tells whether the entry is newer than this release or broken.
+    /// Returns [`CodecError`] if the entry is corrupt or was written by a newer release.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         if bytes.len() > limits::COMMAND_BYTES_MAX {
             return Err(CodecError::TooLarge(bytes.len()));
@@ -88,24 +89,24 @@ impl Command {
 }
 
 impl State {
-    /// Everything, as bytes another member or a later boot can [`Self::restore`]. Contains keys.
+    /// Encodes the whole state as bytes that [`Self::restore`] can read. The result contains keys.
     ///
-    /// Takes a tenth of a second for a hundred thousand SAs: who cannot wait has
-    /// [`Self::freeze`] and lets another thread encode.
+    /// This takes about 100 ms for 100,000 SAs. To avoid blocking, call [`Self::freeze`] and encode
+    /// on another thread.
     #[must_use]
     pub fn snapshot(&self) -> Zeroizing<Vec<u8>> {
         self.freeze().encode()
     }
 
-    /// The state a snapshot was taken of.
+    /// Decodes a state from a snapshot.
     ///
     /// # Errors
-    /// [`CodecError`] when the bytes are no consistent snapshot of a known version.
+    /// Returns [`CodecError`] if the bytes are not a consistent snapshot of a known version.
     pub fn restore(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut message = wire::Snapshot::decode(bytes).map_err(|_| CodecError::Malformed)?;
         check_version(message.version_major)?;
         let owner = message.owner.take().map(|owner| owner_from_wire(&owner));
-        // Before records had a standing they were the owner's of the moment.
+        // In older snapshots, records name no owner and belong to the snapshot's owner.
         let unsaid = owner.unwrap_or(Owner {
             member: MemberId(0),
             incarnation: Incarnation(0),
@@ -139,10 +140,11 @@ impl State {
         Ok(state)
     }
 
-    /// A fingerprint of everything: members with equal [`Self::applied`] have equal hashes.
+    /// Returns a fingerprint of the whole state. Members with the same [`Self::applied`] index have
+    /// the same hash.
     ///
-    /// The first eight octets of a SHA-256 over the digests that are kept with every change and the
-    /// little that has none, so that it can be shown: it does not lead back to the keys it covers.
+    /// The hash is the first eight bytes of a SHA-256 over the incremental digests and the
+    /// remaining fields. It is safe to display, because it does not reveal the keys that it covers.
     #[must_use]
     pub fn hash(&self) -> u64 {
         let (ike_sas, children) = self.record_digests();
@@ -153,14 +155,14 @@ impl State {
             &children.to_le_bytes(),
             &self.settings().digest().to_le_bytes(),
         ];
-        // Members of earlier releases know of no settings, and come to the same while there are none.
+        // Leave out an empty configuration, so that older releases compute the same hash.
         let count = if self.settings().digest() == 0 { 3 } else { 4 };
         sha256_words(parts.get(..count).unwrap_or(&parts))
     }
 }
 
 impl Frozen {
-    /// The bytes of a snapshot; see [`State::snapshot`].
+    /// Encodes the frozen state as a snapshot. See [`State::snapshot`].
     #[must_use]
     pub fn encode(&self) -> Zeroizing<Vec<u8>> {
         let deadlines = self.draining.iter().filter_map(|(target, deadline)| {
@@ -183,7 +185,7 @@ impl Frozen {
     }
 }
 
-/// The parameters of a Child SA as they are in a snapshot. Contains keys.
+/// Encodes a Child SA's parameters as in a snapshot. The result contains keys.
 pub(crate) fn encode_parameters(parameters: &ChildSaParameters) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(parameters_to_wire(parameters).encode_to_vec())
 }

@@ -1,4 +1,4 @@
-//! What members agree upon: the entries of the replicated log.
+//! The commands that make up the entries of the replicated log.
 
 use crate::{Hold, IkeSpi, LaterFields, Owner, RecordName, TargetId};
 use crate::{MemberCommand, SettingsCommand, settlement::SettleItem};
@@ -9,172 +9,183 @@ use std::net::IpAddr;
 /// One entry of the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Changes nothing; a new leader's first entry.
+    /// Changes nothing. This is a new leader's first entry.
     Noop,
-    /// Something about members.
+    /// Changes the membership or the cluster's feature level.
     Members(MemberCommand),
-    /// A leader takes the common address. Everything granted before is spent and every Child SA
-    /// gets a fresh outbound range and a fresh inbound horizon in this very entry.
+    /// Makes a leader the owner of the common address. All sequence numbers granted earlier count
+    /// as used, unless the previous owner completed a [settlement](crate::settlement). This same
+    /// entry gives every Child SA a fresh outbound range and a fresh inbound limit (horizon).
     TakeOwnership {
         /// The new owner.
         owner: Owner,
     },
-    /// A leader takes the common address, and its electors cannot tell whether the log is all there was, as after a
-    /// loss of power everywhere, or after directories were put back: numbers beyond every range in it may have been
-    /// used. So nothing is sent or accepted any more with the keys of any Child SA before this entry, and what
-    /// the records say of IKE SAs may be behind their peers.
+    /// Makes a leader the owner when its log may be incomplete, for example after a cluster-wide
+    /// power failure or a restore from backup.
+    ///
+    /// Sequence numbers beyond every recorded range may have been used, so the keys of all existing
+    /// Child SAs are never used again in either direction. The recorded IKE SAs may lag behind
+    /// their peers.
     TakeAnew {
         /// The new owner.
         owner: Owner,
     },
-    /// What one IKE exchange changed; nothing of that exchange is sent before this is applied.
+    /// Records the changes of one IKE exchange. No message of that exchange is sent until this is
+    /// applied.
     Ike {
-        /// Who ran the exchange.
+        /// The owner that ran the exchange.
         owner: Owner,
-        /// The changes, in order; all of them or none.
+        /// The changes, which are applied in order and atomically.
         changes: Vec<StateChange>,
     },
-    /// The owner runs SAs that an earlier owner recorded: their records are put under the new
-    /// owner and cleared under the earlier one.
+    /// Adopts inherited SAs, by reassigning their records from an earlier owner to the current
+    /// owner.
     CarryOn {
-        /// Who runs them now.
+        /// The owner that now runs the SAs.
         owner: Owner,
-        /// Under whom they stood.
+        /// The earlier owner to which the records belonged.
         from: Owner,
-        /// IKE SAs by their local SPIs; with `children` at most [`crate::limits::CARRIED_MAX`].
+        /// The local SPIs of the IKE SAs. Together with `children`, there may be at most
+        /// [`crate::limits::CARRIED_MAX`].
         ike_sas: Vec<IkeSpi>,
-        /// Child SAs by their inbound SPIs.
+        /// The inbound SPIs of the Child SAs.
         children: Vec<Spi>,
     },
-    /// The owner says why an SA does not run, or that it runs again. Its record stands under the
-    /// owner then.
+    /// Marks an SA as inactive with a reason, or as active again. Its record then belongs to the
+    /// current owner.
     Hold {
-        /// Who says so.
+        /// The current owner.
         owner: Owner,
         /// The record.
         record: RecordName,
-        /// Under whom it stood: the record that is meant.
+        /// The owner to which the record is expected to belong.
         under: Owner,
-        /// Why, and for how long it is kept; `None` when it runs.
+        /// The reason and the retention time, or `None` if the SA is active.
         hold: Option<Hold>,
     },
-    /// More sequence numbers for Child SAs that run low.
+    /// Grants more sequence numbers to Child SAs that are running low.
     Grant {
-        /// Who will use the numbers.
+        /// The owner that will use the numbers.
         owner: Owner,
-        /// One item per Child SA and direction; each stands alone.
+        /// One item per Child SA and direction. Each item succeeds or fails independently.
         grants: Vec<GrantItem>,
     },
-    /// Agrees upon the secret from which the marks of decrypted packets are derived. The first one
-    /// stands; a later one changes nothing.
+    /// Sets the secret from which the keys for authenticated GUE delivery to targets are derived.
+    /// Only the first such command has an effect.
     SetMarkSecret {
-        /// Who drew it.
+        /// The owner that generated the secret.
         owner: Owner,
         /// [`crate::limits::MARK_SECRET_BYTES`] random bytes.
         secret: SecretBytes,
     },
-    /// The owner has stopped and says how far it used its numbers; it is granted nothing any more.
-    /// See [`crate::settlement`].
+    /// Records the final sequence numbers of an owner that has stopped for a switchover. That owner
+    /// gets no further grants. See [`crate::settlement`].
     Settle {
-        /// Who stopped.
+        /// The owner that stopped.
         owner: Owner,
-        /// Where, for each Child SA that had packets; those of several entries add up.
+        /// The final state of each Child SA that carried packets. The items of several entries
+        /// accumulate.
         items: Vec<SettleItem>,
-        /// Nothing follows: the next takeover may rely on it.
+        /// Whether this is the last entry of the settlement, so that the next takeover can rely on
+        /// it.
         last: bool,
     },
-    /// Stop or resume giving new connections to a target. Any member's operator may ask.
+    /// Starts or stops draining a target. A draining target gets no new flows. The command may
+    /// originate from an operator on any member.
     SetTarget {
         /// The target.
         target: TargetId,
-        /// `true` drains, `false` takes it back into service.
+        /// `true` to drain the target, `false` to return it to service.
         draining: bool,
     },
-    /// Drains a target, and has its remaining flows leave it at a deadline. [`Self::SetTarget`] cancels the deadline.
+    /// Drains a target, and moves its remaining flows away at a deadline. [`Self::SetTarget`]
+    /// cancels the deadline.
     DrainUntil {
         /// The target.
         target: TargetId,
         /// The deadline in seconds since 1970.
         unix_s: u64,
     },
-    /// A step of a change of the configuration that members share.
+    /// Performs one step of a change to the cluster-wide configuration.
     Settings {
-        /// Who leads through it.
+        /// The owner that coordinates the change.
         owner: Owner,
         /// The step.
         command: SettingsCommand,
     },
 }
 
-/// One change an IKE exchange made to the replicated records.
+/// One change that an IKE exchange made to the replicated SA records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StateChange {
     /// Creates or replaces the record of an IKE SA.
     PutIkeSa {
-        /// Its local SPI.
+        /// The IKE SA's local SPI.
         spi: IkeSpi,
-        /// The connection it was made for.
+        /// The name of the IKE SA's connection.
         connection: String,
-        /// The whole IKE SA, exported by `ike`; opaque here.
+        /// The whole IKE SA as exported by `ike`. This crate does not parse it.
         state: SecretBytes,
-        /// See [`crate::IkeRecord::login_revision`]. A record that exists keeps the revision it has.
+        /// See [`crate::IkeRecord::login_revision`]. An existing record keeps its revision.
         login_revision: u64,
-        /// What a later release added to the record.
+        /// The fields that a newer release added to the record.
         later: LaterFields,
     },
     /// Removes an IKE SA together with the Child SAs that still belong to it
     /// (RFC 7296 section 1.4.1).
     DeleteIkeSa {
-        /// Its local SPI.
+        /// The IKE SA's local SPI.
         spi: IkeSpi,
-        /// Under whom the record that is meant stands: refused when it is another. `None` in logs
-        /// of releases that did not say.
+        /// The owner to which the record is expected to belong. The change is rejected if the
+        /// record has another owner. It is `None` in logs written by older releases.
         under: Option<Owner>,
     },
     /// Installs a Child SA, or moves one to another IKE SA: after a rekey of the IKE SA the new
     /// one inherits the Child SAs (RFC 7296 section 2.8).
     PutChildSa {
-        /// The IKE SA it belongs to.
+        /// The IKE SA to which the Child SA belongs.
         ike: IkeSpi,
-        /// Both directions of it.
+        /// The Child SA's parameters for both directions.
         parameters: Box<ChildSaParameters>,
-        /// The Child SA of the same connection that it takes the place of, when the peer has rekeyed that
-        /// one and may not know this one yet (RFC 7296 section 2.8).
+        /// The Child SA of the same connection that this one replaces, if the peer initiated the
+        /// rekey and may not have installed the new SA yet (RFC 7296 section 2.8).
         replaces: Option<Spi>,
-        /// What a later release added to the record.
+        /// The fields that a newer release added to the record.
         later: LaterFields,
     },
-    /// Adds sequence numbers to those that a new Child SA starts with, so that it can carry a fast flow at once. It has
-    /// no effect unless it directly follows the [`Self::PutChildSa`] that creates the SA.
+    /// Adds sequence numbers to those that a new Child SA starts with, so that it can carry a fast
+    /// flow at once. It has no effect unless it directly follows the [`Self::PutChildSa`] that
+    /// creates the SA.
     ReserveNumbers {
-        /// Its inbound SPI, which names the pair.
+        /// The inbound SPI, which identifies the Child SA.
         inbound_spi: Spi,
-        /// The numbers to move its horizon by.
+        /// The amount by which to raise the inbound limit (horizon).
         inbound: u32,
-        /// Its [reserve](crate::ChildRecord::outbound_reserve) of outbound numbers.
+        /// The Child SA's [reserve](crate::ChildRecord::outbound_reserve) of outbound sequence
+        /// numbers.
         outbound: u32,
     },
-    /// The peer of a Child SA is at another address or port now; all else goes on.
+    /// Updates the address or port of a Child SA's peer. Keys and sequence numbers are unchanged.
     RedirectChildSa {
-        /// Its inbound SPI, which names the pair.
+        /// The inbound SPI, which identifies the Child SA.
         inbound_spi: Spi,
-        /// The peer's address, of the same version of IP as before.
+        /// The peer's new address, in the same address family as before.
         remote: IpAddr,
-        /// How ESP gets there.
+        /// The ESP encapsulation to use for the new address.
         encapsulation: Encapsulation,
     },
-    /// Removes one Child SA, both directions.
+    /// Removes both directions of one Child SA.
     DeleteChildSa {
-        /// Its inbound SPI, which names the pair.
+        /// The inbound SPI, which identifies the Child SA.
         inbound_spi: Spi,
-        /// Under whom the record that is meant stands, as with [`Self::DeleteIkeSa`].
+        /// The owner to which the record is expected to belong, as in [`Self::DeleteIkeSa`].
         under: Option<Owner>,
     },
 }
 
 impl StateChange {
-    /// What every member must be able to read before this may be written. What IKE records of its own
-    /// needs no more than the records of the Child SAs that come with it.
+    /// Returns the feature level that every member must support before this change may be written.
+    /// The opaque state of an IKE SA needs no higher level than the Child SAs recorded with it.
     fn level(&self) -> u32 {
         let parameters = match self {
             Self::PutChildSa { parameters, .. } => parameters,
@@ -203,34 +214,34 @@ impl StateChange {
 /// The direction of a grant, as seen from the owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
-    /// Numbers the owner may accept: moves the horizon.
+    /// Sequence numbers that the owner may accept. The grant raises the inbound limit (horizon).
     Inbound,
-    /// Numbers the owner may send with: extends the range.
+    /// Sequence numbers that the owner may send. The grant extends the outbound range.
     Outbound,
 }
 
-/// A wish for more sequence numbers of one Child SA.
+/// A request for more sequence numbers for one Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GrantItem {
-    /// The Child SA, by its inbound SPI.
+    /// The Child SA's inbound SPI.
     pub spi: Spi,
-    /// Which of its two directions.
+    /// The direction for which numbers are requested.
     pub direction: Direction,
-    /// How many packets more; cut to the bounds in [`crate::numbers`].
+    /// The amount of sequence numbers requested. It is capped by the limits in [`crate::numbers`].
     pub packets: u32,
-    /// Octets of the inner packets that the SA had carried in this direction, under all owners, when the
-    /// numbers were asked for; 0 where no lifetime counts them.
+    /// The bytes of inner packets that the SA had carried in this direction, across all owners, at
+    /// the time of the request. It is 0 if the SA has no byte lifetime.
     pub bytes: u64,
 }
 
 impl Command {
-    /// What every member must be able to read before this may be written.
+    /// Returns the feature level that every member must support before this command may be written.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
-            // Nothing was released before these: the first level is all of them. Whoever adds a
-            // command is asked here for the level of its release. (An owner settles only once all
-            // members have told the level for it, and hands over without it before.)
+            // These commands predate the first release, so they share the first level. A new
+            // command must get the level of its release here. (An owner proposes `Settle` only once
+            // all members have advertised support, and hands over without it until then.)
             Self::Noop
             | Self::Members(MemberCommand::RaiseLevel(_))
             | Self::TakeOwnership { .. }
@@ -260,7 +271,7 @@ impl Command {
         }
     }
 
-    /// The owner the command was made by, where it has one.
+    /// Returns the owner that issued the command, for commands that name an owner.
     #[must_use]
     pub fn owner(&self) -> Option<Owner> {
         match self {

@@ -1,52 +1,53 @@
-//! Who votes. Raft's own words: voters, learners, joint configurations.
+//! The Raft configuration: voters, learners and joint consensus.
 
 use crate::MemberId;
 use std::collections::BTreeSet;
 
-/// The members by what they do in Raft, in one place of the log.
+/// The Raft roles of all members at one position in the log.
 ///
-/// While `outgoing` is not empty the configuration is *joint*: whatever needs a majority needs one
-/// of `voters` and one of `outgoing`.
+/// While `outgoing` is not empty, the configuration is *joint*: a quorum needs a majority of
+/// `voters` and a majority of `outgoing`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {
-    /// Who votes.
+    /// The voting members.
     pub voters: BTreeSet<MemberId>,
-    /// Who voted before, while the change is under way.
+    /// The previous voters, while the configuration is joint.
     pub outgoing: BTreeSet<MemberId>,
-    /// Who receives the log and does not vote.
+    /// The members that receive the log but do not vote.
     pub learners: BTreeSet<MemberId>,
-    /// Who will be a learner once the change is over.
+    /// The members that become learners when the joint configuration ends.
     pub learners_next: BTreeSet<MemberId>,
-    /// Whether the leader ends the joint configuration by itself.
+    /// Whether the leader ends the joint configuration automatically.
     pub auto_leave: bool,
 }
 
 impl Configuration {
-    /// Nothing but voters.
+    /// Creates a configuration that has only voters.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = MemberId>) -> Self {
         Self { voters: voters.into_iter().collect(), ..Self::default() }
     }
 
-    /// Whether nobody is in it: a member that joins and has not heard from the cluster yet.
+    /// Returns whether the configuration has no members, as on a joining member that has not heard
+    /// from the cluster yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.voters.is_empty() && self.learners.is_empty()
     }
 
-    /// Whether a change is under way.
+    /// Returns whether the configuration is joint, which means that the voters are changing.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether the vote of `member` counts.
+    /// Returns whether `member` is a current or outgoing voter.
     #[must_use]
     pub fn is_voter(&self, member: MemberId) -> bool {
         self.voters.contains(&member) || self.outgoing.contains(&member)
     }
 
-    /// Whether `member` has any part in it.
+    /// Returns whether `member` is a voter or a learner.
     #[must_use]
     pub fn contains(&self, member: MemberId) -> bool {
         self.is_voter(member)
@@ -54,15 +55,16 @@ impl Configuration {
             || self.learners_next.contains(&member)
     }
 
-    /// Everybody in it, in the order of their ids.
+    /// Returns all voters and learners, in ID order.
     #[must_use]
     pub fn members(&self) -> BTreeSet<MemberId> {
         let lists = [&self.voters, &self.outgoing, &self.learners, &self.learners_next];
         lists.into_iter().flatten().copied().collect()
     }
 
-    /// The greatest value that a majority has reached, in a joint configuration a majority of
-    /// either half; `None` when so many have no value.
+    /// Returns the greatest value that a majority of the voters has reached, or `None` if too few
+    /// voters have a value. A joint configuration needs a majority of both the old and the new
+    /// voters.
     pub fn reached<T: Ord + Copy>(&self, value: impl Fn(MemberId) -> Option<T>) -> Option<T> {
         let half = |members: &BTreeSet<MemberId>| {
             let mut values: Vec<T> = members.iter().filter_map(|member| value(*member)).collect();
@@ -87,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joint_configuration_needs_a_majority_of_either_half() {
+    fn joint_configuration_needs_majorities_of_both_old_and_new_voters() {
         let joint = Configuration {
             voters: ids(&[3, 4, 5]),
             outgoing: ids(&[1, 2, 3]),
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn learners_count_for_nothing() {
+    fn learners_do_not_count_toward_a_quorum() {
         let mut configuration = Configuration::of_voters([1, 2].map(MemberId));
         configuration.learners = ids(&[3]);
         let all = |member: MemberId| Some(member.0);

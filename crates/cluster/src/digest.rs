@@ -1,25 +1,29 @@
-//! A digest of the state that is kept up to date with every change.
+//! An incrementally updated digest of the state.
 //!
-//! Each record has a digest of its own, and their sum (modulo 2^64) stands for all of them: it does
-//! not depend on an order, and a change costs one subtraction and one addition. What never changes
-//! in a record, keys above all, goes in through SHA-256 when the record is made, so nothing that is
-//! shown leads back to it; numbers, which move with every grant, are mixed in by multiplication.
+//! Each record has its own digest, and their sum (modulo 2^64) represents all records. The sum does
+//! not depend on order, and a change costs one subtraction and one addition. A record's immutable
+//! parts, including its keys, are hashed with SHA-256 when the record is created, so a displayed
+//! digest does not reveal them. Sequence numbers, which change with every grant, are mixed in by
+//! multiplication.
 //!
-//! It finds members that differ by mistake. It is no proof against somebody who may choose records.
+//! The digest detects members that have diverged by accident. It does not resist an attacker who
+//! can choose records.
 
 use sha2::{Digest as _, Sha256};
 
-/// What a record adds to the sum, given its name.
+/// A record that contributes to the sum of digests.
 pub(crate) trait Digest<K> {
-    /// Depends on the name and everything in the record.
+    /// Returns a digest of the record's name and contents.
     fn digest(&self, name: K) -> u64;
 }
 
-/// Words to one word: each step is a multiplication to 128 bits, folded.
+/// A hash over 64-bit words. Each step is a 128-bit multiplication whose halves are folded
+/// together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mixer(u64);
 
-/// Odd, and as many ones as zeros: digits of the golden ratio and of the square root of 2.
+/// Odd constants with balanced bits, from the digits of the golden ratio and of the square root
+/// of 2.
 const START: u64 = 0x9e37_79b9_7f4a_7c15;
 const STEP: u64 = 0x6a09_e667_f3bc_c909;
 
@@ -31,12 +35,12 @@ impl Mixer {
     #[must_use]
     pub(crate) const fn word(self, word: u64) -> Self {
         let product = (self.0 ^ word) as u128 * STEP as u128;
-        // The sum keeps a product of zero from forgetting what came before.
+        // Add the previous state, so that a zero product does not erase earlier input.
         let folded = product as u64 ^ (product >> 64) as u64;
         Self(folded.wrapping_add(self.0.rotate_left(29)).wrapping_add(START))
     }
 
-    /// Bytes with their length.
+    /// Mixes in `bytes` and their length.
     #[must_use]
     pub(crate) fn bytes(self, bytes: &[u8]) -> Self {
         let (words, rest) = bytes.as_chunks::<8>();
@@ -50,7 +54,7 @@ impl Mixer {
     }
 }
 
-/// The first eight octets of the SHA-256 of all parts, each with its length in front.
+/// Returns the first eight bytes of the SHA-256 of all parts, each prefixed with its length.
 pub(crate) fn sha256_words(parts: &[&[u8]]) -> u64 {
     let mut hash = Sha256::new();
     for part in parts {

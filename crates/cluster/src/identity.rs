@@ -1,40 +1,41 @@
-//! Who is meant: members, their boots, terms of ownership, IKE SAs and targets.
+//! Identifiers for members, incarnations, epochs, owners, IKE SAs and targets.
 
 use std::fmt;
 
-/// A member of the cluster, as configured; at least 1 (Raft keeps 0 for "nobody").
+/// The configured ID of a cluster member. It is at least 1, because Raft reserves 0 for "none".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
-/// The boot counter of a member: written and synced before anything else at every start.
+/// A member's boot counter, which is written and synced first at every start.
 ///
-/// A restarted process has forgotten how far it used what it was granted, so it is somebody else.
+/// A restarted process does not know which of its granted sequence numbers it has used, so it
+/// counts as a different owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
-/// The term of one ownership; equal to the Raft term in which it was taken.
+/// The number of one period of ownership. It equals the Raft term in which ownership was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
-/// One ownership of the common address: which member, in which boot, in which term.
+/// The identity of an owner of the common address: the member, its incarnation and the epoch.
 ///
-/// Every command that changes security associations names the owner it was made by, and `apply`
-/// compares all three parts.
+/// Every command that changes SAs names the owner that issued it, and `apply` compares all three
+/// parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner {
-    /// The member that speaks for the common address.
+    /// The member that serves the common address.
     pub member: MemberId,
-    /// The boot of that member.
+    /// The member's boot counter.
     pub incarnation: Incarnation,
-    /// The Raft term in which it took the ownership.
+    /// The Raft term in which the member took ownership.
     pub epoch: Epoch,
 }
 
-/// The local SPI of an IKE SA, which names it in this cluster (RFC 7296 section 3.1).
+/// The local SPI of an IKE SA, which identifies the SA in this cluster (RFC 7296 section 3.1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IkeSpi(pub u64);
 
-/// A target host behind the common address, as configured.
+/// The configured ID of a target (a backend server) behind the common address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TargetId(pub u64);
 

@@ -1,8 +1,9 @@
-//! Fields that a later release has in its records, kept as they came.
+//! Preserves unknown record fields that a newer release has written.
 //!
-//! What is needed to carry on with an SA is gated by the cluster's level ([`crate::level`]). A field
-//! that an older member may do without is simply added; such a member keeps it here, writes it
-//! into its snapshots, and so hands it on to members that know what it means.
+//! Fields that are required to resume an SA are gated by the cluster's feature level
+//! ([`crate::level`]). A field that an older member can ignore is simply added. The older member
+//! keeps it here and writes it into its snapshots, so the field still reaches members that
+//! understand it.
 
 use crate::wire::{ChildParameters, ChildSa, IkeSa, PutChildSa, Secret};
 use holdfast_crypto::SecretBytes;
@@ -11,9 +12,10 @@ use prost::encoding::{self, DecodeContext, WireType};
 use prost::{DecodeError, Message};
 use std::sync::Arc;
 
-/// Fields of one record that this release does not know, in their encoded form.
+/// The encoded fields of one record that this release does not know.
 ///
-/// They may be secret: zeroized when the last copy is dropped, absent from `Debug`.
+/// They may be secret, so they are zeroized when the last copy is dropped and omitted from `Debug`
+/// output.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LaterFields(Option<Arc<Parts>>);
 
@@ -24,10 +26,10 @@ struct Parts {
 }
 
 impl LaterFields {
-    /// None: what a release writes that knows all fields it has.
+    /// No unknown fields, as in every record that this release creates.
     pub const NONE: Self = Self(None);
 
-    /// Whether there are none.
+    /// Returns whether there are no unknown fields.
     #[must_use]
     pub const fn is_none(&self) -> bool {
         self.0.is_none()
@@ -41,27 +43,28 @@ impl LaterFields {
         Self(Some(Arc::new(Parts { record: octets(record), parameters: octets(parameters) })))
     }
 
-    /// Those of the record itself.
+    /// Returns the unknown fields of the record itself.
     pub(crate) fn record(&self) -> &[u8] {
         self.0.as_ref().map_or(&[], |parts| parts.record.as_bytes())
     }
 
-    /// Those of the parameters of its Child SA.
+    /// Returns the unknown fields of a Child SA's parameters.
     pub(crate) fn parameters(&self) -> &[u8] {
         self.0.as_ref().map_or(&[], |parts| parts.parameters.as_bytes())
     }
 }
 
-/// A message of which the numbers of all fields are told; a test compares them with what it reads.
+/// A protobuf message that lists its known field numbers. A test checks the list against the
+/// decoder.
 pub(crate) trait Fields: Message + Default {
     const KNOWN: &'static [u32];
 }
 
-/// A message together with the fields it does not know.
+/// A protobuf message together with its unknown fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Kept<M> {
     pub(crate) message: M,
-    /// Encoded fields, one behind the other.
+    /// The encoded unknown fields, concatenated.
     pub(crate) later: Secret,
 }
 
@@ -88,7 +91,7 @@ impl<M: Fields> Message for Kept<M> {
             return self.message.merge_field(tag, wire_type, buf, ctx);
         }
         let field = one_field(tag, wire_type, buf, ctx)?;
-        // Into a new buffer: one that grew would leave what it had behind, unwiped.
+        // Use a new buffer, because growing the old one would leave an unzeroized copy behind.
         self.later = Secret { bytes: [&*self.later.bytes, &*field.bytes].concat() };
         Ok(())
     }
@@ -102,7 +105,8 @@ impl<M: Fields> Message for Kept<M> {
     }
 }
 
-/// One field in its encoded form; nothing for a group, which no release writes.
+/// Reads one field and returns its encoded form. A protobuf group, which no release writes, is
+/// skipped.
 fn one_field(
     tag: u32,
     wire_type: WireType,

@@ -1,20 +1,23 @@
-//! Feature levels: how members of several releases share one log.
+//! Feature levels, which let members of different releases share one log during a rolling upgrade.
 //!
-//! A log entry is read by every member, and all must come to the same state. Fields of a record that
-//! a member does not know it keeps and hands on ([`crate::LaterFields`]), but cannot act upon. So
-//! nothing that must be acted upon is written while a member might not know it: each release has a [`LEVEL`], members tell it each other in their heartbeats, and the
-//! leader raises the level of the *cluster* (an entry of the log) once every member has shown it.
-//! Commands, fields and messages of a level are written only from then on, and the level never
-//! goes down. Upgrading is replacing the program on one member after the other.
+//! Every member applies every log entry, and all must reach the same state. A member preserves
+//! record fields that it does not know ([`crate::LaterFields`]), but cannot act on them. Anything
+//! that members must act on is therefore written only once all of them support it.
 //!
-//! A member below the cluster's level all the same (it was downgraded) reads neither the entry that
-//! raised it nor a snapshot behind that: it does not start, or halts, with the reason; it disturbs
-//! nobody, and nobody waits for it.
+//! Each release has a [`LEVEL`], which members advertise in their heartbeats. Once every member has
+//! advertised a level, the leader raises the *cluster's* level with a log entry. The commands,
+//! fields and messages of that level are written only from then on, and the level never decreases.
+//! An upgrade consists of replacing the binary on one member at a time.
+//!
+//! A member that was downgraded below the cluster's level can read neither the entry that raised
+//! the level nor any later snapshot. It refuses to start, or halts, and reports the reason. The
+//! other members are unaffected and do not wait for it.
 
-/// What this release can read and write.
+/// The feature level that this release supports.
 pub const LEVEL: u32 = LARGE_GRANTS;
 
-/// What operators get with the levels above `from`, up to `to`.
+/// Returns descriptions, for operators, of the features in the levels above `from` up to and
+/// including `to`.
 pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
     let levels = [
         (MEMBERSHIP, "adding and removing members"),
@@ -39,66 +42,70 @@ pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
 
-/// What there was before levels were told: every command but those about members. Nothing has been
-/// released yet, so whoever adds a command gives it the level of its release (`Command::level`).
+/// The initial level, from before members advertised levels. It covers the basic commands, but not
+/// membership changes. A new command gets the level of its release (see `Command::level`).
 pub const FIRST: u32 = 1;
 
-/// An owner that hands over settles: [`crate::settlement`].
+/// An owner records its final sequence numbers in a switchover; see [`crate::settlement`].
 pub const SETTLEMENT: u32 = 2;
 
 /// Members are added, removed and replaced through the log.
 pub const MEMBERSHIP: u32 = 2;
 
-/// Child SAs with other algorithms than AES-GCM with 128 or 256 bits.
+/// Child SAs with algorithms other than AES-128-GCM and AES-256-GCM.
 pub const ALGORITHMS: u32 = 3;
 
 /// Child SAs in transport mode.
 pub const TRANSPORT: u32 = 4;
 
-/// Child SAs with traffic selectors of IPv6.
+/// Child SAs with IPv6 traffic selectors.
 pub const IPV6: u32 = 4;
 
-/// SAs with peers that come over IPv6.
+/// SAs with peers that connect over IPv6.
 pub const IPV6_OUTSIDE: u32 = 5;
 
-/// Grants that tell how many octets a Child SA has carried.
+/// Grants that report how many bytes a Child SA has carried.
 pub const VOLUME: u32 = 6;
 
-/// Child SAs whose peers are at another address or port go on there.
+/// Child SAs that follow their peer to a new address or port.
 pub const REDIRECTION: u32 = 7;
 
-/// The log tells which process each member is, and a takeover by members that cannot know where the log
-/// ended spends every key: [`crate::Command::TakeAnew`].
+/// The log registers each member's current process, and a takeover with a possibly incomplete log
+/// retires all Child SA keys; see [`crate::Command::TakeAnew`].
 pub const CONTINUITY: u32 = 8;
 
-/// The configuration that members share is in the log: [`crate::Settings`].
+/// The cluster-wide configuration is stored in the log; see [`crate::Settings`].
 pub const SETTINGS: u32 = 9;
 
-/// Records of IKE SAs tell how far the search for a peer's place went, and what else only some of them have.
+/// Address pools, and IKE SA records with optional fields (record format 7).
 pub const ACCESS: u32 = 10;
 
-/// SAs with algorithms that clients have unasked: more key exchange groups, ML-KEM, and HMAC-SHA1.
+/// SAs with algorithms that clients propose by default: more key exchange groups, ML-KEM and
+/// HMAC-SHA1.
 pub const CLIENTS: u32 = 11;
 
-/// Records of IKE SAs tell what a RADIUS server said of the user.
+/// IKE SA records store the user attributes that a RADIUS server returned.
 pub const ACCOUNTS: u32 = 12;
 
-/// Child SAs with an additional key exchange of their own, ML-KEM.
+/// Child SAs with their own additional ML-KEM key exchange.
 pub const HYBRID_CHILDREN: u32 = 12;
 
-/// SAs with peers that use a further common address.
+/// SAs with peers that use an additional common address.
 pub const COMMON_ADDRESSES: u32 = 13;
 
-/// Drains with a deadline, and the replicated facts that make configuration changes safe.
+/// Drains with a deadline, and the replicated state that makes configuration changes safe.
 pub const SAFE_OPERATIONS: u32 = 14;
 
-/// IKE records say what a peer proved and who vouched for it, and a peer gets the most specific connection.
+/// IKE SA records store how a peer authenticated and who vouched for it, and a peer gets the most
+/// specific matching connection.
 pub const ACCESS_RULES: u32 = 15;
 
-/// Grants of up to [`crate::numbers::GRANT_PACKETS_MAX`] numbers, and [`crate::StateChange::ReserveNumbers`].
+/// Grants of up to [`crate::numbers::GRANT_PACKETS_MAX`] numbers, and
+/// [`crate::StateChange::ReserveNumbers`].
 pub const LARGE_GRANTS: u32 = 16;
 
-/// The shared options that came after [`SETTINGS`], each with the level from which every member can parse it.
+/// The cluster-wide options that were added after [`SETTINGS`], each with the level from which
+/// every member can parse it.
 const OPTIONS: [(&str, u32); 6] = [
     ("tunnel.fail_open", SAFE_OPERATIONS),
     ("authority.allow_missing_crl", ACCESS_RULES),
@@ -108,8 +115,8 @@ const OPTIONS: [(&str, u32); 6] = [
     ("radius.trust_user_name", ACCESS_RULES),
 ];
 
-/// Returns an option in the setting `name` that a member at `level` could not parse, and the level that the option needs.
-/// The `text` of a setting has one `option = value` on each line.
+/// Returns an option in the setting `name` that a member at `level` could not parse, and the level
+/// that the option needs. The `text` of a setting has one `option = value` on each line.
 #[must_use]
 pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str, u32)> {
     let (section, _) = name.split_once('.')?;

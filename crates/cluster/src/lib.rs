@@ -1,10 +1,10 @@
-//! The replicated state machine: what all members agree upon, entry by entry.
+//! The replicated state machine, on which all members agree entry by entry.
 //!
-//! It holds who owns the common address, every IKE SA (opaque bytes) and Child SA with their
-//! relation, which sequence numbers were granted to whom, which targets drain, and the configuration
-//! that members share (opaque texts). It is **not**
-//! consensus (that is `replica`), no IKE, no packet: one deterministic function from a state and
-//! a command to the next state and the effects somebody else carries out.
+//! The state holds the owner of the common address (the cluster VIP), every IKE SA (as opaque
+//! bytes) with its Child SAs, the granted sequence numbers, the draining targets, and the
+//! cluster-wide configuration (as opaque text). The crate implements no consensus (see `replica`),
+//! no IKE and no packet processing. It is one deterministic function from a state and a command to
+//! the next state and a list of effects for the caller.
 //!
 //! ```text
 //!   member A: controller                         every member, in log order
@@ -13,26 +13,27 @@
 //!                                                                |              |
 //!                                                           next State     Vec<Effect>
 //!                                                       (records, numbers)  install, grant,
-//!                                                                           remove, refuse
-//!   State::freeze() --encode()--> bytes --> State::restore()     for members that fell behind
+//!                                                                           remove, reject
+//!   State::freeze() --encode()--> bytes --> State::restore()     for lagging members
 //! ```
 //!
-//! # Contract
+//! # Guarantees
 //!
-//! * **Deterministic**: equal applied index, equal [`State::hash`]. No clock, no randomness, no
-//!   map with an order of its own.
-//! * **Commit before use** (law 2): [`numbers`] has the proof; a takeover grants fresh numbers for
-//!   every Child SA in its own entry, so the new owner may send at once.
-//! * **Exact when it can be**: an owner that stops on purpose says where it stopped, and the next one
-//!   carries on there: [`settlement`] has the proof.
-//! * **Records have an owner**: each record names the ownership it stands under. A takeover leaves
-//!   them as they are (inherited) until the new owner carries each on; a delete names the
-//!   ownership it means and is refused when the record stands under another.
-//! * **Only the owner**: commands whose owner differs in member, incarnation or
-//!   epoch from the present one are refused, visibly, by every replica alike.
-//! * **All or nothing**: the changes of one IKE exchange are applied together or not at all.
+//! * **Deterministic**: states with the same applied index have the same [`State::hash`]. The code
+//!   uses no clock, no randomness and no map with an unspecified order.
+//! * **Commit before use** (invariant 2): a sequence number is used only after its grant is
+//!   committed. See [`numbers`] for the proof. The takeover entry itself grants fresh numbers for
+//!   every Child SA, so the new owner can send immediately.
+//! * **Exact switchover**: an owner that stops on purpose records its final sequence numbers, and
+//!   the next owner continues from them. See [`settlement`] for the proof.
+//! * **Records have an owner**: each SA record names the owner that wrote it. After a takeover the
+//!   records are *inherited* until the new owner adopts each of them. A delete names the owner that
+//!   it expects, and is rejected if the record has another owner.
+//! * **Only the owner writes**: every replica rejects, with an explicit effect, a command whose
+//!   owner differs from the current owner in member, incarnation or epoch.
+//! * **Atomic**: the changes of one IKE exchange are applied together or not at all.
 //! * **Bounded**: see [`limits`].
-//! * **Secret**: keys and exported IKE SAs are zeroized on drop and absent from `Debug`.
+//! * **Secret**: keys and exported IKE SAs are zeroized on drop and omitted from `Debug` output.
 #![forbid(unsafe_code)]
 
 mod carry;

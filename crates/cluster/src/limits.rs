@@ -1,83 +1,90 @@
-//! Every bound of the replicated state, with its reason.
+//! The size limits of the replicated state, with the reason for each.
 
-/// IKE SAs the cluster holds: a hundred thousand peers and some room.
+/// The maximum number of IKE SAs: 100,000 peers plus some headroom.
 pub const IKE_SAS_MAX: usize = 131_072;
 
-/// Child SAs the cluster holds: two per IKE SA, one of them for the moment of a rekey.
+/// The maximum number of Child SAs: two per IKE SA, because both exist during a rekey.
 pub const CHILD_SAS_MAX: usize = 262_144;
 
-/// Bytes of one exported IKE SA. The largest parts are the last response and the outstanding
-/// request, each at most one UDP datagram's worth of IKE message.
+/// The maximum bytes of one exported IKE SA. The largest parts are the last response and the
+/// outstanding request, each at most one UDP datagram's worth of IKE message.
 pub const IKE_STATE_BYTES_MAX: usize = 256 * 1024;
 
-/// Bytes of all exported IKE SAs together: what a snapshot can carry in one piece.
+/// The maximum total bytes of all exported IKE SAs, so that they fit into one snapshot.
 pub const IKE_STATE_BYTES_TOTAL_MAX: usize = 160 * 1024 * 1024;
 
-/// Bytes of a connection name: what fits on a line of a table.
+/// The maximum bytes of a connection name, so that it fits on one line of a table.
 pub const CONNECTION_NAME_BYTES_MAX: usize = 255;
 
-/// Traffic selectors of one direction; RFC 7296 section 3.13 counts them in one octet.
+/// The maximum number of traffic selectors per direction. RFC 7296 section 3.13 encodes the count
+/// in one byte.
 pub const SELECTORS_MAX: usize = 255;
 
-/// Traffic selectors of all Child SAs together: eight for each of as many as there may be.
+/// The maximum total number of traffic selectors: an average of eight per Child SA.
 pub const SELECTORS_TOTAL_MAX: usize = 8 * CHILD_SAS_MAX;
 
-/// Changes in one `Ike` command. One exchange makes a handful; the bound stops a broken proposer.
+/// The maximum number of changes in one `Ike` command. An exchange makes only a few; the limit
+/// guards against a faulty proposer.
 pub const CHANGES_MAX: usize = 4_096;
 
-/// Items in one `Grant` command: a low range and a low horizon of 8192 Child SAs in one batch.
+/// The maximum number of items in one `Grant` command: both directions of 8192 Child SAs.
 pub const GRANTS_MAX: usize = 16_384;
 
-/// Items in one `Settle` command: at their largest, with every run of unseen numbers there may be,
-/// they fit into one entry.
+/// The maximum number of items in one `Settle` command. They fit into one entry even with the most
+/// fragmented replay windows.
 pub const SETTLE_ITEMS_MAX: usize = 1_024;
 
-/// Targets that can be draining. More than a Maglev table distributes over sensibly.
+/// The maximum number of draining targets. This is more than a Maglev table can balance well.
 pub const DRAINING_TARGETS_MAX: usize = 4_096;
 
-/// Voters of one cluster: Raft gains nothing from more.
+/// The maximum number of voters. More voters do not benefit Raft.
 pub const MEMBERS_MAX: usize = 7;
 
-/// Ids that were removed and may not come back: a member replaced every day for eleven years.
+/// The maximum number of removed member IDs: enough to replace a member every day for eleven years.
 pub const RETIRED_MEMBERS_MAX: usize = 4_096;
 
-/// Bytes of a member's address: an IPv6 address with scope and port has fewer.
+/// The maximum bytes of a member's address. An IPv6 address with scope and port is shorter.
 pub const MEMBER_ADDRESS_BYTES_MAX: usize = 255;
 
-/// Bytes of one encoded command: one log entry, one message, one write.
+/// The maximum bytes of an encoded command, which must fit into one log entry, one message and one
+/// write.
 pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes of the secret from which marks are derived: as many as the PRF that derives them puts out.
+/// The length in bytes of the secret for GUE delivery. It equals the output size of the PRF that
+/// derives keys from it.
 pub const MARK_SECRET_BYTES: usize = 32;
 
-/// Records carried on by one command: a few tens of kilobytes, applied within a millisecond.
+/// The maximum number of records in one `CarryOn` command: a few tens of kilobytes, which are
+/// applied within a millisecond.
 pub const CARRIED_MAX: usize = 4_096;
 
-/// Settings in the replicated configuration: as many connections and targets as there may be, and every key of the
-/// other sections.
+/// The maximum number of settings in the replicated configuration: enough for the maximum number of
+/// connections and targets, plus every option of the other sections.
 pub const SETTINGS_MAX: usize = 4_096;
 
-/// Bytes of the name of a setting: the longest name of a connection and what tells its kind.
+/// The maximum bytes of a setting's name: the longest connection name plus its section prefix.
 pub const SETTING_NAME_BYTES_MAX: usize = 300;
 
-/// Bytes of all settings together: a thousand connections with long lists of selectors.
+/// The maximum total bytes of all settings: a thousand connections with long lists of traffic
+/// selectors.
 pub const SETTINGS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Bytes of one setting with its name. It has to fit into one command, beside the note and the owner.
+/// The maximum bytes of one setting with its name. It must fit into one command together with the
+/// note and the owner.
 pub const SETTING_BYTES_MAX: usize = COMMAND_BYTES_MAX - 512;
 
-/// The number of users whose last login revocation is remembered. One change revokes at most half as many, and the SAs
-/// of older revocations were closed within seconds.
+/// The number of users whose last login revocation is remembered. One change revokes at most half
+/// as many, and the SAs of older revocations were closed within seconds.
 pub const WITHDRAWALS_MAX: usize = SETTINGS_MAX;
 
-/// Bytes of the note on a change: a line for the operator.
+/// The maximum bytes of the operator's one-line note on a configuration change.
 pub const SETTINGS_NOTE_BYTES_MAX: usize = 255;
 
-/// Revisions of the configuration that can be gone back to, as on Junos.
+/// The number of configuration revisions that are kept for rollback, as on Junos.
 pub const REVISIONS_MAX: usize = 50;
 
-/// Bytes of what takes them back, together: they are in every snapshot.
+/// The maximum total bytes of the revisions' rollback data, which every snapshot contains.
 pub const REVISIONS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Bytes of the reason of a hold: a line for the operator.
+/// The maximum bytes of the one-line reason why an SA is inactive.
 pub const HOLD_REASON_BYTES_MAX: usize = 255;

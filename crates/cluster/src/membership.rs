@@ -1,15 +1,15 @@
-//! Who the members are, as the log tells it: their addresses and roles, the change under way, and
-//! who left for good.
+//! The membership recorded in the log: the members' addresses and roles, the change in progress,
+//! and the removed members.
 //!
 //! ```text
-//!   BeginMemberChange ----> learner added ----> caught up ----> joint ----> one majority again
+//!   BeginMemberChange ----> learner added ----> caught up ----> joint ----> new voters only
 //!     (one at a time)       (Raft entry)        (the leader      (Raft       (Raft entry; the
-//!                                                waits)           entry)      change is over)
+//!                                                waits)           entry)      change is done)
 //! ```
 //!
-//! The leader makes the Raft entries from what is recorded here, so a change goes on under whoever
-//! leads next. An id that was removed is never used again: whoever comes with it may have
-//! forgotten what it had acknowledged.
+//! The leader derives the Raft entries from this state, so the next leader can continue a change. A
+//! removed ID is never reused, because a member with that ID may have lost entries that it
+//! acknowledged.
 
 mod codec;
 
@@ -17,41 +17,43 @@ use crate::effect::{Effect, Refusal};
 use crate::{Configuration, Incarnation, MemberId, State, limits};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How the others reach a member, and what it does.
+/// A member's address and role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberRecord {
-    /// Where it listens for the others, `ADDRESS:PORT`; opaque here.
+    /// The `ADDRESS:PORT` on which the member listens for other members. This crate does not parse
+    /// it.
     pub address: String,
-    /// Whether it votes and never owns.
+    /// Whether the member is a witness, which votes but never becomes the owner.
     pub witness: bool,
 }
 
-/// A change of the members under way.
+/// A membership change in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberChange {
-    /// The index of the entry that began it.
+    /// The index of the entry that started the change.
     pub begun: u64,
-    /// Who joins.
+    /// The member being added.
     pub add: Option<MemberId>,
-    /// Who leaves.
+    /// The member being removed.
     pub remove: Option<MemberId>,
 }
 
-/// One process of a member, as it tells of itself.
+/// The identity of one process of a member, as that process advertises it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Start {
-    /// The boot counter on its disk.
+    /// The boot counter on the member's disk.
     pub incarnation: Incarnation,
-    /// A number that it drew: a disk that is put back counts the same boot again, another process.
+    /// A random number chosen at startup. It distinguishes processes whose boot counters are equal
+    /// because a disk was restored.
     pub process: u64,
 }
 
-/// Everything the log says about members.
+/// The membership state recorded in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     pub(crate) level: u32,
     pub(crate) generation: u64,
-    /// `None` until the members were recorded: those of the configuration file vote.
+    /// The Raft configuration. Until it is recorded, the members in the configuration file vote.
     pub(crate) configuration: Option<Configuration>,
     pub(crate) records: BTreeMap<MemberId, MemberRecord>,
     pub(crate) retired: BTreeSet<MemberId>,
@@ -60,60 +62,60 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// What every member can read and write: [`crate::level`].
+    /// Returns the cluster's feature level, which every member supports. See [`crate::level`].
     #[must_use]
     pub fn level(&self) -> u32 {
         self.level.max(crate::level::FIRST)
     }
 
-    /// How often the members were forced to be others than the log had agreed upon.
+    /// Returns how many times the membership was overridden with force-quorum.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Who votes, once that is recorded.
+    /// Returns the Raft configuration (voters and learners), once it is recorded.
     #[must_use]
     pub fn configuration(&self) -> Option<&Configuration> {
         self.configuration.as_ref()
     }
 
-    /// What is recorded of a member.
+    /// Returns a member's address and role.
     #[must_use]
     pub fn record(&self, member: MemberId) -> Option<&MemberRecord> {
         self.records.get(&member)
     }
 
-    /// What is recorded of all members, in the order of their ids.
+    /// Returns the address and role of every member, in ID order.
     pub fn records(&self) -> impl ExactSizeIterator<Item = (MemberId, &MemberRecord)> {
         self.records.iter().map(|(member, record)| (*member, record))
     }
 
-    /// Whether `member` was removed and may not come back.
+    /// Returns whether `member` was removed and may not rejoin.
     #[must_use]
     pub fn is_retired(&self, member: MemberId) -> bool {
         self.retired.contains(&member)
     }
 
-    /// Who was removed, in the order of the ids.
+    /// Returns the IDs of removed members, in ascending order.
     pub fn retired(&self) -> impl ExactSizeIterator<Item = MemberId> {
         self.retired.iter().copied()
     }
 
-    /// The process of a member that an owner has heard last and told so. All that an earlier one had stored is
-    /// in the log before this entry.
+    /// Returns the process of `member` that an owner registered last. Everything that earlier
+    /// processes of the member had stored precedes that registration in the log.
     #[must_use]
     pub fn start(&self, member: MemberId) -> Option<Start> {
         self.starts.get(&member).copied()
     }
 
-    /// The change under way.
+    /// Returns the membership change in progress.
     #[must_use]
     pub fn change(&self) -> Option<MemberChange> {
         self.change
     }
 
-    /// Whether `member` votes and never owns, by what is recorded.
+    /// Returns whether `member` is recorded as a witness, which votes but never becomes the owner.
     #[must_use]
     pub fn is_witness(&self, member: MemberId) -> bool {
         self.record(member).is_some_and(|record| record.witness)
@@ -129,7 +131,7 @@ impl Membership {
         Vec::new()
     }
 
-    /// The members of the configuration file become those of the log, once.
+    /// Records the members of the configuration file in the log. Only the first call has an effect.
     fn record_all(&mut self, members: &[(MemberId, MemberRecord)]) -> Vec<Effect> {
         if self.configuration.is_some() {
             return Vec::new();
@@ -189,7 +191,8 @@ impl Membership {
         Ok(vec![Effect::MembersChanged])
     }
 
-    /// Whoever was to join leaves again; whoever was to leave stays.
+    /// Cancels the change in progress. The joining member is removed again, and the leaving member
+    /// stays.
     fn cancel(&mut self) -> Result<Vec<Effect>, Refusal> {
         let (Some(change), Some(configuration)) = (self.change, &self.configuration) else {
             return Err(Refusal::NoMemberChange);
@@ -200,19 +203,20 @@ impl Membership {
             (Some(member), _) => {
                 self.change = Some(MemberChange { add: None, remove: Some(member), ..change });
             }
-            // Should it be in the log already that it learns, the leader takes it out again.
+            // If the entry that adds the learner is already in the log, the leader removes the
+            // learner.
             (None, Some(member)) => {
                 self.records.remove(&member);
                 self.change = None;
             }
-            // Nothing to take back before the old and the new majority were asked.
+            // A removal has nothing to undo until the configuration becomes joint.
             (None, None) if !configuration.is_joint() && change.add.is_none() => self.change = None,
             (None, None) => return Err(Refusal::TooLateToCancel),
         }
         Ok(vec![Effect::MembersChanged])
     }
 
-    /// Members that are none any more are left out.
+    /// Registers the members' current processes, ignoring members that have been removed.
     fn started(&mut self, starts: &[(MemberId, Start)]) -> Vec<Effect> {
         let known = |id: &MemberId| self.configuration.as_ref().is_none_or(|all| all.contains(*id));
         let present: Vec<_> = starts.iter().copied().filter(|(id, _)| known(id)).collect();
@@ -220,7 +224,7 @@ impl Membership {
         Vec::new()
     }
 
-    /// Raft's configuration changed.
+    /// Applies a new Raft configuration, and retires the members that it no longer contains.
     fn configure(&mut self, configuration: Configuration) -> Vec<Effect> {
         if let Some(change) = self.change {
             let joined = change.add.is_none_or(|member| configuration.voters.contains(&member));
@@ -239,8 +243,8 @@ impl Membership {
         vec![Effect::MembersChanged]
     }
 
-    /// One member becomes the whole cluster. `first` are the members it was started with: a log
-    /// that is young has no other word of them.
+    /// Makes `survivor` the only member. `first` lists the configured members, which a new log may
+    /// not have recorded yet.
     fn force(&mut self, survivor: MemberId, first: &[MemberId]) {
         let before = self.configuration.take().unwrap_or_default().members();
         let known = self.records.keys().chain(first).copied().chain(before);
@@ -254,28 +258,28 @@ impl Membership {
     }
 }
 
-/// A command about members.
+/// A command that changes the membership state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberCommand {
-    /// Every member reads and writes this level.
+    /// Raises the cluster's feature level to a level that every member supports.
     RaiseLevel(u32),
-    /// The members of the configuration file, before any change.
+    /// Records the initial members from the configuration file.
     Record(Vec<(MemberId, MemberRecord)>),
-    /// Somebody joins, or leaves, or both at once.
+    /// Starts adding a member, removing a member, or both.
     Begin {
-        /// Who joins, under an id never used before.
+        /// The member to add, whose ID must never have been used before.
         add: Option<(MemberId, MemberRecord)>,
-        /// Who leaves for good.
+        /// The member to remove permanently.
         remove: Option<MemberId>,
     },
-    /// The change under way is given up.
+    /// Cancels the change in progress.
     Cancel,
-    /// The owner has heard these processes of members since they started.
+    /// Registers the member processes from which the owner has heard since they started.
     Started(Vec<(MemberId, Start)>),
 }
 
 impl State {
-    /// What the log says about members.
+    /// Returns the membership state.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.membership
@@ -296,7 +300,7 @@ impl State {
         }
     }
 
-    /// Applies the entry at `index`, which made Raft's configuration this one.
+    /// Applies the entry at `index`, which changed the Raft configuration to `configuration`.
     pub fn configure(&mut self, index: u64, configuration: Configuration) -> Vec<Effect> {
         if !self.advance_applied(index) {
             return Vec::new();
@@ -304,14 +308,14 @@ impl State {
         self.membership.configure(configuration)
     }
 
-    /// The operator's override after the loss of a quorum: `survivor` alone is the cluster from
-    /// the entry at `index` on. The ids of all others are retired, also of those among `first`,
-    /// the members it was started with.
+    /// Applies the operator's override after the loss of a quorum: from the entry at `index` on,
+    /// `survivor` is the only member. All other IDs are retired, including those in `first`, the
+    /// survivor's configured member list.
     ///
-    /// Law 2 holds because every SA is dropped with its keys. The others may have committed
-    /// grants, and sent with the numbers, that this log does not hold; so of no SA in it is a
-    /// number known that was surely not used. With the keys gone no number of theirs is used
-    /// again by this cluster, and what peers negotiate anew has keys of its own.
+    /// Invariant 2 ("commit before use") holds because every SA is dropped with its keys. The other
+    /// members may have committed and used grants that this log lacks, so no sequence number of any
+    /// SA is known to be unused. Without the keys, this cluster cannot reuse such a number, and the
+    /// SAs that peers renegotiate have new keys.
     pub fn force_quorum(&mut self, index: u64, survivor: MemberId, first: &[MemberId]) {
         if !self.advance_applied(index) {
             return;

@@ -1,84 +1,86 @@
-//! Laws broken on purpose, to show that the simulator's checks notice.
+//! Deliberate bugs (mutations), which show that the simulator's checks detect violated invariants.
 //!
-//! A hook in product code is one expression, `mutated(Mutation::...)`. Without the feature `testing`
-//! it is the constant `false`, so that nothing of it is in what is shipped (`tests/floors.rs` sees
-//! to it that the product is built without the feature). With it, a simulated cluster switches a
-//! mutation on for the thread it runs on.
+//! A hook in production code is a single expression, `mutated(Mutation::...)`. Without the
+//! `testing` feature it is the constant `false`, so no mutation is in the shipped binary
+//! (`tests/floors.rs` checks that the product is built without the feature). With the feature, a
+//! simulated cluster enables a mutation for its own thread.
 
-/// A law, or a rule a law rests on, that is not kept.
+/// A deliberate violation of an invariant, or of a rule on which an invariant depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutation {
-    /// The leader takes itself a lease without counting promises.
+    /// The leader takes a lease without counting its followers' promises.
     LeaseIgnored,
-    /// A follower votes although it promised its vote.
+    /// A follower votes although it promised not to.
     PromiseIgnored,
-    /// A member that starts votes at once.
+    /// A member votes immediately after it starts.
     QuarantineSkipped,
     /// A leader keeps its lease when it asks a successor to campaign.
     LeaseKeptOnTransfer,
-    /// A write counts as stored before it is.
+    /// A write counts as stored before it is synced.
     PersistedEarly,
-    /// Member 2 leaves some entries out.
+    /// Member 2 skips some entries.
     EntrySkipped,
-    /// A member that was the owner before its restart takes its own old numbers up.
+    /// An owner that restarts reuses its old sequence numbers.
     IncarnationForgotten,
-    /// A takeover hands out the predecessor's outbound numbers again.
+    /// A takeover grants the predecessor's outbound sequence numbers again.
     RangeReused,
-    /// A takeover leaves the floor where it was, so that the successor accepts what is ambiguous.
+    /// A takeover does not raise the inbound floor, so the successor accepts packets that its
+    /// predecessor may have accepted.
     FloorNotMoved,
-    /// A leader takes its log for all there was, whoever elected it.
+    /// A leader assumes that its log is complete, regardless of which members elected it.
     ContinuityAssumed,
-    /// A worker gets outbound numbers when they are asked for, not when they are committed.
+    /// A worker gets outbound sequence numbers when they are requested, before they are committed.
     RangeNotCommitted,
-    /// A worker accepts inbound numbers above the horizon.
+    /// A worker accepts inbound sequence numbers above the granted limit (horizon).
     HorizonIgnored,
-    /// An IKE message leaves before the change it rests on is committed.
+    /// An IKE message is sent before the change on which it depends is committed.
     SentBeforeCommit,
-    /// A tunnel lets every inner address pass.
+    /// A tunnel ignores its traffic selectors and passes every inner address.
     SelectorsIgnored,
-    /// A new owner does not say where the addresses are.
+    /// A new owner does not announce its addresses to the networks.
     NotAnnounced,
-    /// Nobody asks for numbers when they run low.
+    /// No grant is requested when sequence numbers run low.
     GrantsForgotten,
-    /// A worker takes every lease for valid (`holdfast_datapath`).
+    /// A worker treats every lease as valid (`holdfast_datapath`).
     LeaseUnheeded,
-    /// A worker sends what it should have encrypted as it is (`holdfast_datapath`).
+    /// A worker sends plaintext that it should have encrypted (`holdfast_datapath`).
     SealSkipped,
-    /// IKE is given more to do, however much of what it wants recorded waits.
+    /// IKE is given more work regardless of how many of its changes are waiting to be committed.
     QueueUnbounded,
-    /// A member whose workers do not have all SAs yet hands over.
+    /// A member starts a switchover before its workers have all SAs.
     OfferedWhileFilling,
-    /// The leader takes its lease for five milliseconds longer than it was promised.
+    /// The leader's lease lasts five milliseconds longer than the promises allow.
     LeaseStretched,
-    /// While the members change, a lease counts the new ones alone.
+    /// During a membership change, the lease counts only the new voters.
     OldVotersUncounted,
-    /// A takeover hands out the last one of the predecessor's outbound numbers again.
+    /// A takeover grants the predecessor's last outbound sequence number again.
     RangeOneBack,
-    /// A takeover leaves the floor one number short of what may have been accepted.
+    /// A takeover sets the inbound floor one sequence number too low.
     FloorOneShort,
-    /// After a handover the last number that was used is used again.
+    /// After a switchover, the last used outbound sequence number is used again.
     SettledOneBack,
-    /// After a handover the last packet that was accepted counts as not seen.
+    /// After a switchover, the last accepted packet counts as not received.
     EdgeOneBack,
-    /// A successor takes the last IV of an IKE SA for unused (`holdfast_ike`, as all `Ike...`).
+    /// A successor treats the last IV of an IKE SA as unused. All `Ike...` mutations are in
+    /// `holdfast_ike`.
     IkeIvBehind,
-    /// A successor does not know the answer to the peer's last request.
+    /// A successor does not know the response to the peer's last request.
     IkeAnswerForgotten,
     /// A successor handles the peer's last request again.
     IkeAnsweredBehind,
-    /// A successor takes the peer's next request for handled.
+    /// A successor treats the peer's next request as already handled.
     IkeAnsweredAhead,
-    /// A successor does not know what its predecessor asked.
+    /// A successor does not know its predecessor's outstanding request.
     IkeRequestForgotten,
-    /// A successor gives its first request the number of the predecessor's last one.
+    /// A successor reuses the message ID of its predecessor's last request.
     IkeRequestBehind,
-    /// A change of the configuration is in force before the members have said that they can use it.
+    /// A configuration change is activated before the members have validated it.
     SettingsUnread,
-    /// The death of one process ends what was promised to another.
+    /// The death of one process ends a promise that was made to another process.
     DeathOfAnother,
-    /// A guardian takes a process for dead that is only stopped.
+    /// The crash monitor treats a stopped process as dead.
     DeathAssumed,
-    /// A member whose disk went back takes part in terms in which it may have voted before.
+    /// A member restored from a backup takes part in terms in which it may have voted before.
     TermUsedAgain,
     /// A member whose probes go unanswered stays healthy.
     SilenceIgnored,
@@ -86,18 +88,18 @@ pub enum Mutation {
     LossIgnored,
     /// A member whose writes do not finish stays healthy.
     StalledDiskIgnored,
-    /// A leader that cannot commit or keep its lease goes on leading.
+    /// A leader that cannot commit or keep its lease does not step down.
     BadLinkIgnored,
-    /// A member blames itself for silence although no other member is answered either.
+    /// A member blames itself for unanswered probes although no other member gets responses either.
     SilenceUnconfirmed,
     /// A new owner does not review the SAs that it takes over.
     TakeoverUnreviewed,
-    /// A peer whose access is withdrawn is only asked to delete its SAs.
+    /// A peer whose access is revoked is only asked to delete its SAs.
     WithdrawalOnlyAsks,
 }
 
 impl Mutation {
-    /// All of them.
+    /// All mutations.
     #[cfg(any(test, feature = "testing"))]
     pub const ALL: [Self; 43] = [
         Self::LeaseIgnored,
@@ -146,7 +148,7 @@ impl Mutation {
     ];
 }
 
-/// Whether `mutation` is switched on here.
+/// Returns whether `mutation` is enabled on this thread.
 #[inline]
 #[must_use]
 pub fn mutated(mutation: Mutation) -> bool {
@@ -161,8 +163,8 @@ pub fn mutated(mutation: Mutation) -> bool {
     }
 }
 
-/// A bound where simulated clusters run on small ones, so that they meet the ends of their ranges and
-/// queues within seconds; the `usual` one where they do not, and in the product.
+/// Returns `small` in a simulation with small limits, and `usual` otherwise and in production.
+/// Small limits let a simulated cluster exhaust its ranges and queues within seconds.
 #[inline]
 #[must_use]
 pub fn small<T>(usual: T, small: T) -> T {
@@ -177,8 +179,8 @@ pub fn small<T>(usual: T, small: T) -> T {
     }
 }
 
-/// From now on, what runs on this thread breaks `mutation` and, with `small`, grants few numbers at
-/// a time.
+/// Enables `mutation` on this thread. With `small`, the thread also uses small limits, such as
+/// small sequence number grants.
 #[cfg(any(test, feature = "testing"))]
 pub fn set_mutation(mutation: Option<Mutation>, small: bool) {
     active::MUTATION.set(mutation);

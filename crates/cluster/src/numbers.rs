@@ -1,72 +1,78 @@
-//! Sequence numbers as ranges granted by committed entries: law 2, "commit before use".
+//! ESP sequence numbers are granted in ranges by committed log entries. This is invariant 2
+//! ("commit before use").
 //!
-//! Outbound, a Child SA has one high mark: the end of everything ever granted. A grant moves it
-//! up and hands the numbers between the old and the new mark to the present owner; a takeover
-//! does the same for the new one and forgets what the predecessor had left. The mark never moves
-//! down while the keys live, so no number is handed out twice and no AES-GCM nonce repeats
-//! (RFC 4106 section 3.1: the IV is derived from the number).
+//! Outbound, each Child SA has a high-water mark: the end of all numbers ever granted. A grant
+//! raises the mark and gives the numbers between the old and the new mark to the current owner. A
+//! takeover does the same for the new owner, and discards its predecessor's unused numbers. The
+//! mark never decreases during the lifetime of the keys, so no number is granted twice and no
+//! AES-GCM nonce repeats (RFC 4106 section 3.1: the IV is derived from the sequence number).
 //!
-//! Inbound, the horizon is the highest number that may be accepted. A takeover makes the old
-//! horizon the floor: everything at or below may have been accepted by the predecessor and is
-//! refused. So what one owner accepted no later one accepts again. How far it lies ahead is the
-//! owner's choice (`member::sas::steps` has the rule): more keeps a fast peer from waiting for a commit,
-//! less leaves less behind that a successor cannot tell apart.
+//! Inbound, the *horizon* is the highest sequence number that may be accepted. A takeover turns the
+//! old horizon into the *floor*. The predecessor may have accepted any number at or below the
+//! floor, so these numbers are rejected, and no packet is accepted by two owners. The owner chooses
+//! how far ahead the horizon lies (see `member::sas::steps`). A distant horizon keeps a fast peer
+//! from waiting for a commit, and a close horizon leaves fewer numbers for a successor to reject.
 //!
-//! Only an owner that stopped on purpose is believed where it stopped: see [`crate::settlement`].
+//! The exact numbers that an owner used are known only if it stopped on purpose; see
+//! [`crate::settlement`].
 //!
 //! ```text
 //!   outbound   1 ........ high            high + grant
-//!              |  spent   | present owner |
+//!              |   used   | current owner |
 //!   inbound    1 ........ floor ..................... horizon
-//!              | refused  | replay window decides     | refused until granted
+//!              | rejected | replay window decides     | rejected until granted
 //! ```
 
 use crate::level::{FIRST, LARGE_GRANTS};
 use holdfast_ipsec::Width;
 
-/// The outbound numbers of a new Child SA, and after each takeover, in addition to its reserve.
+/// The outbound sequence numbers that a Child SA gets at creation and at each takeover, in addition
+/// to its reserve.
 pub const INITIAL_OUTBOUND_PACKETS: u64 = 4_096;
 
-/// Inbound numbers of a new Child SA, and after each takeover. Small, because numbers between
-/// what a successor knows and the horizon are refused.
+/// The inbound sequence numbers that a Child SA gets at creation and at each takeover. The amount
+/// is small, because a successor rejects all numbers up to the old horizon.
 pub const INITIAL_HORIZON_PACKETS: u64 = 128;
 
-/// Outbound numbers of a new Child SA, and after each takeover, where simulated clusters run on small numbers.
+/// The replacement for `INITIAL_OUTBOUND_PACKETS` in simulations with small limits.
 const SMALL_OUTBOUND_PACKETS: u64 = 24;
-/// Inbound numbers of a new Child SA, and after each takeover, where simulated clusters run on small numbers.
+/// The replacement for `INITIAL_HORIZON_PACKETS` in simulations with small limits.
 const SMALL_HORIZON_PACKETS: u64 = 16;
 
-/// The largest [outbound reserve](crate::ChildRecord::outbound_reserve): 50 ms of a worker at 20 million packets a second.
+/// The largest [outbound reserve](crate::ChildRecord::outbound_reserve): 50 ms of a worker at 20
+/// million packets a second.
 pub const OUTBOUND_RESERVE_PACKETS: u32 = 1 << 20;
 
-/// Returns the end of the outbound numbers that a new owner has behind `high`, for an SA with this `reserve`.
+/// Returns the exclusive end of a new owner's outbound range that starts at `high`, for an SA with
+/// this `reserve`.
 #[must_use]
 pub fn begin_outbound(high: u64, reserve: u32, esn: bool) -> u64 {
     let packets = crate::small(INITIAL_OUTBOUND_PACKETS, SMALL_OUTBOUND_PACKETS);
     extend_outbound(high, packets + u64::from(reserve), esn, LARGE_GRANTS)
 }
 
-/// The horizon a new owner has above `horizon`.
+/// Returns a new owner's inbound limit, given the previous limit `horizon`.
 #[must_use]
 pub fn begin_horizon(horizon: u64, esn: bool) -> u64 {
     let packets = crate::small(INITIAL_HORIZON_PACKETS, SMALL_HORIZON_PACKETS);
     extend_horizon(horizon, packets, esn, FIRST)
 }
 
-/// The most numbers in one grant: 300 ms of the fastest worker's traffic. The owner sizes grants by time, and this
-/// limit only keeps a single grant far below the 2^32 numbers that an SA without extended numbers has.
+/// The maximum amount of sequence numbers in one grant: 300 ms of the fastest worker's traffic. The
+/// owner sizes grants by time. This limit only keeps a single grant far below the 2^32 numbers of
+/// an SA without ESN.
 pub const GRANT_PACKETS_MAX: u64 = 1 << 22;
 
-/// Below level [`LARGE_GRANTS`], the most outbound numbers of one grant to an SA with 32-bit numbers.
+/// The largest outbound grant below level [`LARGE_GRANTS`] for an SA without ESN.
 const OUTBOUND_GRANT_PACKETS_MAX: u64 = 1 << 16;
 
-/// Below level [`LARGE_GRANTS`], the most outbound numbers of one grant to an SA with extended numbers.
+/// The largest outbound grant below level [`LARGE_GRANTS`] for an SA with ESN.
 const OUTBOUND_GRANT_PACKETS_MAX_ESN: u64 = 1 << 20;
 
-/// Below level [`LARGE_GRANTS`], the most numbers that one grant moves a horizon by.
+/// The largest inbound grant below level [`LARGE_GRANTS`].
 const HORIZON_GRANT_PACKETS_MAX: u64 = 1 << 16;
 
-/// Returns the most outbound numbers of one grant in a cluster at `level`.
+/// Returns the size of the largest outbound grant in a cluster at feature level `level`.
 #[must_use]
 pub const fn outbound_grant_max(esn: bool, level: u32) -> u64 {
     match (level, esn) {
@@ -76,28 +82,28 @@ pub const fn outbound_grant_max(esn: bool, level: u32) -> u64 {
     }
 }
 
-/// Returns the most numbers that one grant moves a horizon by in a cluster at `level`.
+/// Returns the size of the largest inbound grant in a cluster at feature level `level`.
 #[must_use]
 pub const fn horizon_grant_max(level: u32) -> u64 {
     if level >= LARGE_GRANTS { GRANT_PACKETS_MAX } else { HORIZON_GRANT_PACKETS_MAX }
 }
 
-/// The last sequence number that may be used: the counter must not cycle
-/// (RFC 4303 section 3.3.3).
+/// Returns the last usable sequence number. The counter must not cycle (RFC 4303 section 3.3.3).
 #[must_use]
 pub const fn last_number(esn: bool) -> u64 {
     Width::from_esn(esn).last()
 }
 
-/// The end of the outbound numbers after a grant of `packets` behind `high` (both exclusive ends).
+/// Returns the end of the outbound range after `packets` more numbers are granted beyond `high`.
+/// Both ends are exclusive.
 #[must_use]
 pub fn extend_outbound(high: u64, packets: u64, esn: bool, level: u32) -> u64 {
     let end = high.saturating_add(packets.min(outbound_grant_max(esn, level)));
-    // `last_number + 1` is the exclusive end of all numbers; a high mark is never beyond it.
+    // `last_number + 1` is the exclusive end of the sequence space, which `high` never exceeds.
     end.min(last_number(esn).saturating_add(1)).max(high)
 }
 
-/// The horizon after a grant of `packets` above `horizon` (inclusive).
+/// Returns the inclusive inbound limit after `packets` more numbers are granted above `horizon`.
 #[must_use]
 pub fn extend_horizon(horizon: u64, packets: u64, esn: bool, level: u32) -> u64 {
     let moved = horizon.saturating_add(packets.min(horizon_grant_max(level)));
@@ -109,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thirty_two_bit_numbers_stop_at_their_last() {
+    fn grants_without_esn_stop_at_the_last_32_bit_sequence_number() {
         let end_of_all = 1u64 << 32;
         assert_eq!(extend_outbound(end_of_all - 10, 4_096, false, FIRST), end_of_all);
         assert_eq!(extend_outbound(end_of_all, 4_096, false, FIRST), end_of_all);
@@ -118,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn extended_numbers_go_on_beyond_and_never_wrap() {
+    fn grants_with_esn_pass_32_bits_and_never_wrap() {
         assert_eq!(extend_outbound(1 << 32, 4_096, true, FIRST), (1 << 32) + 4_096);
         assert_eq!(extend_outbound(u64::MAX - 1, 4_096, true, FIRST), u64::MAX);
         assert_eq!(extend_outbound(u64::MAX, 4_096, true, FIRST), u64::MAX);
@@ -126,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_is_cut_to_its_bound() {
+    fn grant_is_capped_at_the_maximum_size() {
         assert_eq!(extend_outbound(1, u64::MAX, false, FIRST), 1 + OUTBOUND_GRANT_PACKETS_MAX);
         assert_eq!(extend_outbound(1, u64::MAX, true, FIRST), 1 + OUTBOUND_GRANT_PACKETS_MAX_ESN);
         assert_eq!(extend_horizon(0, u64::MAX, true, FIRST), HORIZON_GRANT_PACKETS_MAX);

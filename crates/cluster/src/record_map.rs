@@ -1,4 +1,4 @@
-//! The records in the order of their names, in pieces that are shared until they change.
+//! An ordered map of records, stored in copy-on-write chunks.
 //!
 //! ```text
 //!   clone   [first name | Arc]  [first name | Arc]  [first name | Arc]      a few pointers
@@ -6,24 +6,24 @@
 //!              names, records      names, records      names, records       at most CHUNK_MAX each
 //! ```
 //!
-//! Whoever holds a clone keeps what it saw: a change copies the one piece it is in, if that is
-//! shared. So a snapshot of a hundred thousand records can be encoded elsewhere while this one
-//! goes on changing. Each change also brings the digest of all records up to date: the sum of a
-//! digest of each, so equal records have equal digests in whatever order they came.
+//! A clone is unaffected by later changes, because a change to a shared chunk copies that chunk
+//! first. A snapshot of 100,000 records can therefore be encoded on another thread while the map
+//! keeps changing. Each change also updates the map's digest. This is the sum of the records'
+//! digests, so it does not depend on insertion order.
 
 use crate::digest::Digest;
 use std::fmt;
 use std::sync::Arc;
 
-/// Records of one piece: what is copied at most when one record of a shared piece changes, a few
+/// The maximum number of records in a chunk. It limits the copy of a shared chunk to a few
 /// microseconds.
 const CHUNK_MAX: usize = 128;
 
-/// Records for which a piece gets room at once.
+/// The number of records by which a chunk's capacity grows.
 const GROWTH: usize = 8;
 
-/// Records by name. Nothing hands a record out to be changed except [`RecordMap::update`] and
-/// [`RecordMap::update_all`], which keep the digest true.
+/// A map of records by name. Records can be modified in place only through [`RecordMap::update`]
+/// and [`RecordMap::update_all`], which keep the digest up to date.
 #[derive(Clone)]
 pub(crate) struct RecordMap<K, V> {
     chunks: Vec<(K, Arc<Chunk<K, V>>)>,
@@ -37,7 +37,7 @@ struct Chunk<K, V> {
     records: Vec<V>,
 }
 
-/// Where a name is, or would be.
+/// The position of a name, or the position at which it would be inserted.
 #[derive(Clone, Copy)]
 struct Place {
     chunk: usize,
@@ -55,7 +55,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         self.len
     }
 
-    /// The sum of the digests of all records.
+    /// Returns the sum of the digests of all records.
     pub(crate) fn digest(&self) -> u64 {
         self.digest
     }
@@ -73,10 +73,11 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         Records { chunks: self.chunks.iter(), names: [].iter(), records: [].iter(), left: self.len }
     }
 
-    /// The records behind `name`, whether that one is there or not; all of them for `None`.
+    /// Returns the records whose name is greater than `name`, which need not exist. `None` returns
+    /// all records.
     pub(crate) fn after(&self, name: Option<K>) -> impl Iterator<Item = (K, &V)> {
         let behind = self.chunks.partition_point(|(first, _)| Some(*first) <= name);
-        // The piece before may have some too.
+        // The preceding chunk may also hold greater names.
         let chunks = self.chunks.get(behind.saturating_sub(1)..).unwrap_or_default();
         let records = chunks.iter().flat_map(|(_, chunk)| {
             let Chunk { names, records } = &**chunk;
@@ -85,7 +86,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         records.skip_while(move |(found, _)| Some(*found) <= name)
     }
 
-    /// Puts a record; gives back the one there was.
+    /// Inserts a record and returns the record that it replaced.
     pub(crate) fn insert(&mut self, name: K, record: V) -> Option<V> {
         let added = record.digest(name);
         let place = match self.find(name) {
@@ -113,7 +114,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         None
     }
 
-    /// Takes a record out.
+    /// Removes and returns a record.
     pub(crate) fn remove(&mut self, name: K) -> Option<V> {
         let place = self.find(name).ok()?;
         let (first, chunk) = self.chunks.get_mut(place.chunk)?;
@@ -132,7 +133,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         Some(record)
     }
 
-    /// Changes a record that is there; what `change` returns is handed on.
+    /// Modifies a record if it exists, and returns the result of `change`.
     pub(crate) fn update<R>(&mut self, name: K, change: impl FnOnce(&mut V) -> R) -> Option<R> {
         let place = self.find(name).ok()?;
         let record = self.record_mut(place)?;
@@ -143,7 +144,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         Some(returned)
     }
 
-    /// Changes every record.
+    /// Modifies every record.
     pub(crate) fn update_all(&mut self, mut change: impl FnMut(&mut V)) {
         let mut digest = 0u64;
         for (_, chunk) in &mut self.chunks {
@@ -156,7 +157,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         self.digest = digest;
     }
 
-    /// The digest computed anew, for tests of the one that is kept.
+    /// Recomputes the digest from scratch, to test the incremental digest.
     #[cfg(test)]
     pub(crate) fn recomputed(&self) -> u64 {
         self.iter().fold(0, |sum, (name, record)| sum.wrapping_add(record.digest(name)))
@@ -168,7 +169,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
 
     fn find(&self, name: K) -> Result<Place, Place> {
         let behind = self.chunks.partition_point(|(first, _)| *first <= name);
-        // A name before all others goes into the first piece.
+        // A name that is smaller than all others goes into the first chunk.
         let chunk = behind.saturating_sub(1);
         let Some((_, found)) = self.chunks.get(chunk) else {
             return Err(Place { chunk: 0, at: 0 });
@@ -193,8 +194,8 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         }
     }
 
-    /// Joins a piece with its neighbour while both together are small, so that there are never many
-    /// more pieces than records need.
+    /// Merges a chunk with the next chunk if both together are small. This keeps the number of
+    /// chunks proportional to the number of records.
     fn merge(&mut self, at: usize) {
         let len = |at: usize| self.chunks.get(at).map_or(CHUNK_MAX, |(_, chunk)| chunk.len());
         if len(at) + len(at + 1) > CHUNK_MAX / 2 {
@@ -227,7 +228,8 @@ impl<K, V> Chunk<K, V> {
     }
 }
 
-/// Inserts into a list that has room for few more: one that doubles is half empty at the end.
+/// Inserts into a vector and grows it in small steps, because doubling would leave half of it
+/// unused.
 fn insert<T>(list: &mut Vec<T>, at: usize, value: T) {
     if list.len() == list.capacity() {
         list.reserve_exact(GROWTH);
@@ -236,7 +238,7 @@ fn insert<T>(list: &mut Vec<T>, at: usize, value: T) {
 }
 
 impl<K: Copy + Ord, V: Clone + Digest<K> + PartialEq> PartialEq for RecordMap<K, V> {
-    /// By the records: how they are cut into pieces depends on the way there.
+    /// Compares the records only, because chunk boundaries depend on the history of changes.
     fn eq(&self, other: &Self) -> bool {
         self.digest == other.digest && self.len == other.len && self.iter().eq(other.iter())
     }
@@ -250,7 +252,7 @@ impl<K: Copy + Ord + fmt::Debug, V: Clone + Digest<K> + fmt::Debug> fmt::Debug f
     }
 }
 
-/// All records in the order of their names.
+/// An iterator over all records in name order.
 #[derive(Debug)]
 pub(crate) struct Records<'a, K, V> {
     chunks: std::slice::Iter<'a, (K, Arc<Chunk<K, V>>)>,
@@ -308,7 +310,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_like_a_map_and_its_clones_keep_what_they_saw(
+        fn record_map_matches_btree_map_and_clones_are_unaffected_by_changes(
             steps in prop::collection::vec((0u8..8, any::<u16>(), any::<u32>()), 0..2_000),
             narrow in any::<bool>(),
         ) {

@@ -1,16 +1,16 @@
-//! The records of the common store: what a successor needs, and under whom each of them stands.
+//! The replicated SA records, which hold the data that a successor needs and name their owner.
 //!
 //! ```text
 //!   owner, epoch n                              owner, epoch n + 1
-//!   PutIkeSa, PutChildSa --> record under n  --TakeOwnership--> still under n: *inherited*
-//!                                                    | read, established
+//!   PutIkeSa, PutChildSa --> record owned by n --TakeOwnership--> still owned by n: *inherited*
+//!                                                    | the SA is loaded and running
 //!                                                    v
-//!                            CarryOn: record under n + 1 put, under n cleared, in one entry
+//!                            CarryOn: one entry reassigns the record from n to n + 1
 //! ```
 //!
-//! So a copy of each record is in the store at all times, and once everything is carried on none
-//! of an earlier ownership is left. A record that could not be carried on is put under the new
-//! owner too, with a [`Hold`] that says why and for how long it is kept.
+//! Each record therefore exists at all times, and once the new owner has adopted all records, none
+//! belongs to an earlier owner. A record whose SA could not be resumed is also reassigned to the
+//! new owner, with a [`Hold`] that gives the reason and the retention time.
 
 use crate::command::{Direction, GrantItem};
 use crate::digest::{Digest, Mixer, sha256_words};
@@ -23,25 +23,25 @@ use holdfast_ipsec::{ChildSaParameters, ReplayEdge, SequenceRange, Spi};
 use std::fmt;
 use std::sync::Arc;
 
-/// What a successor needs to carry on with one IKE SA.
+/// The data that a successor needs to resume one IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IkeRecord {
-    /// The connection it was made for.
+    /// The name of the IKE SA's connection.
     pub connection: Arc<str>,
-    /// The whole IKE SA as exported by `ike`; opaque here, zeroized when the last copy of the
-    /// record is dropped.
+    /// The whole IKE SA as exported by `ike`. This crate does not parse it. It is zeroized when the
+    /// last copy of the record is dropped.
     pub state: Arc<SecretBytes>,
-    /// What a later release wrote that this one does not know.
+    /// The fields that a newer release wrote and this release does not know.
     pub later: LaterFields,
-    /// Under whom it stands.
+    /// The record's owner and hold.
     pub standing: Standing,
-    /// Whether the peer may have gone on since, with a cluster whose log went further than this one: since a
-    /// [`crate::Command::TakeAnew`], until the IKE SA is recorded again.
+    /// Whether the record may lag behind the peer, because later log entries may have been lost.
+    /// This is set by [`crate::Command::TakeAnew`], and cleared when the IKE SA is recorded again.
     pub behind: bool,
-    /// The revision of the shared configuration under which the peer began to log in. It is 0 for a login before the
-    /// first revision or before [`crate::level::SAFE_OPERATIONS`].
+    /// The revision of the shared configuration under which the peer began to log in. It is 0 for a
+    /// login before the first revision or before [`crate::level::SAFE_OPERATIONS`].
     pub login_revision: u64,
-    /// The digest of connection, state and later fields.
+    /// The digest of `connection`, `state` and `later`.
     fixed: u64,
 }
 
@@ -68,7 +68,7 @@ impl IkeRecord {
 impl Digest<IkeSpi> for IkeRecord {
     fn digest(&self, name: IkeSpi) -> u64 {
         let mixer = Mixer::new(name.0).word(self.fixed);
-        // As a release below level `CONTINUITY` has it.
+        // If the flag is clear, the digest matches that of releases below level `CONTINUITY`.
         let mixer = if self.behind { mixer.word(1) } else { mixer };
         let mixer = match self.login_revision {
             // Releases below level `SAFE_OPERATIONS` compute this digest.
@@ -79,46 +79,49 @@ impl Digest<IkeSpi> for IkeRecord {
     }
 }
 
-/// What a successor needs to carry on with one Child SA (both directions), and its relation to its
+/// The data that a successor needs to resume both directions of one Child SA, and the link to its
 /// IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChildRecord {
-    /// Keys, SPIs, selectors, addresses, shared by all copies of the record: none of them ever changes but
-    /// where the peer is.
+    /// The keys, SPIs, traffic selectors and addresses, shared by all copies of the record. Only
+    /// the peer's address and encapsulation ever change.
     pub parameters: Arc<ChildSaParameters>,
-    /// The IKE SA it belongs to.
+    /// The IKE SA to which the Child SA belongs.
     pub ike: IkeSpi,
-    /// The first outbound number granted to the present owner.
+    /// The first outbound sequence number granted to the current owner.
     pub outbound_start: u64,
-    /// The end (exclusive) of all outbound numbers ever granted; never moves down.
+    /// The exclusive end of all outbound sequence numbers ever granted. It never decreases.
     pub outbound_high: u64,
-    /// The outbound numbers that every owner has in addition to those that its rate calls for. They carry a flow that
-    /// suddenly becomes fast until the next grant is committed.
+    /// The outbound sequence numbers that every owner gets in addition to those that its packet
+    /// rate needs. They cover a sudden increase in traffic until the next grant is committed.
     pub outbound_reserve: u32,
-    /// Inbound numbers at or below may have been accepted by an earlier owner: refused.
+    /// The highest inbound sequence number that is always rejected, because an earlier owner may
+    /// have accepted it.
     pub floor: u64,
-    /// The highest inbound number the present owner may accept.
+    /// The highest inbound sequence number that the current owner may accept.
     pub horizon: u64,
-    /// What earlier owners accepted above the floor, exactly; the present one begins with this.
+    /// The replay window with which the current owner starts. It records exactly the numbers above
+    /// the floor that earlier owners accepted.
     pub edge: ReplayEdge,
-    /// Octets of the inner packets received under all owners, as the last grant inbound told: there may
-    /// have been more since. 0 where no lifetime counts them.
+    /// The bytes of inner packets received across all owners, as of the last inbound grant. It is 0
+    /// if the SA has no byte lifetime.
     pub inbound_bytes: u64,
-    /// Octets of the inner packets sent under all owners, as the last grant outbound told: there may have been more
-    /// since. 0 where no lifetime counts them.
+    /// The bytes of inner packets sent across all owners, as of the last outbound grant. It is 0 if
+    /// the SA has no byte lifetime.
     pub outbound_bytes: u64,
-    /// Where the present owner stopped, once it has.
+    /// The current owner's final sequence numbers, once it has stopped for a switchover.
     pub(crate) settled: Option<Box<Settled>>,
-    /// The Child SA it takes the place of, when the peer rekeyed that one: see
+    /// The Child SA that this one replaces, if the peer initiated the rekey. See
     /// [`crate::State::is_known_to_peer`].
     pub replaces: Option<Spi>,
-    /// Its place in the order in which Child SAs were made: of two for the same traffic the higher one is
-    /// newer. 0 when a release that did not count wrote the snapshot it comes from, so no part of the digest.
+    /// The creation order: of two Child SAs for the same traffic, the one with the higher value is
+    /// newer. It is 0 if the record came from an older release's snapshot, so it is not part of the
+    /// digest.
     pub order: u64,
-    /// What a later release wrote that this one does not know.
+    /// The fields that a newer release wrote and this release does not know.
     pub later: LaterFields,
-    /// Under whom the Child SA and its relation stand. The numbers do not wait for it: they are
-    /// the present owner's from the entry of its takeover on.
+    /// The record's owner and hold. The sequence numbers do not depend on this field: they belong
+    /// to the current owner from its takeover entry on.
     pub standing: Standing,
     /// The digest of the parameters.
     pub(crate) fixed: u64,
@@ -139,7 +142,7 @@ impl Digest<Spi> for ChildRecord {
             later => numbers.bytes(later.record()).bytes(later.parameters()),
         };
         let numbers = match (self.inbound_bytes, self.outbound_bytes) {
-            // As a release below level `VOLUME` has it.
+            // Releases below level `VOLUME` compute the same digest.
             (0, 0) => numbers,
             (inbound, outbound) => numbers.word(inbound).word(outbound),
         };
@@ -163,7 +166,7 @@ fn mix_edge(mixer: Mixer, edge: &ReplayEdge) -> Mixer {
     runs.word(edge.right_edge).word(edge.unseen.len() as u64)
 }
 
-/// The digest of what is negotiated of a Child SA.
+/// Returns the digest of a Child SA's negotiated parameters.
 pub(crate) fn fixed_digest(parameters: &ChildSaParameters) -> u64 {
     sha256_words(&[&codec::encode_parameters(parameters)])
 }
@@ -225,8 +228,8 @@ impl ChildRecord {
         self.horizon = numbers::begin_horizon(self.horizon, esn);
     }
 
-    /// Nobody sends or accepts anything with the keys any more: every number counts as used, in both
-    /// directions and for all owners to come.
+    /// Retires the keys by marking every sequence number as used, in both directions and for all
+    /// future owners.
     pub(crate) fn spend(&mut self) {
         let end = numbers::last_number(self.parameters.esn).saturating_add(1);
         (self.outbound_start, self.outbound_high) = (end, end);
@@ -235,12 +238,12 @@ impl ChildRecord {
         self.settled = None;
     }
 
-    /// Whether the keys carry nothing any more, since a [`crate::Command::TakeAnew`]: the Child SA waits to be
-    /// replaced.
+    /// Returns whether a [`crate::Command::TakeAnew`] retired the keys, so that the Child SA
+    /// carries no traffic and must be replaced.
     #[must_use]
     pub fn is_spent(&self) -> bool {
         let end = numbers::last_number(self.parameters.esn).saturating_add(1);
-        // While there are inbound numbers at all an owner has some from the beginning.
+        // A usable SA always has some inbound numbers above its floor, unless they are exhausted.
         self.outbound_start == end && self.floor == self.horizon
     }
 
@@ -253,7 +256,8 @@ impl ChildRecord {
             numbers::begin_outbound(self.outbound_start, self.outbound_reserve, esn);
     }
 
-    /// Moves the range or the horizon up, if the numbers are not used up. `level` is the cluster's feature level.
+    /// Extends the outbound range or raises the horizon, unless the sequence numbers are exhausted.
+    /// `level` is the cluster's feature level.
     pub(crate) fn grant(&mut self, item: GrantItem, level: u32) -> Result<Effect, Refusal> {
         let GrantItem { spi, direction, packets, bytes } = item;
         let esn = self.parameters.esn;
@@ -284,27 +288,27 @@ impl ChildRecord {
         }
     }
 
-    /// All outbound numbers granted to the present owner, used or not.
+    /// Returns all outbound sequence numbers granted to the current owner, whether used or not.
     ///
-    /// Only the process that took the ownership knows which of them it used; nobody else may
-    /// use any of them.
+    /// Only the process that took ownership knows which numbers it has used, so no other process
+    /// may use any of them.
     #[must_use]
     pub fn outbound(&self) -> SequenceRange {
         SequenceRange::new(self.outbound_start, self.outbound_high)
     }
 }
 
-/// Under whom a record stands, and whether anything keeps its SA from running.
+/// The owner of a record, and the reason why its SA is inactive, if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// The ownership that recorded it or carried it on last.
+    /// The owner that last wrote or adopted the record.
     pub owner: Owner,
-    /// Why the SA does not run; `None` when it does.
+    /// The reason why the SA is inactive, or `None` if it is active.
     pub hold: Option<Box<Hold>>,
 }
 
 impl Standing {
-    /// Recorded by `owner`, which runs the SA.
+    /// Creates the value for an active SA that belongs to `owner`.
     #[must_use]
     pub const fn under(owner: Owner) -> Self {
         Self { owner, hold: None }
@@ -323,41 +327,41 @@ impl Standing {
     }
 }
 
-/// Why an SA does not run although its record is kept, and for how long it is kept so.
+/// The reason why an SA is inactive, and the time for which its record is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
-    /// Whether the owner still tries.
+    /// Whether the owner is still trying to re-establish the SA.
     pub kind: HoldKind,
-    /// Why, for people; at most [`limits::HOLD_REASON_BYTES_MAX`].
+    /// A human-readable reason of at most [`limits::HOLD_REASON_BYTES_MAX`] bytes.
     pub reason: String,
-    /// How long the owner keeps the record from this entry on before it deletes it, in
-    /// milliseconds of the owner's clock. A successor counts anew from its takeover: the records
-    /// know no clock.
+    /// The time from this entry until the owner deletes the record, in milliseconds on the owner's
+    /// clock. A successor restarts the timer at its takeover, because records contain no
+    /// timestamps.
     pub keep_ms: u64,
 }
 
-/// Whether an owner still tries to have an SA run.
+/// The state of an owner's attempts to re-establish an inactive SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HoldKind {
-    /// It is being re-established.
+    /// The SA is being re-established.
     Pending,
-    /// It could not be carried on nor re-established.
+    /// The SA could be neither resumed nor re-established.
     Failed,
 }
 
-/// How a record stands, seen by whoever wants to take over or look.
+/// The status of a record relative to the current owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness<'a> {
-    /// Recorded or carried on by the present owner.
+    /// The current owner wrote or adopted the record.
     Ready,
-    /// Recorded by an earlier owner; the present one has it and has not carried it on yet.
+    /// An earlier owner wrote the record, and the current owner has not adopted it yet.
     Inherited,
-    /// Kept although the SA does not run.
+    /// The record is kept although its SA is inactive.
     Held(&'a Hold),
 }
 
 impl Readiness<'_> {
-    /// One word for lists and metrics.
+    /// Returns a one-word name for listings and metrics.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -369,12 +373,12 @@ impl Readiness<'_> {
     }
 }
 
-/// The name of a record.
+/// The identifier of an SA record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RecordName {
-    /// Of an IKE SA, by its local SPI.
+    /// An IKE SA, identified by its local SPI.
     Ike(IkeSpi),
-    /// Of a Child SA and its relation, by its inbound SPI.
+    /// A Child SA, identified by its inbound SPI.
     Child(Spi),
 }
 
@@ -388,7 +392,7 @@ impl fmt::Display for RecordName {
 }
 
 impl Hold {
-    /// A hold of `kind`; a longer reason is cut.
+    /// Creates a hold. A reason that is too long is truncated.
     #[must_use]
     pub fn new(kind: HoldKind, reason: &str, keep_ms: u64) -> Self {
         let mut end = reason.len().min(limits::HOLD_REASON_BYTES_MAX);

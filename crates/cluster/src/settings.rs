@@ -1,18 +1,20 @@
-//! The configuration that all members share, as the log has it: texts with names. What they mean is known where
-//! they are read, and nobody here looks into them.
+//! The cluster-wide configuration, which the log stores as named texts. This crate does not parse
+//! them.
 //!
 //! ```text
-//!   Propose (in parts) ---> proposal ---> every member that runs has read it ---> Activate ---> in force
-//!                              |                                                                  |
-//!                              +--> one cannot use it: Withdraw, nothing has changed              |
-//!                                                      not confirmed in time: Revert <------------+
+//!   Propose (in parts) --> proposal --> all running members validated it --> Activate --> active
+//!                             |                                                             |
+//!                             +--> a member rejects it: Withdraw, nothing changes           |
+//!                                                  not confirmed in time: Revert <----------+
 //! ```
 //!
-//! Each step is one entry made by the owner, so a takeover finds either the old settings or the new ones, and
-//! perhaps a proposal that it sees through or gives up. Every revision keeps what takes it back.
+//! Each step is one log entry from the owner. After a takeover, the new owner therefore finds
+//! either the old or the new configuration, and possibly a proposal to complete or withdraw. Every
+//! revision stores the edits that roll it back.
 //!
-//! A revision on trial that follows another one on trial extends that trial: if nobody confirms it, the settings
-//! from before the first revision return (RFC 6241, section 8.4).
+//! A revision is *on trial* while it awaits confirmation (a confirmed commit). A revision on trial
+//! that follows another revision on trial extends that trial: without a confirmation, the
+//! configuration from before the first revision is restored (RFC 6241, section 8.4).
 
 mod codec;
 mod edits;
@@ -27,7 +29,7 @@ use std::sync::Arc;
 /// The prefix of the settings that hold one user's password each.
 const USER: &str = "user.";
 
-/// One text of the configuration; it may hold a key. Cheap to clone.
+/// One entry of the configuration, as text. It may contain a secret, and is cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting(Arc<Content>);
 
@@ -39,35 +41,36 @@ struct Content {
 }
 
 impl Setting {
-    /// `rank` is its place among those of the same kind, where their order matters.
+    /// Creates a setting. `rank` is its position among the settings of the same list, if their
+    /// order matters.
     #[must_use]
     pub fn new(rank: u64, text: SecretBytes) -> Self {
         let digest = sha256_words(&[&rank.to_le_bytes(), text.as_bytes()]);
         Self(Arc::new(Content { rank, text, digest }))
     }
 
-    /// Its place among those of the same kind.
+    /// Returns the setting's position among the settings of the same list.
     #[must_use]
     pub fn rank(&self) -> u64 {
         self.0.rank
     }
 
-    /// The text.
+    /// Returns the setting's text.
     #[must_use]
     pub fn text(&self) -> &SecretBytes {
         &self.0.text
     }
 }
 
-/// Settings by their names.
+/// A map of settings by name.
 pub type SettingMap = BTreeMap<String, Setting>;
 
-/// What becomes of one setting.
+/// A change to one setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingEdit {
-    /// Which one.
+    /// The setting's name.
     pub name: String,
-    /// What it is from now on; `None` removes it.
+    /// The new value, or `None` to remove the setting.
     pub to: Option<Setting>,
 }
 
@@ -82,68 +85,73 @@ impl SettingEdit {
     }
 }
 
-/// Who changed the settings, when, and on what condition.
+/// The metadata of a configuration change: its note, its time and its confirmation rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Occasion {
-    /// In the operator's words: who, or what for.
+    /// The operator's note, such as the author or the purpose.
     pub note: String,
-    /// Seconds since 1970, by the clock of the member that was asked.
+    /// The time in seconds since 1970, on the clock of the member that received the request.
     pub unix_s: u64,
-    /// Goes back by itself unless it is confirmed within so many seconds; 0 for a change that stays,
-    /// [`Self::UNTIL_CONFIRMED`] for one that waits for a person and never goes back.
+    /// The seconds after which the change is rolled back unless it is confirmed. With 0 the change
+    /// needs no confirmation. With [`Self::UNTIL_CONFIRMED`] it awaits confirmation but is never
+    /// rolled back automatically.
     pub confirm_within_s: u32,
-    /// Users whose entries it changes stay connected, whatever becomes of their right to log in.
+    /// Whether users stay connected even if the change revokes their credentials.
     pub spares_users: bool,
-    /// Whether the state records what the change does to a running trial and to users' logins. The owner sets this
-    /// from [`crate::level::SAFE_OPERATIONS`] on; earlier releases record neither.
+    /// Whether the state records what the change does to a running trial and to users' logins. The
+    /// owner sets this from [`crate::level::SAFE_OPERATIONS`] on; earlier releases record neither.
     pub is_tracked: bool,
 }
 
 impl Occasion {
-    /// In force until a person confirms it or applies another.
+    /// The timeout for a change that stays on trial until an operator confirms it or applies
+    /// another change.
     pub const UNTIL_CONFIRMED: u32 = u32::MAX;
 }
 
-/// A change that is put to the members.
+/// A configuration change that is proposed to the members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// The revision it would be.
+    /// The revision number that the change would get.
     pub generation: u64,
-    /// What would change.
+    /// The proposed edits.
     pub edits: Vec<SettingEdit>,
-    /// The index of its last entry, which tells it from others for the same revision; `None` until that is here.
+    /// The index of the proposal's last log entry, which distinguishes it from other proposals for
+    /// the same revision. It is `None` until that entry is applied.
     pub number: Option<u64>,
-    /// Who asked for it.
+    /// The metadata of the change.
     pub occasion: Occasion,
 }
 
-/// A change that was made.
+/// A configuration change that was activated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revision {
-    /// Its number; they count up from 1.
+    /// The revision number, which counts up from 1.
     pub generation: u64,
-    /// Who asked for it.
+    /// The metadata of the change.
     pub occasion: Occasion,
-    /// What takes it back.
+    /// The edits that roll the revision back.
     pub undo: Vec<SettingEdit>,
 }
 
-/// The settings in force, the change under way and those before it.
+/// The active configuration, the proposed change and the revision history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     generation: u64,
     in_force: SettingMap,
     proposal: Option<Proposal>,
-    /// The latest revision goes back unless it is confirmed.
+    /// Whether the latest revision awaits confirmation.
     is_on_trial: bool,
     revisions: VecDeque<Revision>,
     /// The unconfirmed revisions before the latest one, which are rolled back together with it.
     earlier_trial: Option<EarlierTrial>,
-    /// For each user, the last revision that removed the user or changed the password without `--keep-connected`.
+    /// For each user, the last revision that removed the user or changed the password without
+    /// `--keep-connected`.
     withdrawals: BTreeMap<String, u64>,
 }
 
-/// Revisions on trial that a later revision on trial has followed. This outlasts the list of revisions.
+/// The unconfirmed revisions that precede the latest revision in one trial. They are remembered
+/// even after they drop out of the revision history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct EarlierTrial {
     /// The first of the revisions.
@@ -152,68 +160,70 @@ struct EarlierTrial {
     undo: Vec<SettingEdit>,
 }
 
-/// A step of a change. Each names the revision that it is about.
+/// One step of a configuration change. Each step names the revision to which it applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SettingsCommand {
-    /// Puts a change to the members, or a further part of it.
+    /// Proposes a change to the members, or adds another part to the proposal.
     Propose {
-        /// The revision it would be.
+        /// The revision number that the change would get.
         generation: u64,
-        /// What would change.
+        /// The edits in this part.
         edits: Vec<SettingEdit>,
-        /// No further part follows.
+        /// Whether this is the last part.
         is_last: bool,
-        /// Who asked for it.
+        /// The metadata of the change.
         occasion: Occasion,
     },
-    /// Every member that runs can use what was proposed: it is in force.
+    /// Activates the proposal, after every running member has validated it.
     Activate(u64),
-    /// What was proposed is given up.
+    /// Withdraws the proposal.
     Withdraw(u64),
-    /// The latest revision stays.
+    /// Confirms the latest revision, so that it is not rolled back.
     Confirm(u64),
-    /// The latest revision was not confirmed: what was before it is in force again.
+    /// Rolls back the latest revision, because it was not confirmed.
     Revert {
-        /// The revision that goes back.
+        /// The revision to roll back.
         generation: u64,
-        /// When, in seconds since 1970.
+        /// The time of the rollback, in seconds since 1970.
         unix_s: u64,
     },
 }
 
 impl Settings {
-    /// The revision in force; 0 while the log has none, and each member goes by its own file.
+    /// Returns the active revision number. It is 0 while the log has no configuration and each
+    /// member uses its own file.
     #[must_use]
     pub const fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// The settings in force.
+    /// Returns the active settings.
     #[must_use]
     pub const fn in_force(&self) -> &SettingMap {
         &self.in_force
     }
 
-    /// The change that is put to the members.
+    /// Returns the proposed change, if any.
     #[must_use]
     pub const fn proposal(&self) -> Option<&Proposal> {
         self.proposal.as_ref()
     }
 
-    /// What would be in force with the proposal, once all of it is here.
+    /// Returns the settings that would result from the proposal, once all its parts have arrived.
     #[must_use]
     pub fn proposed(&self) -> Option<SettingMap> {
         let proposal = self.proposal.as_ref().filter(|proposal| proposal.number.is_some())?;
         Some(self.after(&proposal.edits))
     }
 
-    /// What would be in force with some settings changed.
+    /// Returns the settings that would result from applying `edits`.
     #[must_use]
     pub fn after(&self, edits: &[SettingEdit]) -> SettingMap {
         edited(&self.in_force, edits)
     }
 
-    /// For how many seconds the latest revision is on trial, when it is.
+    /// Returns the confirmation timeout of the latest revision in seconds, if it awaits
+    /// confirmation.
     #[must_use]
     pub fn on_trial_s(&self) -> Option<u32> {
         let latest = self.revisions.back().filter(|_| self.is_on_trial)?;
@@ -227,26 +237,27 @@ impl Settings {
         self.is_on_trial.then_some(first)
     }
 
-    /// Returns whether a login that `user` made under revision `login` has been withdrawn since.
+    /// Returns whether a login that `user` made under revision `login` has since been revoked.
     #[must_use]
     pub fn has_withdrawn(&self, user: &str, login: u64) -> bool {
         self.withdrawals.get(user).is_some_and(|withdrawn| login < *withdrawn)
     }
 
-    /// Returns whether any user's logins were ever withdrawn.
+    /// Returns whether any user's logins were ever revoked.
     #[must_use]
     pub fn has_withdrawals(&self) -> bool {
         !self.withdrawals.is_empty()
     }
 
-    /// Checks a whole change against the limits, and orders its edits so that no leading part of them exceeds a limit
-    /// either. The log checks each part by itself, and would go on with the next part after it has refused one.
+    /// Checks a whole change against the size limits, and orders its edits so that no prefix of
+    /// them exceeds a limit either. This matters because the state machine checks each part
+    /// separately, and would continue with the next part after rejecting one.
     ///
     /// # Errors
-    /// [`Refusal::TooLarge`] names what exceeds its limit.
+    /// Returns [`Refusal::TooLarge`], which names the item that exceeds its limit.
     pub fn prepare(&self, edits: &[SettingEdit], note: &str) -> Result<Vec<SettingEdit>, Refusal> {
         check_note(note)?;
-        // The last edit of a setting counts, whatever the order becomes.
+        // Keep only the last edit of each setting, so that reordering cannot change the result.
         let mut edits: Vec<_> = merged(edits.iter()).cloned().collect();
         if edits.iter().any(|edit| edit.bytes() > limits::SETTING_BYTES_MAX) {
             return Err(Refusal::TooLarge("an entry of the configuration"));
@@ -260,12 +271,13 @@ impl Settings {
         Ok(edits)
     }
 
-    /// The revisions that are remembered, the latest last.
+    /// Returns the revision history, oldest first.
     pub fn revisions(&self) -> impl DoubleEndedIterator<Item = &Revision> + ExactSizeIterator {
         self.revisions.iter()
     }
 
-    /// What takes the settings back to those of revision `generation`; `None` when they are not remembered.
+    /// Returns the edits that restore revision `generation`, or `None` if it is not an earlier
+    /// revision in the history.
     #[must_use]
     pub fn back_to(&self, generation: u64) -> Option<Vec<SettingEdit>> {
         let oldest = self.revisions.front()?.generation;
@@ -273,11 +285,12 @@ impl Settings {
             return None;
         }
         let undone = self.revisions.iter().rev().take_while(|it| it.generation > generation);
-        // Of several changes of one setting the earliest tells what it was.
+        // If a setting changed several times, the earliest change holds its original value.
         Some(merged(undone.flat_map(|revision| &revision.undo)).cloned().collect())
     }
 
-    /// Equal where everything here is equal; 0 while there is nothing.
+    /// Returns a digest for comparing the configuration state between members. It is 0 while the
+    /// state is empty.
     #[must_use]
     pub(crate) fn digest(&self) -> u64 {
         if *self == Self::default() {
@@ -373,7 +386,7 @@ impl Settings {
             }
             None => format!("revision {generation} was not confirmed"),
         };
-        // What was proposed on top of it means something else now.
+        // A pending proposal was based on the revision that is rolled back, so discard it.
         self.proposal = None;
         self.put_in_force(&undo, Occasion { note, unix_s, is_tracked, ..Occasion::default() });
         Ok(vec![Effect::SettingsChanged])
@@ -386,7 +399,8 @@ impl Settings {
         edits.filter(|edit| self.in_force.get(&edit.name) != edit.to.as_ref()).cloned().collect()
     }
 
-    /// Returns the running trial if a change with this occasion extends it. Any other change confirms it.
+    /// Returns the running trial if a change with this metadata extends it. Any other change
+    /// confirms the trial.
     fn trial_extended_by(&self, occasion: &Occasion) -> Option<EarlierTrial> {
         let is_timed = |within_s: u32| !matches!(within_s, 0 | Occasion::UNTIL_CONFIRMED);
         let (first, latest) = self.first_on_trial().zip(self.revisions.back())?;
@@ -396,7 +410,7 @@ impl Settings {
         extends.then(|| EarlierTrial { first, undo: self.way_back(latest) })
     }
 
-    /// Records the users whom the revision in force has removed or given another password.
+    /// Records the users whom the active revision has removed or given another password.
     fn withdraw_users(&mut self, undo: &[SettingEdit]) {
         for SettingEdit { name, to: before } in undo {
             if let Some((user, before)) = name.strip_prefix(USER).zip(before.as_ref())
@@ -432,7 +446,8 @@ impl Settings {
         self.forget_the_oldest();
     }
 
-    /// The latest revision stays: it may have to be taken back.
+    /// Trims the revision history to its limits. The latest revision always stays, because it may
+    /// have to be rolled back.
     fn forget_the_oldest(&mut self) {
         let bytes = |revision: &Revision| revision.undo.iter().map(SettingEdit::bytes).sum();
         let mut total: usize = self.revisions.iter().map(bytes).sum();
@@ -445,7 +460,7 @@ impl Settings {
     }
 }
 
-/// Settings with some of them changed.
+/// Returns a copy of `settings` with `edits` applied.
 fn edited(settings: &SettingMap, edits: &[SettingEdit]) -> SettingMap {
     let mut settings = settings.clone();
     for SettingEdit { name, to } in edits {
@@ -499,7 +514,7 @@ fn sum(digests: impl Iterator<Item = u64>) -> u64 {
 }
 
 impl State {
-    /// The configuration that all members share.
+    /// Returns the cluster-wide configuration.
     #[must_use]
     pub fn settings(&self) -> &Arc<Settings> {
         &self.settings
@@ -510,7 +525,7 @@ impl State {
         index: u64,
         command: &SettingsCommand,
     ) -> Result<Vec<Effect>, Refusal> {
-        // Whoever is reading the settings of before keeps them.
+        // Copy on write, so that existing readers keep the previous settings.
         Arc::make_mut(&mut self.settings).apply(index, command)
     }
 }

@@ -1,32 +1,37 @@
-//! Settling: an owner that stops on purpose says how far it used what it was granted.
+//! Settlement: in a switchover, the owner records exactly which of its granted sequence numbers it
+//! used.
 //!
-//! A successor of an owner that died must take everything granted for used: it starts behind the
-//! range, and refuses what lies below the horizon. An owner that hands over knows better. It has its
-//! workers stop, collects where each of them stopped, and has that committed:
+//! After a crash, the successor must treat all granted numbers as used. It sends from the end of
+//! the outbound range, and rejects inbound numbers up to the old limit (horizon). An owner that
+//! hands over can be exact. It stops its workers, collects their final sequence numbers, and
+//! commits them:
 //!
 //! ```text
 //!   owner        workers stop | Settle, Settle, ... Settle(last)  |
-//!   records                   | grants are refused from here on   | complete
+//!   records                   | grants are rejected from here on  | complete
 //!   next owner                                                    | TakeOwnership: exact numbers
 //! ```
 //!
-//! # Why law 2 holds
+//! # Why invariant 2 ("commit before use") holds
 //!
-//! *No number is sent with twice.* A worker is one thread. It reports the next number of an SA only
-//! after it has stopped sealing, and the owner puts reports into entries only when every worker has
-//! made its last one. So when `Settle` is applied no number at or above the reported one was used.
-//! None will be: a worker that stopped takes up sealing only when its member gives it SAs anew, and
-//! a member does that only for an ownership of its own, whose numbers come out of a `TakeOwnership`
-//! behind this entry; or when the settling was given up before any of it was proposed. Grants of
-//! the settled owner that are behind `Settle` in the log are refused, those before it end below
-//! `outbound_high`, which never moves down. Should some of it be in the log and the rest not, the
-//! settlement is not complete and the takeover is one as after a crash.
+//! *No sequence number is sent twice.* A worker is a single thread, and reports an SA's next number
+//! only after it has stopped encrypting. The owner proposes the reports only after every worker has
+//! made its last report. So when `Settle` is applied, no number at or above the reported one has
+//! been used.
 //!
-//! *No packet is accepted twice.* The same for opening: what the reported window says was not
-//! accepted was not, and is not by this owner any more. So the next owner may accept exactly that.
+//! No such number is used later either. A stopped worker resumes encrypting only when its member
+//! gives it the SAs again. A member does that only if it becomes the owner again, with numbers from
+//! a later `TakeOwnership`, or if it abandons the settlement before proposing any of it. The
+//! owner's grants that follow `Settle` in the log are rejected, and earlier grants end below
+//! `outbound_high`, which never decreases. If only part of the settlement reaches the log, the
+//! takeover proceeds as after a crash.
 //!
-//! That holds for whoever takes over next, also for one nobody thought of, and for the settled
-//! owner itself in a later term.
+//! *No packet is accepted twice.* The same argument applies to decryption. A packet that the
+//! reported replay window marks as not received was not accepted by this owner and never will be,
+//! so the next owner may accept exactly these packets.
+//!
+//! This holds for any next owner, including an unplanned successor and the same member in a later
+//! term.
 
 use crate::effect::{Effect, Refusal};
 use crate::records::ChildRecord;
@@ -34,41 +39,42 @@ use crate::state::State;
 use crate::{Mutation, Owner, limits, mutated, numbers};
 use holdfast_ipsec::{ReplayEdge, Spi};
 
-/// Where the worker of one Child SA stopped. A Child SA without any packet since its owner began
-/// needs none.
+/// The final sequence number state of one Child SA in a switchover. A Child SA that has carried no
+/// packets under this owner needs no item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettleItem {
-    /// The Child SA, by its inbound SPI.
+    /// The Child SA's inbound SPI.
     pub spi: Spi,
-    /// The lowest outbound number that was not used.
+    /// The lowest unused outbound sequence number.
     pub outbound_next: u64,
-    /// What was accepted inbound.
+    /// The final inbound replay window.
     pub edge: ReplayEdge,
 }
 
-/// How far a Child SA was used when its owner stopped; kept until the next takeover.
+/// A Child SA's sequence number state when its owner stopped. It is kept until the next takeover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settled {
     pub(crate) outbound_next: u64,
     pub(crate) edge: ReplayEdge,
 }
 
-/// Whether the present owner has stopped and said where.
+/// The progress of the current owner in recording its final sequence numbers for a switchover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Settlement {
-    /// It works.
+    /// The owner is running normally.
     #[default]
     Open,
-    /// It has stopped and some of its items are here.
+    /// The owner has stopped, and some of its items are applied.
     Begun,
-    /// All its items are here: the next takeover is exact.
+    /// All items are applied, so the next owner continues with the exact sequence numbers.
     Complete,
-    /// An item contradicts the records: the next takeover is one as after a crash.
+    /// An item contradicts the records, so the next takeover proceeds as after a crash.
     Void,
 }
 
 impl State {
-    /// Whether the present owner has stopped and said where.
+    /// Returns the current owner's progress in recording its final sequence numbers for a
+    /// switchover.
     #[must_use]
     pub fn settlement(&self) -> Settlement {
         self.settlement
@@ -96,7 +102,8 @@ impl State {
         Ok(if last { vec![Effect::Settled(self.settlement)] } else { Vec::new() })
     }
 
-    /// False when an item cannot be true. A Child SA that is gone needs no numbers.
+    /// Records one item, and returns `false` if it contradicts the record. An item for a deleted
+    /// Child SA is ignored.
     fn settle_child(&mut self, item: &SettleItem) -> bool {
         let fits = self.update_child(item.spi, |child| {
             let fits = child.can_have_stopped_at(item);
@@ -119,10 +126,10 @@ impl ChildRecord {
             && edge.unseen.first().is_none_or(|(first, _)| *first > self.floor)
     }
 
-    /// Gives a new owner the numbers the one before it left, exactly.
+    /// Lets a new owner continue exactly where the previous owner stopped.
     ///
-    /// What was granted and not used is granted anew, and enough on top to begin with. Numbers that
-    /// were ambiguous stay so: that is about a takeover before.
+    /// Unused numbers are granted again, and topped up to the initial amount. The floor is
+    /// unchanged, because it stems from an earlier failover.
     pub(crate) fn carry_on(&mut self) {
         if self.is_spent() {
             return;

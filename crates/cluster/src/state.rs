@@ -1,4 +1,4 @@
-//! The replicated state and the one function that changes it.
+//! The replicated state and the function that applies commands to it.
 
 use crate::command::{Command, GrantItem, StateChange};
 use crate::effect::{Effect, Refusal};
@@ -16,10 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Bits of [`ChildRecord::order`] that tell changes of one entry apart; the others are the entry's index.
+/// The low bits of [`ChildRecord::order`], which order the changes within one entry. The other bits
+/// hold the entry's index.
 const ORDER_BITS_IN_ENTRY: u32 = 16;
 
-/// The state all members agree upon after the same number of entries.
+/// The replicated state. It is identical on all members that have applied the same entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     applied: u64,
@@ -28,28 +29,29 @@ pub struct State {
     ike_bytes: usize,
     children: RecordMap<Spi, ChildRecord>,
     selectors: usize,
-    /// The relation IKE SA to Child SA, derived from `children`. Nothing is before every SPI: a search begins there.
+    /// An index of Child SAs by IKE SA, derived from `children`. `None` sorts before every SPI and
+    /// serves as the start of a range query.
     children_of: BTreeSet<(IkeSpi, Option<Spi>)>,
     /// The draining targets, each with its deadline in seconds since 1970 if it has one.
     draining: BTreeMap<TargetId, Option<u64>>,
     mark_secret: Option<SecretBytes>,
-    /// Whether the present owner has stopped.
+    /// Whether the current owner has stopped for a switchover.
     pub(crate) settlement: Settlement,
     pub(crate) membership: Membership,
     pub(crate) settings: Arc<Settings>,
-    /// Records that stand under the present owner; all others are inherited.
+    /// The number of records that belong to the current owner. All other records are inherited.
     standing: usize,
-    /// Records with a hold, derived from their standings.
+    /// The records of inactive SAs, derived from each record's `Standing`.
     held: BTreeSet<RecordName>,
-    /// How many of them failed.
+    /// The number of records in `held` whose SA has failed.
     failed: usize,
 }
 
-/// The state of one moment, as far as a snapshot contains it: what [`State::freeze`] takes, in no time,
-/// and [`Frozen::encode`] encodes, wherever there is time.
+/// A point-in-time copy of the state for a snapshot. [`State::freeze`] creates it cheaply, and
+/// [`Frozen::encode`] can encode it on another thread.
 ///
-/// It shares its records, keys too, with the state it was taken of. A key that is cleared there
-/// meanwhile lives here until this is dropped.
+/// It shares its records, including keys, with the original state. A key that is deleted from the
+/// state stays in memory until this copy is dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frozen {
     pub(crate) applied: u64,
@@ -63,21 +65,22 @@ pub struct Frozen {
     pub(crate) settings: Arc<Settings>,
 }
 
-/// How to take one change back when a later one of the same entry is refused.
+/// The information needed to roll back one change if a later change in the same entry is rejected.
 enum Undo {
     Ike(IkeSpi, Option<IkeRecord>),
     Child(Spi, Option<Box<ChildRecord>>),
 }
 
 impl State {
-    /// The state before the first entry.
+    /// Creates the empty state that precedes the first entry.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The state of this moment, to be encoded later. Costs a pointer for a hundred records; from then
-    /// on the first change of each piece of the records costs its copy.
+    /// Returns a copy-on-write copy of the state, to be encoded later. This costs about one pointer
+    /// per hundred records. Afterwards, the first change to each chunk of records copies that
+    /// chunk.
     #[must_use]
     pub fn freeze(&self) -> Frozen {
         let (ike_sas, children) = (self.ike_sas.clone(), self.children.clone());
@@ -99,10 +102,10 @@ impl State {
         }
     }
 
-    /// Applies the entry at `index` and tells what it changed.
+    /// Applies the entry at `index` and returns its effects.
     ///
-    /// Deterministic: no clock, no randomness, no member-local knowledge. An index at or below
-    /// [`Self::applied`] changes nothing, so nothing is granted twice.
+    /// The result is deterministic: it does not depend on a clock, randomness or member-local data.
+    /// An index at or below [`Self::applied`] changes nothing, so nothing is granted twice.
     pub fn apply(&mut self, index: u64, command: &Command) -> Vec<Effect> {
         if !self.advance_applied(index) {
             return Vec::new();
@@ -140,14 +143,14 @@ impl State {
         outcome.unwrap_or_else(|refusal| vec![Effect::Refused(refusal)])
     }
 
-    /// Whether the entry at `index` is new; if so, it counts as applied.
+    /// Marks the entry at `index` as applied, and returns whether it is new.
     pub(crate) fn advance_applied(&mut self, index: u64) -> bool {
         let new = index > self.applied;
         self.applied = self.applied.max(index);
         new
     }
 
-    /// Forgets every SA with its keys.
+    /// Deletes every SA and its keys.
     pub(crate) fn drop_all_sas(&mut self) {
         for spi in self.children.iter().map(|(spi, _)| spi).collect::<Vec<_>>() {
             self.set_child(spi, None);
@@ -165,7 +168,7 @@ impl State {
         }
     }
 
-    /// Owned by it, and it has not said that it stopped.
+    /// Checks that `claimed` is the current owner and has not stopped for a switchover.
     fn served_by(&self, claimed: Owner) -> Result<(), Refusal> {
         self.owned_by(claimed)?;
         match self.settlement {
@@ -174,14 +177,15 @@ impl State {
         }
     }
 
-    /// With `anew` the log may lack what was granted last: no key in it is used any more.
+    /// Makes `claimed` the owner. With `anew`, the log may lack the latest grants, so all Child SA
+    /// keys are retired.
     fn take_ownership(&mut self, claimed: Owner, anew: bool) -> Result<Vec<Effect>, Refusal> {
         if let Some(current) = self.owner.filter(|current| claimed.epoch <= current.epoch) {
             return Err(Refusal::EpochNotNewer { claimed, current });
         }
         let previous = self.owner.replace(claimed);
         let exact = std::mem::take(&mut self.settlement) == Settlement::Complete;
-        // The records still stand under who made them: they are inherited until carried on.
+        // The records keep their old owner, and count as inherited until the new owner adopts them.
         self.standing = 0;
         if anew {
             self.children.update_all(ChildRecord::spend);
@@ -196,8 +200,8 @@ impl State {
         Ok(vec![Effect::OwnerChanged { owner: claimed, previous }])
     }
 
-    /// All changes of one exchange or none: a half-recorded exchange would leave a successor
-    /// with message IDs that do not fit its SAs.
+    /// Applies all changes of one exchange atomically. A partly recorded exchange would leave a
+    /// successor with message IDs that do not match its SAs.
     fn change_all(
         &mut self,
         owner: Owner,
@@ -250,8 +254,8 @@ impl State {
             StateChange::PutChildSa { ike, parameters, replaces, later } => {
                 self.put_child(owner, *ike, (parameters, *replaces, later), undo, effects)?;
             }
-            // Numbers that are added to an SA in use must go through a grant, which tells the worker exactly the new ones.
-            // If a later change is refused, undoing the installation also undoes this.
+            // Numbers for an SA in use must go through a grant, which gives the worker the exact
+            // new range. If a later change is rejected, undoing the installation also undoes this.
             StateChange::ReserveNumbers { inbound_spi, inbound, outbound } => {
                 if effects.last() == Some(&Effect::ChildInstalled(*inbound_spi)) {
                     let level = self.membership.level();
@@ -307,13 +311,13 @@ impl State {
         let spi = parameters.inbound_spi;
         let (record, effect) = match self.children.get(spi) {
             Some(existing) if *existing.parameters == *parameters => {
-                // An owner of an earlier release moves what it does not know along.
+                // Preserve unknown fields when an owner on an older release moves the Child SA.
                 let later = if later.is_none() { &existing.later } else { later }.clone();
                 let standing = Standing::under(owner);
                 let moved = ChildRecord { ike, standing, later, ..existing.clone() };
                 (moved, Effect::ChildMoved { spi, ike })
             }
-            // Other keys under the numbers of this SA would mix two nonce spaces.
+            // Different keys with this SA's sequence numbers would mix two nonce spaces.
             Some(_) => return Err(Refusal::ChildSaExists(spi)),
             None if self.children.len() >= limits::CHILD_SAS_MAX => {
                 return Err(Refusal::TooManyChildSas);
@@ -354,8 +358,8 @@ impl State {
         Ok(Undo::Child(spi, self.set_child(spi, Some(record)).map(Box::new)))
     }
 
-    /// Deleting what is not there is no refusal: both ends may delete at the same time
-    /// (RFC 7296 section 1.4.1).
+    /// Deletes an IKE SA and its Child SAs. A missing SA is not an error, because both ends may
+    /// delete at the same time (RFC 7296 section 1.4.1).
     fn delete_ike(&mut self, spi: IkeSpi, undo: &mut Vec<Undo>, effects: &mut Vec<Effect>) {
         let belonging: Vec<Spi> = self.children_of(spi).collect();
         for child in belonging {
@@ -374,15 +378,18 @@ impl State {
         }
     }
 
-    /// Whether the records show that the peer has this Child SA. One that the peer made by a rekey is
-    /// known to it when our answer has arrived, and the peer shows that by deleting the old one; until
-    /// then it sends, and is to be sent, with the old one (RFC 7296 section 2.8).
+    /// Returns whether the records show that the peer has installed this Child SA.
+    ///
+    /// If the peer initiated a rekey, it installs the new SA when our response arrives, and
+    /// confirms this by deleting the old SA. Until then, both directions use the old SA (RFC 7296
+    /// section 2.8).
     #[must_use]
     pub fn is_known_to_peer(&self, child: &ChildRecord) -> bool {
         child.replaces.is_none_or(|old| !self.children.contains_key(old))
     }
 
-    /// The only place that touches `ike_sas`, so the byte count stays true.
+    /// Inserts, replaces or removes an IKE SA record, and keeps the byte count in sync. All such
+    /// changes must go through this function.
     pub(crate) fn set_ike(&mut self, spi: IkeSpi, record: Option<IkeRecord>) -> Option<IkeRecord> {
         let added = record.as_ref().map_or(0, |record| record.state.as_bytes().len());
         self.note_standing(RecordName::Ike(spi), record.as_ref().map(|record| &record.standing));
@@ -395,7 +402,8 @@ impl State {
         previous
     }
 
-    /// The only place that touches `children`, so the relation and the count stay true.
+    /// Inserts, replaces or removes a Child SA record, and keeps `children_of` and the selector
+    /// count in sync. All such changes must go through this function.
     pub(crate) fn set_child(
         &mut self,
         spi: Spi,
@@ -420,12 +428,13 @@ impl State {
         previous
     }
 
-    /// Whether a record stands under the present owner.
+    /// Returns whether a record belongs to the current owner.
     pub(crate) fn stands(&self, standing: &Standing) -> bool {
         self.owner == Some(standing.owner)
     }
 
-    /// Keeps the count and the held ones true before a record's standing becomes `after`.
+    /// Updates the counters and `held`. Must be called before a record's `Standing` becomes
+    /// `after`.
     fn note_standing(&mut self, name: RecordName, after: Option<&Standing>) {
         let added = after.is_some_and(|standing| self.stands(standing));
         let removed = self.standing(name).is_some_and(|standing| self.stands(standing));
@@ -444,7 +453,7 @@ impl State {
         }
     }
 
-    /// Moves a record that is there from one standing to another.
+    /// Replaces the owner and hold of an existing record.
     pub(crate) fn restand(&mut self, name: RecordName, standing: Standing) {
         self.note_standing(name, Some(&standing));
         let _present = match name {
@@ -457,7 +466,7 @@ impl State {
         if grants.len() > limits::GRANTS_MAX {
             return Err(Refusal::TooLarge("the list of sequence number grants"));
         }
-        // Items stand alone: one that names a deleted SA must not starve the others.
+        // Items are independent, so that an item for a deleted SA does not starve the others.
         Ok(grants.iter().map(|item| self.grant(*item).unwrap_or_else(Effect::Refused)).collect())
     }
 
@@ -480,7 +489,8 @@ impl State {
         Vec::from_iter(changed.then_some(Effect::TargetChanged { target, draining: false }))
     }
 
-    /// Whoever asks second gets what the first one drew: a target may have been told a key of it.
+    /// Sets the GUE delivery secret unless it is already set. The first secret must stay, because a
+    /// target may already have a key derived from it.
     fn agree_mark_secret(&mut self, secret: &SecretBytes) -> Result<Vec<Effect>, Refusal> {
         if secret.len() != limits::MARK_SECRET_BYTES {
             return Err(Refusal::TooLarge("the secret for GUE delivery"));
@@ -492,7 +502,8 @@ impl State {
         Ok(vec![Effect::MarkSecretSet])
     }
 
-    /// The secret from which the key of each epoch and target is derived, once it is agreed upon.
+    /// Returns the secret from which the GUE delivery key for each epoch and target is derived,
+    /// once it is set.
     #[must_use]
     pub fn mark_secret(&self) -> Option<&SecretBytes> {
         self.mark_secret.as_ref()
@@ -502,51 +513,53 @@ impl State {
         self.mark_secret = Some(secret);
     }
 
-    /// The index of the last entry applied.
+    /// Returns the index of the last applied entry.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// Who owns the common address, if anybody ever did.
+    /// Returns the owner of the common address, or `None` if there has never been one.
     #[must_use]
     pub fn owner(&self) -> Option<Owner> {
         self.owner
     }
 
-    /// All IKE SAs in the order of their SPIs.
+    /// Returns all IKE SAs in SPI order.
     pub fn ike_sas(&self) -> impl ExactSizeIterator<Item = (IkeSpi, &IkeRecord)> {
         self.ike_sas.iter()
     }
 
-    /// The IKE SAs behind an SPI, whether that one is there or not; all of them for `None`.
+    /// Returns the IKE SAs whose SPI is greater than `spi`, which need not exist. `None` returns
+    /// all of them.
     pub fn ike_sas_after(&self, spi: Option<IkeSpi>) -> impl Iterator<Item = (IkeSpi, &IkeRecord)> {
         self.ike_sas.after(spi)
     }
 
-    /// One IKE SA.
+    /// Returns the IKE SA with this local SPI.
     #[must_use]
     pub fn ike_sa(&self, spi: IkeSpi) -> Option<&IkeRecord> {
         self.ike_sas.get(spi)
     }
 
-    /// All Child SAs in the order of their inbound SPIs.
+    /// Returns all Child SAs in the order of their inbound SPIs.
     pub fn children(&self) -> impl ExactSizeIterator<Item = &ChildRecord> {
         self.children.iter().map(|(_, child)| child)
     }
 
-    /// The Child SAs behind an inbound SPI, whether that one is there or not; all of them for `None`.
+    /// Returns the Child SAs whose inbound SPI is greater than `inbound_spi`, which need not exist.
+    /// `None` returns all of them.
     pub fn children_after(&self, inbound_spi: Option<Spi>) -> impl Iterator<Item = &ChildRecord> {
         self.children.after(inbound_spi).map(|(_, child)| child)
     }
 
-    /// One Child SA, by its inbound SPI.
+    /// Returns the Child SA with this inbound SPI.
     #[must_use]
     pub fn child(&self, inbound_spi: Spi) -> Option<&ChildRecord> {
         self.children.get(inbound_spi)
     }
 
-    /// Changes a Child SA that is there.
+    /// Modifies a Child SA record, if it exists.
     pub(crate) fn update_child<R>(
         &mut self,
         inbound_spi: Spi,
@@ -555,7 +568,7 @@ impl State {
         self.children.update(inbound_spi, change)
     }
 
-    /// The digests of all records, kept with every change.
+    /// Returns the incrementally maintained digests of the IKE SA records and the Child SA records.
     pub(crate) fn record_digests(&self) -> (u64, u64) {
         (self.ike_sas.digest(), self.children.digest())
     }
@@ -565,14 +578,14 @@ impl State {
         (self.ike_sas.recomputed(), self.children.recomputed())
     }
 
-    /// The Child SAs of one IKE SA, by their inbound SPIs.
+    /// Returns the inbound SPIs of an IKE SA's Child SAs.
     pub fn children_of(&self, ike: IkeSpi) -> impl Iterator<Item = Spi> {
         let from_its_first = self.children_of.range((ike, None)..);
         let its_own = from_its_first.take_while(move |(parent, _)| *parent == ike);
         its_own.filter_map(|(_, child)| *child)
     }
 
-    /// Under whom a record stands, if it is there.
+    /// Returns a record's owner and hold, if the record exists.
     #[must_use]
     pub fn standing(&self, name: RecordName) -> Option<&Standing> {
         match name {
@@ -581,7 +594,7 @@ impl State {
         }
     }
 
-    /// What a standing means under the present owner.
+    /// Returns whether a record is ready, inherited or held, relative to the current owner.
     #[must_use]
     pub fn readiness<'a>(&self, standing: &'a Standing) -> Readiness<'a> {
         match &standing.hold {
@@ -591,42 +604,45 @@ impl State {
         }
     }
 
-    /// Records, of IKE SAs and Child SAs, that the present owner has not carried on yet.
+    /// Returns the number of IKE SA and Child SA records that the current owner has not adopted
+    /// yet.
     #[must_use]
     pub fn inherited(&self) -> usize {
         self.records().saturating_sub(self.standing)
     }
 
-    /// How many records there are, of IKE SAs and Child SAs.
+    /// Returns the total number of IKE SA and Child SA records.
     #[must_use]
     pub fn records(&self) -> usize {
         self.ike_sas.len().saturating_add(self.children.len())
     }
 
-    /// The records that are kept although their SAs do not run.
+    /// Returns the records that are kept although their SAs are inactive.
     pub fn held(&self) -> impl Iterator<Item = (RecordName, &Hold)> {
         let hold = |name: &RecordName| self.standing(*name)?.hold.as_deref();
         self.held.iter().filter_map(move |name| Some((*name, hold(name)?)))
     }
 
-    /// How many those are: still being re-established, and failed.
+    /// Returns the number of inactive SAs that are being re-established, and the number that have
+    /// failed.
     #[must_use]
     pub fn held_counts(&self) -> (usize, usize) {
         (self.held.len().saturating_sub(self.failed), self.failed)
     }
 
-    /// The targets that get no new connections.
+    /// Returns the draining targets, which get no new flows.
     pub fn draining(&self) -> impl ExactSizeIterator<Item = TargetId> {
         self.draining.keys().copied()
     }
 
-    /// Whether a target gets no new connections.
+    /// Returns whether a target is draining, so that it gets no new flows.
     #[must_use]
     pub fn is_draining(&self, target: TargetId) -> bool {
         self.draining.contains_key(&target)
     }
 
-    /// Returns the time, in seconds since 1970, at which the remaining flows leave a draining target.
+    /// Returns the time, in seconds since 1970, at which the remaining flows leave a draining
+    /// target.
     #[must_use]
     pub fn drain_deadline(&self, target: TargetId) -> Option<u64> {
         self.draining.get(&target).copied().flatten()

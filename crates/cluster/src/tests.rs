@@ -1,4 +1,4 @@
-//! The state machine as its users see it, and its laws as properties.
+//! Tests of the state machine through its public API, and property tests of its invariants.
 
 mod settle;
 
@@ -82,7 +82,7 @@ fn delete_child(inbound: u32, under: Option<Owner>) -> StateChange {
     StateChange::DeleteChildSa { inbound_spi: spi(inbound), under }
 }
 
-/// The peer has another address, and is behind a NAT or not.
+/// Returns a change that moves the peer to a new address, with or without UDP encapsulation.
 fn redirect(inbound: u32, in_udp: bool) -> StateChange {
     let encapsulation = if in_udp {
         Encapsulation::Udp { local_port: 4500, remote_port: 61_001 }
@@ -93,7 +93,7 @@ fn redirect(inbound: u32, in_udp: bool) -> StateChange {
     StateChange::RedirectChildSa { inbound_spi: spi(inbound), remote, encapsulation }
 }
 
-/// A state with indices counted, as a log would.
+/// A state that numbers the applied commands consecutively, as a log would.
 #[derive(Default)]
 struct Log(State);
 
@@ -120,7 +120,8 @@ impl Log {
     }
 }
 
-/// Owned by member 1, one IKE SA with the Child SA 0x1000 (32-bit) and 0x2000 (ESN).
+/// Returns a state owned by member 1, with one IKE SA and the Child SAs 0x1000 (32-bit) and 0x2000
+/// (ESN).
 fn with_children() -> (Log, Owner) {
     let (mut log, first) = (Log::default(), owner(1, 1, 2));
     log.take_ownership(first);
@@ -144,7 +145,7 @@ fn with_children() -> (Log, Owner) {
 }
 
 #[test]
-fn a_new_child_sa_may_be_used_from_its_first_number_at_once() {
+fn new_child_sa_gets_its_initial_sequence_numbers_without_a_grant() {
     let (log, _) = with_children();
     let child = log.child(0x1000);
     assert_eq!(child.outbound(), SequenceRange::new(1, 1 + numbers::INITIAL_OUTBOUND_PACKETS));
@@ -153,7 +154,7 @@ fn a_new_child_sa_may_be_used_from_its_first_number_at_once() {
 }
 
 #[test]
-fn a_takeover_gives_every_child_sa_fresh_numbers_in_one_entry() {
+fn takeover_gives_every_child_sa_fresh_sequence_numbers_in_one_entry() {
     let (mut log, first) = with_children();
     let before: Vec<ChildRecord> = log.0.children().cloned().collect();
     let second = owner(2, 1, 3);
@@ -171,7 +172,7 @@ fn a_takeover_gives_every_child_sa_fresh_numbers_in_one_entry() {
 }
 
 #[test]
-fn a_restarted_owner_gets_fresh_numbers_too() {
+fn restarted_owner_gets_fresh_sequence_numbers() {
     let (mut log, _) = with_children();
     let before = log.child(0x1000).outbound_high;
     log.take_ownership(owner(1, 2, 3));
@@ -195,7 +196,7 @@ fn a_takeover_needs_a_higher_epoch() {
 }
 
 #[test]
-fn grants_extend_behind_what_was_granted() {
+fn grants_extend_the_outbound_range_and_the_inbound_limit() {
     let (mut log, first) = with_children();
     let high = log.child(0x1000).outbound_high;
     assert_eq!(
@@ -211,7 +212,7 @@ fn grants_extend_behind_what_was_granted() {
 }
 
 #[test]
-fn whoever_is_not_the_owner_is_refused_visibly() {
+fn commands_from_a_non_owner_are_rejected_with_a_reason() {
     let (mut log, first) = with_children();
     let high = log.child(0x1000).outbound_high;
     let current = owner(2, 4, 7);
@@ -233,7 +234,7 @@ fn whoever_is_not_the_owner_is_refused_visibly() {
 }
 
 #[test]
-fn nobody_is_owner_before_the_first_takeover() {
+fn sa_changes_are_rejected_before_the_first_takeover() {
     let mut log = Log::default();
     let claimed = owner(1, 1, 1);
     assert_eq!(
@@ -277,7 +278,7 @@ fn one_bad_item_of_a_grant_does_not_harm_the_others() {
 }
 
 #[test]
-fn an_exchange_is_recorded_whole_or_not_at_all() {
+fn changes_of_one_ike_exchange_are_applied_atomically() {
     let (mut log, first) = with_children();
     let before = log.0.clone();
     let effects = log.change(
@@ -335,7 +336,7 @@ fn a_rekeyed_ike_sa_inherits_the_child_sas_with_their_numbers() {
 }
 
 #[test]
-fn a_child_sa_goes_on_where_its_peer_is_with_its_numbers() {
+fn redirected_child_sa_gets_the_new_peer_address_and_keeps_its_sequence_numbers() {
     let (mut log, first) = with_children();
     log.grant(first, spi(0x1000), Direction::Outbound, 500);
     let (before, hash) = (log.child(0x1000).clone(), log.0.hash());
@@ -351,7 +352,7 @@ fn a_child_sa_goes_on_where_its_peer_is_with_its_numbers() {
     assert_eq!(after.outbound_high, before.outbound_high);
     assert_ne!(log.0.hash(), hash);
     assert_eq!(State::restore(&log.0.snapshot()).unwrap(), log.0);
-    // Another IKE SA inherits it as it is, and not as it was.
+    // Another IKE SA can inherit the Child SA only with the new address, not the old one.
     let new = IkeSpi(0xabc);
     let stale = vec![put_ike(new), put_child(new, parameters(0x1000, false))];
     assert!(matches!(log.change(first, stale)[..], [Effect::Refused(_)]));
@@ -364,21 +365,22 @@ fn a_child_sa_goes_on_where_its_peer_is_with_its_numbers() {
 }
 
 #[test]
-fn other_keys_do_not_slip_under_the_numbers_of_a_child_sa() {
+fn existing_child_sa_cannot_be_overwritten_with_different_keys() {
     let (mut log, first) = with_children();
     let other = ChildSaParameters { outbound_key: key(1), ..parameters(0x1000, false) };
     assert_eq!(
         log.change(first, vec![put_child(IKE, other.clone())]),
         [Effect::Refused(Refusal::ChildSaExists(spi(0x1000)))]
     );
-    // After it is gone the SPI may serve a new SA, whose numbers start anew under the new keys.
+    // After the deletion, a new SA may reuse the SPI. Its sequence numbers restart with the new
+    // keys.
     let again = vec![delete_child(0x1000, None), put_child(IKE, other)];
     log.change(first, again);
     assert_eq!(log.child(0x1000).outbound_start, 1);
 }
 
 #[test]
-fn targets_drain_and_return() {
+fn target_can_be_drained_and_returned_to_service() {
     let mut log = Log::default();
     let set = |draining| Command::SetTarget { target: TargetId(4), draining };
     let changed = |draining| Effect::TargetChanged { target: TargetId(4), draining };
@@ -409,7 +411,7 @@ fn a_drain_deadline_survives_the_log_and_a_snapshot_until_it_is_cancelled() {
 }
 
 #[test]
-fn the_first_secret_of_the_marks_stands_and_only_the_owner_may_set_it() {
+fn gue_secret_is_set_only_once_and_only_by_the_owner() {
     let (mut log, first) = with_children();
     let secret = |byte| SecretBytes::new(vec![byte; limits::MARK_SECRET_BYTES]);
     let set = |owner, byte| Command::SetMarkSecret { owner, secret: secret(byte) };
@@ -428,7 +430,7 @@ fn the_first_secret_of_the_marks_stands_and_only_the_owner_may_set_it() {
 }
 
 #[test]
-fn an_entry_seen_again_changes_nothing() {
+fn applying_an_entry_twice_changes_nothing() {
     let (mut log, first) = with_children();
     let direction = Direction::Outbound;
     let grants = vec![GrantItem { spi: spi(0x1000), direction, packets: 100, bytes: 0 }];
@@ -441,7 +443,7 @@ fn an_entry_seen_again_changes_nothing() {
 }
 
 #[test]
-fn what_is_too_large_is_refused() {
+fn oversized_sa_changes_are_rejected() {
     let (mut log, first) = with_children();
     let long = "n".repeat(limits::CONNECTION_NAME_BYTES_MAX + 1);
     let state = SecretBytes::new(vec![0; limits::IKE_STATE_BYTES_MAX + 1]);
@@ -473,7 +475,7 @@ fn what_is_too_large_is_refused() {
 }
 
 #[test]
-fn a_snapshot_is_the_whole_state() {
+fn snapshot_round_trips_the_whole_state() {
     let (mut log, first) = with_children();
     log.grant(first, spi(0x2000), Direction::Inbound, 77);
     log.apply(&Command::SetTarget { target: TargetId(3), draining: true });
@@ -485,7 +487,7 @@ fn a_snapshot_is_the_whole_state() {
 }
 
 #[test]
-fn newer_formats_are_told_from_broken_ones() {
+fn decoding_distinguishes_newer_formats_from_corrupt_data() {
     let mut bytes = Command::Noop.encode().unwrap();
     assert_eq!(&bytes[..2], [0x08, 0x01], "field 1 is the major version");
     bytes[1] = 2;
@@ -578,7 +580,8 @@ fn any_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Makes most commands the present owner's, or nothing interesting would be applied.
+/// If `honest`, rewrites a command to come from the current owner. Most random commands would
+/// otherwise be rejected.
 fn by_present_owner(state: &State, command: Command, honest: bool) -> Command {
     let Some(present) = state.owner().filter(|_| honest) else { return command };
     match command {
@@ -624,7 +627,7 @@ proptest! {
     }
 
     #[test]
-    fn equal_applied_index_means_equal_hash_whatever_the_way(
+    fn replicas_have_equal_hashes_with_or_without_a_snapshot_restore(
         commands in commands(),
         restart_at in 0..60usize,
     ) {
@@ -658,7 +661,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_frozen_encodes_as_it_was_whatever_came_after(
+    fn frozen_state_is_unaffected_by_later_commands(
         commands in commands(),
         at in 0..60usize,
     ) {
@@ -676,9 +679,10 @@ proptest! {
         }
     }
 
-    /// Law 2: whoever applies the effects never gets a number somebody else was given.
+    /// Checks invariant 2 ("commit before use"): the effects never grant a sequence number that
+    /// another owner may have used.
     #[test]
-    fn no_number_is_granted_twice_while_its_keys_live(commands in commands()) {
+    fn no_sequence_number_is_granted_twice_for_the_same_keys(commands in commands()) {
         let mut state = State::new();
         let mut granted = BTreeMap::new();
         for (command, honest) in commands {
@@ -707,7 +711,7 @@ proptest! {
     }
 
     #[test]
-    fn floors_and_horizons_only_rise_and_the_relation_holds(commands in commands()) {
+    fn sequence_number_limits_never_decrease_and_every_child_sa_has_an_ike_sa(commands in commands()) {
         let mut state = State::new();
         for (command, honest) in commands {
             let before = state.clone();
@@ -728,7 +732,7 @@ proptest! {
     }
 }
 
-/// Who has settled has not used what it did not name, and will not.
+/// Removes from `granted` the numbers that a settled owner has left unused.
 fn give_back(granted: &mut BTreeMap<Spi, Vec<SequenceRange>>, state: &State) {
     for child in state.children() {
         let Some(ranges) = granted.get_mut(&child.parameters.inbound_spi) else { continue };
@@ -750,7 +754,7 @@ fn take(granted: &mut BTreeMap<Spi, Vec<SequenceRange>>, spi: Spi, range: &Seque
 }
 
 #[test]
-fn what_a_peer_made_by_a_rekey_is_known_to_it_once_it_has_deleted_the_old() {
+fn child_sa_rekeyed_by_the_peer_counts_as_known_once_the_old_sa_is_deleted() {
     let mut log = Log::default();
     let first = owner(1, 1, 1);
     log.take_ownership(first);

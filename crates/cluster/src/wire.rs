@@ -1,18 +1,18 @@
-//! The encoded form of commands and snapshots, as protobuf messages written out by hand.
+//! The wire format of commands and snapshots, as hand-written protobuf messages.
 //!
-//! Fields are only ever added, with new numbers; numbers are never used again. A change that an
-//! older member must not skip raises [`VERSION_MAJOR`]. Messages in [`Kept`] keep fields of later
-//! releases; [`PutChildSa`] and [`ChildSa`] give the same number to the same field, so that what
-//! came in a command is right in a snapshot.
+//! Fields are only ever added, and field numbers are never reused. A change that an older member
+//! must not ignore raises [`VERSION_MAJOR`]. Messages wrapped in [`Kept`] preserve the fields of
+//! newer releases. [`PutChildSa`] and [`ChildSa`] use the same number for the same field, so that
+//! an unknown field from a command is also valid in a snapshot.
 
 use crate::later::Kept;
 use prost::{Message, Oneof};
 use zeroize::Zeroize;
 
-/// A member refuses entries and snapshots of a higher major version.
+/// The major format version. A member rejects entries and snapshots with a higher version.
 pub(crate) const VERSION_MAJOR: u32 = 1;
 
-/// Bytes that must not outlive their use nor be printed.
+/// Bytes that are zeroized on drop and never printed.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
 pub(crate) struct Secret {
@@ -97,7 +97,7 @@ pub(crate) struct Ike {
 pub(crate) struct StateChange {
     #[prost(oneof = "Change", tags = "1, 2, 3, 4, 80, 160")]
     pub(crate) change: Option<Change>,
-    /// For deletions: the ownership whose record is meant.
+    /// For deletions, the owner to which the record is expected to belong.
     #[prost(message, optional, tag = "40")]
     pub(crate) under: Option<Owner>,
 }
@@ -134,7 +134,7 @@ pub(crate) struct ReserveNumbers {
 pub(crate) struct RedirectChildSa {
     #[prost(fixed32, tag = "1")]
     pub(crate) inbound_spi: u32,
-    /// 4 octets for IPv4, 16 for IPv6.
+    /// The peer's address: 4 bytes for IPv4, 16 for IPv6.
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) remote: Vec<u8>,
     #[prost(message, optional, tag = "3")]
@@ -149,13 +149,13 @@ pub(crate) struct IkeSa {
     pub(crate) connection: String,
     #[prost(message, optional, tag = "3")]
     pub(crate) state: Option<Secret>,
-    /// In snapshots; in commands the owner is the command's.
+    /// Present in snapshots only. In a command, the record gets the command's owner.
     #[prost(message, optional, tag = "40")]
     pub(crate) standing: Option<Standing>,
-    /// In snapshots, from level `CONTINUITY` on.
+    /// Written in snapshots only, from level `CONTINUITY` on.
     #[prost(bool, tag = "80")]
     pub(crate) behind: bool,
-    /// From level `SAFE_OPERATIONS` on.
+    /// Written from level `SAFE_OPERATIONS` on.
     #[prost(uint64, tag = "130")]
     pub(crate) login_revision: u64,
 }
@@ -184,7 +184,7 @@ pub(crate) struct ChildParameters {
     pub(crate) esn: bool,
     #[prost(uint32, tag = "6")]
     pub(crate) window_packets: u32,
-    /// 4 octets for IPv4, 16 for IPv6; those are written from level `IPV6_OUTSIDE` on.
+    /// 4 bytes for IPv4, 16 for IPv6. IPv6 addresses are written from level `IPV6_OUTSIDE` on.
     #[prost(bytes = "vec", tag = "7")]
     pub(crate) local: Vec<u8>,
     #[prost(bytes = "vec", tag = "8")]
@@ -197,7 +197,7 @@ pub(crate) struct ChildParameters {
     pub(crate) remote_selectors: Vec<TrafficSelector>,
     #[prost(string, tag = "12")]
     pub(crate) connection: String,
-    /// Absent in tunnel mode, which was the only one once. Written from level `TRANSPORT` on.
+    /// Absent in tunnel mode. Written from level `TRANSPORT` on.
     #[prost(message, optional, tag = "13")]
     pub(crate) transport: Option<Transport>,
 }
@@ -210,16 +210,16 @@ pub(crate) struct Transport {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Key {
-    /// Bits of the cipher's key.
+    /// The cipher's key length in bits.
     #[prost(uint32, tag = "1")]
     pub(crate) key_bits: u32,
     #[prost(message, optional, tag = "2")]
     pub(crate) key: Option<Secret>,
-    /// The number of the cipher's transform in IANA's list; 0 is ENCR_AES_GCM_16, which was the only
-    /// one once. Written from level `ALGORITHMS` on.
+    /// The cipher's IANA transform ID. The default, 0, stands for ENCR_AES_GCM_16. Written from
+    /// level `ALGORITHMS` on.
     #[prost(uint32, tag = "3")]
     pub(crate) encryption: u32,
-    /// The number of the integrity algorithm's transform; 0 is none.
+    /// The integrity algorithm's IANA transform ID, or 0 for none.
     #[prost(uint32, tag = "4")]
     pub(crate) integrity: u32,
 }
@@ -240,7 +240,7 @@ pub(crate) struct TrafficSelector {
     pub(crate) first_port: u32,
     #[prost(uint32, tag = "3")]
     pub(crate) last_port: u32,
-    /// 4 octets for IPv4, 16 for IPv6; those are written from level `IPV6` on.
+    /// 4 bytes for IPv4, 16 for IPv6. IPv6 addresses are written from level `IPV6` on.
     #[prost(bytes = "vec", tag = "4")]
     pub(crate) first_address: Vec<u8>,
     #[prost(bytes = "vec", tag = "5")]
@@ -310,7 +310,7 @@ pub(crate) struct SettleItem {
     pub(crate) settled: Option<Settled>,
 }
 
-/// Where the worker of a Child SA stopped.
+/// The final sequence number state of a Child SA in a switchover.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Settled {
     #[prost(uint64, tag = "1")]
@@ -323,8 +323,9 @@ pub(crate) struct Settled {
 pub(crate) struct ReplayEdge {
     #[prost(uint64, tag = "1")]
     pub(crate) right_edge: u64,
-    /// Two numbers a run, ascending: how far its first number is left of the edge, and how many
-    /// numbers follow that one.
+    /// The ascending ranges of sequence numbers that were not received. Each range is two values:
+    /// the distance from its first number to `right_edge`, and the count of numbers after the
+    /// first.
     #[prost(uint64, repeated, tag = "2")]
     pub(crate) unseen: Vec<u64>,
 }
@@ -343,7 +344,7 @@ pub(crate) struct Snapshot {
     pub(crate) children: Vec<Kept<ChildSa>>,
     #[prost(uint64, repeated, tag = "6")]
     pub(crate) draining: Vec<u64>,
-    /// The deadlines of those drains that have one; from level `SAFE_OPERATIONS` on.
+    /// The deadlines of the drains that have one. Written from level `SAFE_OPERATIONS` on.
     #[prost(message, repeated, tag = "120")]
     pub(crate) drain_deadlines: Vec<DrainUntil>,
     #[prost(message, optional, tag = "60")]
@@ -351,10 +352,10 @@ pub(crate) struct Snapshot {
     /// 0 open, 1 begun, 2 complete, 3 void.
     #[prost(uint32, tag = "20")]
     pub(crate) settlement: u32,
-    /// Absent until the log said anything about members.
+    /// Absent until the log has recorded any membership state.
     #[prost(message, optional, tag = "50")]
     pub(crate) membership: Option<Membership>,
-    /// Absent until the log has any; from level `SETTINGS` on.
+    /// Absent until the log has a configuration. Written from level `SETTINGS` on.
     #[prost(message, optional, tag = "90")]
     pub(crate) settings: Option<Settings>,
 }
@@ -373,7 +374,7 @@ pub(crate) struct ChildSa {
     pub(crate) floor: u64,
     #[prost(uint64, tag = "6")]
     pub(crate) horizon: u64,
-    /// Absent where it is the floor.
+    /// Absent if the replay window is at the floor.
     #[prost(message, optional, tag = "20")]
     pub(crate) edge: Option<ReplayEdge>,
     #[prost(message, optional, tag = "21")]
@@ -382,12 +383,12 @@ pub(crate) struct ChildSa {
     pub(crate) replaces: Option<u32>,
     #[prost(message, optional, tag = "40")]
     pub(crate) standing: Option<Standing>,
-    /// These two are written from level `VOLUME` on.
+    /// This field and `outbound_bytes` are written from level `VOLUME` on.
     #[prost(uint64, tag = "70")]
     pub(crate) inbound_bytes: u64,
     #[prost(uint64, tag = "71")]
     pub(crate) outbound_bytes: u64,
-    /// In snapshots alone: who reads the log counts for itself.
+    /// Present in snapshots only. A member that applies log entries computes the value itself.
     #[prost(uint64, tag = "80")]
     pub(crate) order: u64,
     /// Written from level `LARGE_GRANTS` on.
@@ -519,7 +520,7 @@ pub(crate) struct Membership {
     pub(crate) retired: Vec<u64>,
     #[prost(message, optional, tag = "6")]
     pub(crate) change: Option<MemberChange>,
-    /// From level `CONTINUITY` on.
+    /// Written from level `CONTINUITY` on.
     #[prost(message, repeated, tag = "7")]
     pub(crate) starts: Vec<Start>,
 }
@@ -548,7 +549,7 @@ pub(crate) struct MemberChange {
     pub(crate) remove: Option<u64>,
 }
 
-/// Of a [`Snapshot`] what matters for its settings.
+/// The fields of a [`Snapshot`] that are needed to recover the configuration.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct SettingsOfSnapshot {
     #[prost(uint64, tag = "2")]
@@ -589,7 +590,7 @@ pub(crate) struct RevertSettings {
     pub(crate) unix_s: u64,
 }
 
-/// What is proposed, or what takes a revision back.
+/// A proposed configuration change, or the edits that roll back a revision.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct SettingsChange {
     #[prost(uint64, tag = "1")]
@@ -600,7 +601,7 @@ pub(crate) struct SettingsChange {
     pub(crate) is_whole: bool,
     #[prost(message, optional, tag = "4")]
     pub(crate) occasion: Option<Occasion>,
-    /// In a snapshot, of what is proposed: the index of its last entry.
+    /// For a proposal in a snapshot, the index of its last log entry.
     #[prost(uint64, tag = "5")]
     pub(crate) number: u64,
 }
@@ -611,7 +612,7 @@ pub(crate) struct Setting {
     pub(crate) name: String,
     #[prost(uint64, tag = "2")]
     pub(crate) rank: u64,
-    /// Absent where the setting goes away.
+    /// Absent if the setting is removed.
     #[prost(message, optional, tag = "3")]
     pub(crate) text: Option<Secret>,
 }
@@ -624,10 +625,11 @@ pub(crate) struct Occasion {
     pub(crate) unix_s: u64,
     #[prost(uint32, tag = "3")]
     pub(crate) confirm_within_s: u32,
-    /// A member that does not know it ends nobody's SAs either.
+    /// Safe for older releases to ignore, because they never close users' SAs on a configuration
+    /// change.
     #[prost(bool, tag = "4")]
     pub(crate) spares_users: bool,
-    /// From level `SAFE_OPERATIONS` on.
+    /// Written from level `SAFE_OPERATIONS` on.
     #[prost(bool, tag = "130")]
     pub(crate) is_tracked: bool,
 }
@@ -660,10 +662,10 @@ pub(crate) struct Settings {
     pub(crate) is_on_trial: bool,
     #[prost(message, repeated, tag = "5")]
     pub(crate) revisions: Vec<SettingsChange>,
-    /// From level `SAFE_OPERATIONS` on.
+    /// Written from level `SAFE_OPERATIONS` on.
     #[prost(message, optional, tag = "130")]
     pub(crate) earlier_trial: Option<EarlierTrial>,
-    /// From level `SAFE_OPERATIONS` on.
+    /// Written from level `SAFE_OPERATIONS` on.
     #[prost(message, repeated, tag = "131")]
     pub(crate) withdrawals: Vec<Withdrawal>,
 }

@@ -1,16 +1,16 @@
-//! One conversation with a peer, from the request for its name to success or failure.
+//! The EAP conversation with one peer, from the Identity request to success or failure.
 //!
 //! ```text
-//!   Identity ─┬─> Password ─ right ─> Proven ─ acknowledged ─────────> Success
-//!             │      │ └─ wrong: again, with another challenge ──────> Failure after the last try
-//!             │      └─ the peer wants another method
-//!             ├──────┴─> Certificate ─ as long as TLS takes ─────────> Success or Failure
-//!             └──────┴─> Relayed ─ as long as the server asks ───────> Success or Failure, as it says
+//!   Identity ─┬─> Password ─ correct ─> Proven ─ acknowledged ───────> Success
+//!             │      │ └─ wrong: retry with a new challenge ─────────> Failure after the last try
+//!             │      └─ the peer wants another method (Nak)
+//!             ├──────┴─> Certificate ─ TLS handshake ────────────────> Success or Failure
+//!             └──────┴─> Relayed ─ RADIUS challenges ────────────────> Success or Failure
 //! ```
 //!
-//! With [`Routing::ServerFirst`] a name that is not a local user's is relayed at once. The conversation returns to Password
-//! or Certificate if the peer turns out to be a local user or to want TLS, or if the server fails before the peer has
-//! answered a method.
+//! With [`Routing::ServerFirst`], a name that does not belong to a local user is relayed
+//! immediately. The conversation returns to Password or Certificate if the peer turns out to be a
+//! local user or to want TLS, or if the server fails before the peer has answered a method.
 
 use holdfast_crypto::SecretBytes;
 use subtle::ConstantTimeEq;
@@ -23,35 +23,37 @@ use crate::tls;
 
 pub use crate::radius::Question;
 
-/// Wrong passwords after which a conversation fails, as strongSwan has it: users mistype twice, not more.
+/// The number of wrong passwords after which a conversation fails. As in strongSwan, a user may
+/// mistype twice.
 const TRIES_MAX: u8 = 3;
-/// Milliseconds a wrong password is answered later, so that guessing takes time.
+/// The delay before the response to a wrong password, in milliseconds. It slows down guessing.
 const WRONG_PASSWORD_MS: u64 = 2_000;
-/// Requests in one conversation: EAP-TLS with long chains takes some thirty.
+/// The maximum number of requests in one conversation. EAP-TLS with long certificate chains needs
+/// about thirty.
 const ROUNDS_MAX: u8 = 64;
-/// Octets of a name: what a RADIUS attribute holds.
+/// The maximum length of a user name in bytes, which is the capacity of a RADIUS attribute.
 pub(crate) const NAME_MAX: usize = 253;
-/// How we call ourselves to a peer, which does not look at it.
+/// The authenticator's name in the MSCHAPv2 Challenge. Peers ignore it.
 const OUR_NAME: &[u8] = b"holdfast";
 
-/// What peers may prove themselves by.
+/// The authentication methods that are offered to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offer {
-    /// Passwords of our own users, by EAP-MSCHAPv2.
+    /// EAP-MSCHAPv2 with the passwords of local users.
     Passwords,
-    /// These, and whatever a RADIUS server has for peers that want another method.
+    /// EAP-MSCHAPv2 for local users. Peers that want another method are relayed to a RADIUS server.
     PasswordsOrRelay,
-    /// Whatever a RADIUS server has.
+    /// Any method that the RADIUS server supports.
     Relay,
-    /// Certificates, by EAP-TLS.
+    /// EAP-TLS with client certificates.
     Certificates,
 }
 
 /// The rule that decides whether the gateway or a RADIUS server authenticates a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Routing {
-    /// The offers alone decide, and every name that a server accepts counts as proven. Older members can continue only
-    /// such conversations.
+    /// Only the offers decide, and every name that a server accepts counts as authenticated.
+    /// Members running older releases can continue only conversations with this routing.
     ByMethod,
     /// The offers decide, but a local user who declines MSCHAPv2 is not relayed.
     LocalFirst,
@@ -72,140 +74,144 @@ pub enum Progress {
     Underway,
 }
 
-/// Somebody with a password.
+/// A local user with a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// The name that rights go by.
+    /// The name that is used for authorization.
     pub name: String,
-    /// What the password is compared with.
+    /// The hash of the user's password.
     pub password: PasswordHash,
 }
 
-/// What a conversation wants next.
+/// The next action that the caller must take in a conversation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// This EAP request goes to the peer, after a pause.
+    /// Send this EAP request to the peer after a delay.
     Request {
-        /// The packet.
+        /// The EAP request.
         packet: Vec<u8>,
-        /// Milliseconds to wait first.
+        /// The delay before sending, in milliseconds.
         wait_ms: u64,
     },
-    /// So does this one, and then the peer is refused, whether it answers or not.
+    /// Send this EAP request to the peer, and then refuse the peer whether or not it responds.
     Alert {
-        /// The packet.
+        /// The EAP request, which carries a TLS alert.
         packet: Vec<u8>,
-        /// For the operator.
+        /// The reason to report to the operator.
         reason: Failure,
     },
-    /// A RADIUS server is to be asked, or our own TLS; [`Authenticator::answered`] takes what it says.
+    /// Pass the question to a RADIUS server or to the local TLS server, and pass the result to
+    /// [`Authenticator::answered`].
     Ask(Question),
-    /// The peer is who it says.
+    /// The peer has authenticated.
     Success(Box<Success>),
-    /// It is not.
+    /// Authentication has failed.
     Failure {
-        /// EAP-Failure for the peer.
+        /// The EAP-Failure packet to send to the peer.
         packet: Vec<u8>,
-        /// For the operator.
+        /// The reason to report to the operator.
         reason: Failure,
     },
 }
 
-/// How a conversation succeeded.
+/// The result of a successful conversation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Success {
-    /// EAP-Success for the peer.
+    /// The EAP-Success packet to send to the peer.
     pub packet: Vec<u8>,
-    /// The name it proved, which need not be the one it gave first.
+    /// The authenticated name, which can differ from the name that the peer gave first.
     pub identity: String,
-    /// The 64 octets that both sides have now.
+    /// The 64-byte master session key (MSK) that both sides share.
     pub msk: SecretBytes,
-    /// What a RADIUS server grants; nothing of our own users.
+    /// The authorization attributes from a RADIUS server; empty for local users with passwords.
     pub terms: Terms,
-    /// By what.
+    /// The way the peer authenticated.
     pub proof: Proof,
 }
 
-/// By what a peer proved who it is.
+/// The way a peer authenticated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Proof {
-    /// The password of a user of ours.
+    /// The password of a local user.
     #[default]
     Password,
-    /// A certificate, whose name it has.
+    /// A client certificate, from which the peer's name is taken.
     Certificate,
-    /// Whatever a RADIUS server took.
+    /// Any method that a RADIUS server accepted.
     Server,
 }
 
-/// Why a conversation failed.
+/// The reason why a conversation failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Failure {
     /// A message was malformed.
     Malformed,
-    /// A message was not the answer to our request.
+    /// A message was not a response to the pending request.
     Unexpected,
-    /// The peer wants a method that we do not have.
+    /// The peer wants a method that is not offered.
     Method,
     /// The name or the password was wrong too often, or the peer gave up.
     Password,
     /// There were too many messages.
     Rounds,
-    /// The RADIUS server refused.
+    /// The RADIUS server rejected the peer.
     Rejected,
     /// No RADIUS server answered in time.
     NoAnswer,
     /// The only answers of the RADIUS server failed verification.
     InvalidAnswer,
-    /// The RADIUS server accepted without proof, or without a key.
+    /// The RADIUS server accepted the peer without running a method, or without sending an MSK.
     NoKey,
-    /// So many passwords were wrong that this one was not looked at; see [`Guesses`](crate::Guesses).
+    /// The password was refused regardless of its value, because of too many wrong passwords; see
+    /// [`Guesses`](crate::Guesses).
     Guesses,
-    /// EAP-TLS came to no good end.
+    /// EAP-TLS failed.
     Certificate(CertificateFault),
 }
 
-/// Why a peer is not let in that has, or should have, a certificate.
+/// The reason why EAP-TLS authentication failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CertificateFault {
-    /// It showed none.
+    /// The peer sent no certificate.
     Missing,
-    /// It is of another authority.
+    /// The certificate was not issued by a trusted CA.
     Untrusted,
-    /// Its time is over.
+    /// The certificate has expired.
     Expired,
-    /// Its time has not come.
+    /// The certificate is not valid yet.
     NotYetValid,
-    /// It was taken back.
+    /// The certificate has been revoked.
     Revoked,
-    /// Nobody knows whether it was.
+    /// The certificate's revocation status is unknown.
     RevocationUnknown,
-    /// It is for something else.
+    /// The certificate's key usage does not allow this use.
     Usage,
-    /// It cannot be read, or is too weak.
+    /// The certificate is malformed or too weak.
     Unusable,
-    /// The peer ended TLS, most often because it does not trust our certificate.
+    /// The peer aborted the TLS handshake, usually because it does not trust the gateway's
+    /// certificate.
     Refused,
-    /// TLS failed in another way.
+    /// The TLS handshake failed for another reason.
     Tls,
-    /// It was another gateway that began, and that is gone.
+    /// The TLS handshake was started on another gateway, which is gone.
     Interrupted,
 }
 
-/// The conversation with one peer.
+/// The state machine for the EAP conversation with one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authenticator {
     pub(crate) offer: Offer,
-    /// What there is for a peer that wants another method.
+    /// The fallback offer for a peer that wants another method.
     pub(crate) other: Option<Offer>,
     pub(crate) routing: Routing,
-    /// The reason why the RADIUS server did not take this peer, which is now offered our own methods.
+    /// The reason why the RADIUS server did not accept this peer, which is now offered the local
+    /// methods.
     pub(crate) server_failure: Option<Failure>,
-    /// The name for a peer that gives none.
+    /// The name to use if the peer sends an empty identity.
     pub(crate) known_as: String,
-    /// The name that the peer gave last, without any proof.
+    /// The last name that the peer gave, which is unauthenticated.
     pub(crate) claimed: String,
-    /// Of the request that waits for its response.
+    /// The EAP identifier of the pending request.
     pub(crate) identifier: u8,
     pub(crate) rounds: u8,
     pub(crate) stage: Stage,
@@ -223,15 +229,15 @@ pub(crate) enum Stage {
         msk: SecretBytes,
     },
     Relayed(Relay),
-    /// Whether TLS has begun.
+    /// EAP-TLS. `is_begun` is whether the TLS handshake has started.
     Certificate {
         is_begun: bool,
     },
 }
 
 impl Authenticator {
-    /// Begins by asking for the peer's name. `known_as` stands in for it where the peer answers with none, as
-    /// Android does. Returns the request too.
+    /// Starts a conversation, and returns it with the Identity request to send. `known_as` is used
+    /// as the name if the peer sends an empty identity, as Android does.
     #[must_use]
     pub fn begin(offer: Offer, known_as: &str, identifier: u8) -> (Self, Vec<u8>) {
         let new = Self {
@@ -249,20 +255,20 @@ impl Authenticator {
         (new, request)
     }
 
-    /// The same conversation, with another offer for a peer that does not want the first: passwords beside certificates,
-    /// or the other way round.
+    /// Adds a fallback offer for a peer that declines the first offer, such as passwords in
+    /// addition to certificates or the reverse.
     #[must_use]
     pub fn or(self, other: Option<Offer>) -> Self {
         Self { other, ..self }
     }
 
-    /// Returns the same conversation with another routing than [`Routing::ByMethod`].
+    /// Sets the routing, which is [`Routing::ByMethod`] by default.
     #[must_use]
     pub fn routed(self, routing: Routing) -> Self {
         Self { routing, ..self }
     }
 
-    /// Returns how far the conversation has come.
+    /// Returns the progress of the conversation.
     #[must_use]
     pub fn progress(&self) -> Progress {
         match &self.stage {
@@ -276,7 +282,8 @@ impl Authenticator {
         }
     }
 
-    /// Returns the number of wrong passwords that were checked here, unless a right one has followed.
+    /// Returns the number of wrong passwords that were checked locally, or 0 once a correct
+    /// password has followed.
     #[must_use]
     pub const fn wrong_passwords(&self) -> u8 {
         match self.stage {
@@ -285,19 +292,20 @@ impl Authenticator {
         }
     }
 
-    /// The name the peer gave; nobody has checked it.
+    /// Returns the name that the peer gave, which is unauthenticated.
     #[must_use]
     pub fn claimed(&self) -> &str {
         &self.claimed
     }
 
-    /// Whether the last password was right. The peer has not heard of it yet.
+    /// Returns whether the last password was correct. The peer has not been told yet.
     #[must_use]
     pub const fn is_proven(&self) -> bool {
         matches!(self.stage, Stage::Proven { .. })
     }
 
-    /// Takes the peer's response. `users` finds one by the name without its domain; `random` becomes a challenge.
+    /// Processes an EAP response from the peer. `users` looks up a local user by name, without the
+    /// domain. `random` is used as the next challenge.
     pub fn handle(
         &mut self,
         response: &[u8],
@@ -340,10 +348,10 @@ impl Authenticator {
         }
     }
 
-    /// Takes what a RADIUS server said to [`Reply::Ask`].
+    /// Processes the answer of a RADIUS server, or of the local TLS server, to a [`Reply::Ask`].
     pub fn answered(&mut self, answer: Answer) -> Reply {
         match answer {
-            // That is no answer to a question.
+            // An accounting response cannot answer an Access-Request.
             Answer::Noted => self.fail(Failure::Unexpected),
             Answer::Silent | Answer::Lost if matches!(self.stage, Stage::Certificate { .. }) => {
                 self.fail(Failure::Certificate(CertificateFault::Tls))
@@ -386,7 +394,7 @@ impl Authenticator {
                             && !relay.proves_name(&self.claimed, user_name.as_deref());
                         Proof::Server
                     }
-                    // A peer that is accepted for its name alone has proved nothing.
+                    // A peer that is accepted on its identity alone has not authenticated.
                     _ => return self.fail(Failure::NoKey),
                 };
                 let identity = user_name.unwrap_or_else(|| self.claimed.clone());
@@ -397,7 +405,7 @@ impl Authenticator {
         }
     }
 
-    /// Ends the conversation, whatever the peer has proved so far.
+    /// Returns a failure that ends the conversation, even if the peer has already authenticated.
     #[must_use]
     pub fn fail(&self, reason: Failure) -> Reply {
         Reply::Failure { packet: packet::failure(self.identifier), reason }
@@ -467,7 +475,8 @@ impl Authenticator {
         self.fail(self.server_failure.unwrap_or(Failure::Method))
     }
 
-    /// Begins with a RADIUS server, which wants the name first. FreeRADIUS rejects an empty name.
+    /// Starts relaying to a RADIUS server, which expects the identity first. FreeRADIUS rejects an
+    /// empty name.
     fn relay(&mut self, random: [u8; 16]) -> Reply {
         if self.claimed.is_empty() {
             return self.fail(Failure::Malformed);
@@ -478,7 +487,8 @@ impl Authenticator {
         self.ask_server(Relay::default(), &response, random)
     }
 
-    /// Passes a response on to the RADIUS server, unless it shows that the peer is one for our own methods.
+    /// Relays a response to the RADIUS server, unless the response shows that a local method should
+    /// handle the peer.
     fn relayed(
         &mut self,
         relay: Relay,
@@ -503,7 +513,8 @@ impl Authenticator {
                 self.stage = Stage::Certificate { is_begun: false };
                 return self.ask_tls(&response.emit(), false);
             }
-            // Some clients give their user name only here. Their response fits the server's challenge.
+            // Some clients give their user name only here. Their response fits the server's
+            // challenge.
             packet::MSCHAPV2 if has_passwords => {
                 let name = Response::parse(response.data).ok().and_then(|it| it.name());
                 match (name.and_then(users), relay.challenge) {
@@ -540,7 +551,8 @@ impl Authenticator {
         Reply::Ask(Question { user_name, eap, conversation, is_for_tls: true })
     }
 
-    /// Offers our own methods if the peer can still change to them, because they must not depend on a RADIUS server.
+    /// Falls back to the local methods if the peer can still switch to them, because they must not
+    /// depend on a RADIUS server.
     fn server_failed(&mut self, failure: Failure) -> Reply {
         let Stage::Relayed(Relay { fallback: Some(random), .. }) = self.stage else {
             return self.fail(failure);
@@ -549,7 +561,8 @@ impl Authenticator {
         self.begin_method(random)
     }
 
-    /// Returns an EAP-MSCHAPv2 request with this opcode and MS-CHAPv2-ID (draft-kamath-pppext-eap-mschapv2-00 section 2).
+    /// Returns an EAP-MSCHAPv2 request with this opcode and MS-CHAPv2-ID
+    /// (draft-kamath-pppext-eap-mschapv2-00 section 2).
     fn mschapv2(&mut self, (opcode, id): (u8, u8), data: &[u8], wait_ms: u64) -> Reply {
         self.identifier = self.identifier.wrapping_add(1);
         let len = u16::try_from(data.len()).unwrap_or(u16::MAX).saturating_add(4);
@@ -575,12 +588,13 @@ impl Authenticator {
         if let (None, Some(failure)) = (&user, self.server_failure.take()) {
             return self.fail(failure);
         }
-        // A user that does not exist causes the same work, but no password is right.
+        // An unknown user causes the same work, but no password matches.
         let exists = u8::from(user.is_some());
         let nobody = || User { name: String::new(), password: PasswordHash::of_nobody() };
         let user = user.unwrap_or_else(nobody);
         let wanted = user.password.nt_response(challenge);
-        // Success and Failure repeat the MS-CHAPv2-ID of the response, not their own EAP identifier (RFC 1994 section 4.2).
+        // Success and Failure repeat the MS-CHAPv2-ID of the response, not their own EAP identifier
+        // (RFC 1994 section 4.2).
         if bool::from(wanted.as_bytes().ct_eq(response.nt_response) & exists.ct_eq(&1)) {
             let proof = user.password.proof_of_ours(response.nt_response, challenge);
             let msk = user.password.msk(response.nt_response);
@@ -592,7 +606,7 @@ impl Authenticator {
         if wrong >= TRIES_MAX {
             return self.fail(Failure::Password);
         }
-        // Android requires every field.
+        // Android requires every field of the Failure message.
         let challenge = u128::from_be_bytes(random);
         let text = format!("E=691 R=1 C={challenge:032X} V=3 M=Wrong name or password");
         self.mschapv2((FAILURE, response.id), text.as_bytes(), WRONG_PASSWORD_MS)

@@ -1,16 +1,20 @@
-//! Limits on guessing passwords over many conversations.
+//! Rate limits on password guessing across conversations.
 //!
 //! ```text
-//!   one name from one site    three wrong passwords are free; then checks are 2, 4, 8 s apart, up to a minute
-//!   any names from one site   128 names may fail at once, then one more every 20 s; the same again for repeated failures
-//!   one name from all sites   after 20 wrong passwords, answers are delayed by up to 4 s
+//!   one name from one site    three wrong passwords cause no delay; then checks are 2, 4, 8 s
+//!                             apart, up to a minute
+//!   any names from one site   128 names may fail at once, then one more every 20 s; repeated
+//!                             failures have a second budget of the same size
+//!   one name from all sites   after 20 wrong passwords, responses are delayed by up to 4 s
 //! ```
 //!
-//! A site is an IPv4 address or an IPv6 /48. A password that exceeds a limit is refused whether it is right or wrong. A
-//! user who has logged in from a network (an IPv4 address or an IPv6 /64) is exempt there from the last two limits.
+//! A site is an IPv4 address or an IPv6 /48. An attempt that exceeds a limit is refused whether its
+//! password is correct or wrong. A user who has logged in from a network (an IPv4 address or an
+//! IPv6 /64) is exempt from the last two limits on that network.
 //!
-//! Many honest users can share a site behind a carrier-grade NAT. Right passwords therefore cost nothing, each user's
-//! first login pays for one name that failed, and clients that keep retrying an old password have a separate budget.
+//! Many legitimate users can share a site behind a carrier-grade NAT. Correct passwords therefore
+//! cost nothing, each user's first login refunds one failed name, and clients that keep retrying an
+//! old password have a separate budget.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,9 +24,10 @@ use sha1::{Digest, Sha1};
 
 use crate::normal_name;
 
-/// The number of wrong passwords for one name from one site that cause no delay, because people mistype.
+/// The number of wrong passwords for one name from one site that cause no delay, because people
+/// mistype.
 const FREE: u32 = 3;
-/// The same for one name from all sites together.
+/// The number of wrong passwords for one name from all sites together that cause no delay.
 const FREE_FOR_NAME: u32 = 20;
 /// The first and the longest pause between two checks for one name from one site, in milliseconds.
 const PAUSE_MS: u64 = 2_000;
@@ -34,7 +39,8 @@ const WAIT_MAX_MS: u64 = 8_000;
 const WAIT_FOR_NAME_MAX_MS: u64 = 4_000;
 /// The time without a wrong password after which the pauses start over, in milliseconds.
 const FORGIVEN_MS: u64 = 600_000;
-/// The size of each of a site's two budgets, and the time in which one unit is refilled, in milliseconds.
+/// The size of each of a site's two budgets, and the time in which one unit is refilled, in
+/// milliseconds.
 const SITE_BURST: u64 = 128;
 const SITE_REFILL_MS: u64 = 20_000;
 /// The number of entries in each table of failures. All tables together take a few megabytes.
@@ -48,16 +54,17 @@ type Name = [u8; 20];
 /// The first address of a site or a network.
 type Prefix = u128;
 
-/// The recent wrong passwords for a name.
+/// The recent wrong passwords for a name, and the resulting delay.
 #[derive(Clone, Copy, Debug, Default)]
 struct Line {
-    /// Wrong passwords since the last right one, unless they were forgiven.
+    /// The number of wrong passwords since the last correct one. It is reset after `FORGIVEN_MS`
+    /// without an attempt.
     wrong: u32,
-    /// The same, including those that were forgiven.
+    /// The number of wrong passwords since the last correct one, without the reset.
     total: u32,
     /// The time at which the next answer may be sent.
     turn: Nanos,
-    /// The time of the last password.
+    /// The time of the last attempt.
     heard: Nanos,
 }
 
@@ -67,7 +74,8 @@ impl Line {
         Self { wrong: if is_forgiven { 0 } else { self.wrong }, heard: now, ..self }
     }
 
-    /// Returns its rank in a [`Table`]: each wrong password makes a line outlast ten minutes of newer entries.
+    /// Returns the entry's eviction rank in a [`Table`]. Each wrong password makes the entry
+    /// outlast ten minutes of newer entries.
     fn rank(&self) -> u64 {
         self.heard
             .ms()
@@ -92,14 +100,14 @@ impl Budget {
 /// The budgets of one site.
 #[derive(Clone, Copy, Debug, Default)]
 struct Site {
-    /// Pays for the first wrong password of each name.
+    /// The budget for the first wrong password of each name.
     names: Budget,
-    /// Pays for the wrong passwords after the free ones.
+    /// The budget for the wrong passwords of a name beyond the first `FREE`.
     repeats: Budget,
 }
 
-/// A bounded map that evicts the entry with the lowest rank. A flood of entries with one wrong password each therefore
-/// displaces only its own kind.
+/// A bounded map that evicts the entry with the lowest rank. A flood of entries with one wrong
+/// password each therefore evicts only other such entries.
 #[derive(Debug, Default)]
 struct Table<K, V> {
     entries: BTreeMap<K, (u64, V)>,
@@ -119,7 +127,7 @@ impl<K: Copy + Ord, V: Copy> Table<K, V> {
 
     fn put(&mut self, key: K, rank: u64, value: V, capacity: usize) {
         self.remove(key);
-        // The new entry always gets in, or a full table would stop the counting.
+        // Always insert the new entry, because otherwise a full table would stop the counting.
         if self.entries.len() >= capacity
             && let Some((_, lowest)) = self.by_rank.pop_first()
         {
@@ -130,20 +138,21 @@ impl<K: Copy + Ord, V: Copy> Table<K, V> {
     }
 }
 
-/// The record of recent wrong passwords.
+/// A rate limiter for password guessing, which records recent wrong passwords.
 #[derive(Debug, Default)]
 pub struct Guesses {
     sites: Table<Prefix, Site>,
     names: Table<Name, Line>,
     /// Names that have failed at a site.
     failing: Table<(Name, Prefix), Line>,
-    /// Users who have logged in from a network. Only right passwords add entries.
+    /// Users who have logged in from a network. Only correct passwords add entries.
     known: Table<(Name, Prefix), Line>,
 }
 
 impl Guesses {
-    /// Counts a password for `name` that came from `address`, and returns the delay of its answer in milliseconds.
-    /// Returns `None` if the password must be refused whether it is right or wrong.
+    /// Records a login attempt for `name` from `address`, and returns the delay of the response in
+    /// milliseconds. Returns `None` if the attempt must be refused whether its password is correct
+    /// or wrong.
     pub fn judge(
         &mut self,
         now: Nanos,
@@ -178,7 +187,8 @@ impl Guesses {
         Some(wait_ms)
     }
 
-    /// Charges a site for a name that has had `total` wrong passwords there. Returns `None` if the budget is spent.
+    /// Charges a site for a name that has had `total` wrong passwords there. Returns `None` if the
+    /// budget is spent.
     fn charge_site(
         &mut self,
         now: Nanos,
@@ -219,7 +229,7 @@ impl Guesses {
         turn.ms_since(now)
     }
 
-    /// Notes a login. A user with many networks displaces only its own entries.
+    /// Records a successful login. A user with many networks evicts only that user's own entries.
     fn remember(&mut self, now: Nanos, name: Name, network: Prefix) {
         self.known.remove((name, network));
         if self.networks_of(name).count() >= KNOWN_OF_USER_MAX
@@ -245,7 +255,8 @@ const fn prefixes(address: IpAddr) -> (Prefix, Prefix) {
     }
 }
 
-/// Returns the milliseconds between the answer to the last of `wrong` passwords and the next answer.
+/// Returns the milliseconds between the answer to the last of `wrong` passwords and the next
+/// answer.
 fn pause_ms(wrong: u32) -> u64 {
     match wrong.checked_sub(FREE) {
         None => 0,
@@ -278,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn who_guesses_a_password_gets_one_a_minute_looked_at() {
+    fn password_guessing_for_one_name_is_limited_to_one_attempt_per_minute() {
         let spelled = |number| format!("DOMAIN{number}\\Alice");
         for checked in [
             checked(|_| (host(7), "alice".to_owned())),
@@ -310,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn people_who_mistype_do_not_wait_longer_than_a_minute() {
+    fn delay_after_wrong_passwords_grows_but_never_exceeds_a_minute() {
         let mut guesses = Guesses::default();
         let mut judge = |s, right| guesses.judge(Nanos::from_secs(s), host(7), "alice", right);
         assert_eq!([judge(1, false), judge(1, false), judge(1, false)], [Some(0); 3]);
@@ -325,9 +336,10 @@ mod tests {
     }
 
     #[test]
-    fn honest_users_behind_one_nat_get_in_beside_clients_with_old_passwords() {
+    fn clients_with_old_passwords_do_not_lock_out_other_users_behind_the_same_nat() {
         let mut guesses = Guesses::default();
-        // The first 100 clients and every third one after them have an old password, which they try five times.
+        // The first 100 clients and every third one after them have an old password, which they try
+        // five times.
         for number in 0..1_000 {
             let (now, name) = (Nanos::from_ms(number), format!("user{number}"));
             if number < 100 || number % 3 == 0 {
@@ -342,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_kept_out_by_what_others_do_elsewhere() {
+    fn password_guessing_does_not_lock_out_known_users_or_users_on_other_networks() {
         let mut guesses = Guesses::default();
         let _ = guesses.judge(Nanos::ZERO, host(2), "bob", true);
         // One name is tried from everywhere, and every name from bob's network.
@@ -359,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_neither_grows_the_tables_nor_flushes_a_guesser_or_a_known_user() {
+    fn login_flood_neither_overflows_the_tables_nor_evicts_a_guesser_or_a_known_user() {
         let (mut guesses, now) = (Guesses::default(), Nanos::from_secs(1));
         let _ = guesses.judge(now, host(2), "bob", true);
         for number in 0..200 {

@@ -1,25 +1,31 @@
-//! EAP (RFC 3748) as an authenticator: passwords by EAP-MSCHAPv2, certificates by EAP-TLS, and every other method relayed
-//! to a RADIUS server (RFC 3579), whose client is here too.
+//! An EAP authenticator (RFC 3748) and a RADIUS client. The authenticator checks passwords with
+//! EAP-MSCHAPv2 and certificates with EAP-TLS, and relays every other method to a RADIUS server
+//! (RFC 3579).
 //!
-//! It is not a socket, a clock or a source of randomness: messages, moments and random octets are arguments. It
-//! knows nothing of what carries EAP, and ends in who the peer proved to be and the MSK that both sides have.
+//! The crate does no I/O: messages, the current time and random bytes are passed in as arguments.
+//! It does not know which protocol carries EAP. A successful conversation yields the peer's
+//! authenticated identity and the master session key (MSK) that both sides share.
 //!
 //! ```text
 //!  EAP response ─> Authenticator::handle ─┬─> Reply::Request ───────────> the peer
-//!                                         ├─> Reply::Ask ─> radius::Client::ask ─> datagrams to a server
-//!                                         │             └─> TLS, for certificates: see Pieces
-//!                  Authenticator::answered <── radius::Client::poll_answer <────── datagrams from it
-//!                                         └─> Reply::Success { identity, msk, … } or Reply::Failure
+//!                                         ├─> Reply::Ask ─> radius::Client::ask ─> RADIUS request
+//!                                         │             └─> local TLS for EAP-TLS: see Pieces
+//!                  Authenticator::answered <── radius::Client::poll_answer <────── RADIUS response
+//!                                         └─> Reply::Success { identity, … } or Reply::Failure
 //! ```
 //!
 //! # Contract
-//! * [`Authenticator::save`] after each [`Reply::Request`] gives all of the conversation: another process that
-//!   [restores](Authenticator::restore) it goes on in the middle. TLS cannot be saved: it is for whoever has it to say
-//!   [that it is gone](CertificateFault::Interrupted).
-//! * A user that does not exist costs the same work and gets the same answers as a wrong password. With
-//!   [`Routing::ServerFirst`], however, a peer can tell whether a name is checked here or at the RADIUS server.
-//! * Whatever does not belong into the conversation ends it; the transport below is reliable, so nothing strays in.
-//! * What a RADIUS server says counts only with a valid Message-Authenticator (CVE-2024-3596).
+//! * After each [`Reply::Request`], [`Authenticator::save`] returns the complete state of the
+//!   conversation, so another process can [restore](Authenticator::restore) and continue it. TLS
+//!   state cannot be saved: the caller that runs TLS must report [that the handshake was
+//!   lost](CertificateFault::Interrupted).
+//! * An unknown user causes the same work and gets the same responses as a wrong password. With
+//!   [`Routing::ServerFirst`], however, a peer can tell whether a name is checked locally or by the
+//!   RADIUS server.
+//! * Any unexpected message ends the conversation. The underlying transport is reliable, so there
+//!   are no stray messages.
+//! * A RADIUS server's response to an Access-Request is accepted only with a valid
+//!   Message-Authenticator (CVE-2024-3596).
 #![forbid(unsafe_code)]
 
 mod authenticator;
@@ -47,19 +53,19 @@ pub use name::{UserNames, normal_name};
 pub use state::SuccessFormat;
 pub use tls::{Heard, Pieces};
 
-/// Why something of this crate could not be done.
+/// An error from the EAP authenticator or the RADIUS client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EapError {
-    /// A length in it is wrong, or a value means nothing.
+    /// A message has a wrong length field or an invalid value.
     #[error("the EAP or RADIUS message is malformed")]
     Malformed,
     /// A saved conversation that this version cannot read.
     #[error("the saved EAP login state is damaged or was written by another Holdfast version")]
     State,
-    /// As many requests wait for the RADIUS servers as there may be.
+    /// The limit of pending RADIUS requests has been reached.
     #[error("too many requests are waiting for the RADIUS servers")]
     Busy,
-    /// There is no RADIUS server to ask.
+    /// No suitable RADIUS server is configured.
     #[error("no RADIUS server is configured")]
     NoServer,
 }

@@ -1,4 +1,4 @@
-//! The response and the arithmetic of MS-CHAP-V2 (RFC 2759) and of the keys that come of it (RFC 3079).
+//! MS-CHAP-V2 response parsing and computations (RFC 2759), and key derivation (RFC 3079).
 
 use des::Des;
 use des::cipher::{Array, BlockCipherEncrypt, KeyInit};
@@ -15,7 +15,8 @@ pub(crate) const CHALLENGE: u8 = 1;
 pub(crate) const RESPONSE: u8 = 2;
 pub(crate) const SUCCESS: u8 = 3;
 pub(crate) const FAILURE: u8 = 4;
-/// The length of a response's value: the peer's challenge, eight zeros, the NT-Response and the flags.
+/// The length of a response's value: the peer's challenge, eight zeros, the NT-Response and the
+/// flags.
 const VALUE_LEN: u8 = 49;
 
 /// The peer's answer to a challenge.
@@ -54,30 +55,32 @@ impl<'a> Response<'a> {
     }
 }
 
-/// MD4 over the password in UTF-16. Who has it can log in, so it is kept like the password itself.
+/// The NT password hash: MD4 of the password in UTF-16. The hash is enough to log in, so it is
+/// protected like the password itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PasswordHash(SecretBytes);
 
-/// Octets of an NT-Response.
+/// The length of an NT-Response in bytes.
 const NT_RESPONSE_LEN: usize = 24;
 
 impl PasswordHash {
-    /// Hashes a password as a user types it.
+    /// Hashes a plaintext password.
     #[must_use]
     pub fn of(password: &str) -> Self {
-        // Sized at once, so that no copy stays behind.
+        // Allocate the full size up front, so that no reallocation leaves a copy of the password in
+        // memory.
         let mut text = Vec::with_capacity(password.len().saturating_mul(2));
         text.extend(password.encode_utf16().flat_map(u16::to_le_bytes));
         Self::digest(&SecretBytes::new(text))
     }
 
-    /// The hash itself, a secret as the password is.
+    /// Returns the hash, which is as secret as the password.
     #[must_use]
     pub const fn secret(&self) -> &SecretBytes {
         &self.0
     }
 
-    /// What stands in for the hash of a user that does not exist.
+    /// Returns the dummy hash that is used for an unknown user.
     pub(crate) fn of_nobody() -> Self {
         Self(SecretBytes::new(vec![0; 16]))
     }
@@ -86,7 +89,8 @@ impl PasswordHash {
         Self(SecretBytes::new(Md4::digest(secret.as_bytes()).to_vec()))
     }
 
-    /// What a peer with this password answers: DES of the challenge under three parts of the hash.
+    /// Returns the NT-Response of a peer with this password: the challenge, DES-encrypted with each
+    /// of three parts of the hash.
     pub(crate) fn nt_response(&self, challenge: [u8; 8]) -> SecretBytes {
         let mut response = Vec::with_capacity(NT_RESPONSE_LEN);
         for part in self.0.as_bytes().chunks(7) {
@@ -97,7 +101,8 @@ impl PasswordHash {
         SecretBytes::new(response)
     }
 
-    /// The proof that we have the password too, as text (RFC 2759 section 8.7).
+    /// Returns the authenticator response, which proves that the gateway knows the password too
+    /// (RFC 2759 section 8.7).
     pub(crate) fn proof_of_ours(&self, nt_response: &[u8], challenge: [u8; 8]) -> String {
         let digest = Sha1::new()
             .chain_update(Self::digest(&self.0).0.as_bytes())
@@ -112,7 +117,8 @@ impl PasswordHash {
         digest.iter().fold("S=".to_owned(), |text, octet| text + &format!("{octet:02X}"))
     }
 
-    /// The MSK: the key we receive with, the one we send with, and zeros (RFC 3079 section 3.4).
+    /// Derives the MSK: the server's receive key, its send key, and zero padding (RFC 3079 section
+    /// 3.4).
     pub(crate) fn msk(&self, nt_response: &[u8]) -> SecretBytes {
         let master = Sha1::new()
             .chain_update(Self::digest(&self.0).0.as_bytes())
@@ -136,17 +142,18 @@ impl PasswordHash {
     }
 }
 
-/// Octets of each key that MPPE would use.
+/// The length of each MPPE key in bytes.
 const KEY_LEN: usize = 16;
 
-/// Spreads up to 56 bits over eight octets; their lowest bits are the parity, which DES does not look at.
+/// Expands up to 56 bits into an eight-byte DES key. The lowest bit of each byte is a parity bit,
+/// which DES ignores.
 fn des_key(part: &[u8]) -> [u8; 8] {
     let bits =
         (0..7).fold(0_u64, |bits, at| bits << 8 | u64::from(part.get(at).copied().unwrap_or(0)));
     std::array::from_fn(|at| (bits >> (49 - 7 * at) << 1 & 0xFE) as u8)
 }
 
-/// The eight octets that both challenges and the user's name make (RFC 2759 section 8.2).
+/// Returns the eight-byte hash of both challenges and the user name (RFC 2759 section 8.2).
 pub(crate) fn challenge_hash(peer: &[u8], ours: &[u8], name: &[u8]) -> [u8; 8] {
     let digest = Sha1::new().chain_update(peer).chain_update(ours).chain_update(name).finalize();
     digest.first_chunk().copied().unwrap_or_default()
@@ -158,7 +165,7 @@ mod tests {
 
     /// RFC 2759 section 9.2 and RFC 3079 section 3.5.3.
     #[test]
-    fn the_vectors_of_the_rfcs() {
+    fn mschapv2_matches_the_rfc_test_vectors() {
         let octets = |text: &str| hex::decode(text).unwrap();
         let password = PasswordHash::of("clientPass");
         assert_eq!(password.0.as_bytes(), octets("44EBBA8D5312B8D611474411F56989AE"));
@@ -184,7 +191,7 @@ mod tests {
 
     #[test]
     fn a_password_is_hashed_as_utf_16() {
-        // Beyond the basic plane a character takes four octets.
+        // A character outside the Basic Multilingual Plane takes four bytes.
         let text = [0xE4, 0x00, 0x3D, 0xD8, 0x00, 0xDE];
         let wanted = PasswordHash::digest(&SecretBytes::from(&text[..]));
         assert_eq!(PasswordHash::of("ä😀"), wanted);

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-/// Returns the form in which user names are compared: in lower case, without surrounding white space, and without a
-/// Windows domain such as `OFFICE\`.
+/// Returns the form in which user names are compared: in lower case, without surrounding white
+/// space, and without a Windows domain such as `OFFICE\`.
 #[must_use]
 pub fn normal_name(name: &str) -> String {
-    // In a certificate subject such as `CN=Doe\, John`, the backslash is an escape and does not end a domain.
-    // A server may read `eve@x\admin` as eve in the realm `x\admin`, so that name must not become admin.
+    // In a certificate subject such as `CN=Doe\, John`, the backslash is an escape and does not end
+    // a domain. A server may read `eve@x\admin` as eve in the realm `x\admin`, so that name must
+    // not become admin.
     let user = match name.rsplit_once('\\') {
         Some((domain, user)) if !domain.contains(['=', '@']) => user,
         _ => name,
@@ -25,7 +26,8 @@ impl UserNames {
         Self(names.into_iter().map(|name| (normal_name(name), name.clone())).collect())
     }
 
-    /// Returns the entry of `users` that a client means by `name`. An exact spelling wins over the normal form.
+    /// Returns the entry of `users` that a client means by `name`. An exact spelling wins over the
+    /// normal form.
     #[must_use]
     pub fn find<'a, T>(
         &self,
@@ -43,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn case_domain_and_surrounding_space_do_not_count() {
+    fn user_name_normalization_ignores_case_domain_and_surrounding_space() {
         for name in ["Ärne", r"OFFICE\ärne", "ärne ", r"A\B\ÄRNE"] {
             assert_eq!(normal_name(name), "ärne");
         }
@@ -53,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exact_spelling_wins() {
+    fn user_lookup_prefers_the_exact_spelling() {
         let users = BTreeMap::from([("alice".into(), 1), ("Alice".into(), 2), ("Bob".into(), 3)]);
         let names = UserNames::new(users.keys());
         let found = ["alice", "Alice", "bOB", "carol"].map(|it| Some(*names.find(&users, it)?.1));

@@ -1,4 +1,4 @@
-//! Fields from the front of octets, never past their end.
+//! A bounds-checked reader and a writer for binary fields.
 
 use crate::EapError;
 
@@ -38,19 +38,20 @@ impl<'a> Reader<'a> {
         self.0.is_empty()
     }
 
-    /// Octets behind their length, as [`put`] writes them.
+    /// Reads a length-prefixed field, as written by [`put`].
     pub(crate) fn counted(&mut self) -> Result<&'a [u8], EapError> {
         let len = self.u16()?;
         self.take(len.into())
     }
 
-    /// The same as text.
+    /// Reads a length-prefixed UTF-8 string.
     pub(crate) fn text(&mut self) -> Result<String, EapError> {
         String::from_utf8(self.counted()?.to_vec()).map_err(|_| EapError::Malformed)
     }
 }
 
-/// Appends octets behind their length. All there are come out of a message that has a length of two octets itself.
+/// Appends a field with a 16-bit length prefix. Every field fits, because it comes from a message
+/// that has a 16-bit length itself.
 pub(crate) fn put(out: &mut Vec<u8>, octets: &[u8]) {
     let len = u16::try_from(octets.len()).unwrap_or(u16::MAX);
     out.extend_from_slice(&len.to_be_bytes());

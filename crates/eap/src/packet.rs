@@ -13,7 +13,7 @@ pub(crate) const NAK: u8 = 3;
 pub(crate) const TLS: u8 = 13;
 pub(crate) const MSCHAPV2: u8 = 26;
 
-/// Octets in front of a packet's data, the type among them.
+/// The length of the header in bytes, including the Type field.
 const HEADER_LEN: u16 = 5;
 
 /// A request or response.
@@ -26,7 +26,8 @@ pub(crate) struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Reads one that fills `octets`: what carries EAP here tells its length too, and both must agree.
+    /// Parses a packet that fills `octets` exactly. The carrying protocol has its own length field,
+    /// and the two lengths must agree.
     pub(crate) fn parse(octets: &'a [u8]) -> Result<Self, EapError> {
         let mut reader = Reader::new(octets);
         let (code, identifier, len) = (reader.u8()?, reader.u8()?, reader.u16()?);
@@ -47,12 +48,12 @@ impl<'a> Packet<'a> {
     }
 }
 
-/// EAP-Success in answer to the response with this identifier.
+/// Returns the EAP-Success packet for the response with this identifier.
 pub(crate) fn success(identifier: u8) -> Vec<u8> {
     vec![SUCCESS, identifier, 0, 4]
 }
 
-/// EAP-Failure in answer to the response with this identifier.
+/// Returns the EAP-Failure packet for the response with this identifier.
 pub(crate) fn failure(identifier: u8) -> Vec<u8> {
     vec![FAILURE, identifier, 0, 4]
 }
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_length_must_agree() {
+    fn eap_packet_with_a_wrong_length_or_no_type_is_rejected() {
         let packet = Packet { code: RESPONSE, identifier: 7, kind: IDENTITY, data: b"user" };
         let octets = packet.emit();
         assert_eq!(octets, b"\x02\x07\x00\x09\x01user");

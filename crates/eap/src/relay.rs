@@ -1,4 +1,5 @@
-//! What the gateway learns from the EAP messages that it relays between a peer and a RADIUS server.
+//! The state that the gateway tracks while it relays EAP messages between a peer and a RADIUS
+//! server.
 
 use crate::mschapv2::{CHALLENGE, FAILURE, RESPONSE, Response};
 use crate::normal_name;
@@ -16,16 +17,18 @@ pub(crate) struct Relay {
     pub(crate) challenge: Option<[u8; 16]>,
     /// Whether the server's last request was an MSCHAPv2 Failure.
     pub(crate) is_password_wrong: bool,
-    /// Whether the peer has answered a method. It accepts no other method after that (RFC 3748 section 2.1).
+    /// Whether the peer has answered a method. It accepts no other method after that (RFC 3748
+    /// section 2.1).
     pub(crate) has_method: bool,
     /// Whether the method is plain MSCHAPv2 and the peer's response carried the claimed name.
     pub(crate) has_claimed_name: bool,
-    /// The challenge for our own MSCHAPv2, in case the server fails the pending question. It is never saved.
+    /// The challenge for the local MSCHAPv2, in case the pending RADIUS request fails. It is never
+    /// saved.
     pub(crate) fallback: Option<[u8; 16]>,
 }
 
 impl Relay {
-    /// Notes a request of the server.
+    /// Records an EAP request from the server.
     pub(crate) fn note_request(&mut self, request: &Packet<'_>, conversation: Conversation) {
         let is_mschapv2 = request.kind == packet::MSCHAPV2;
         self.conversation = Some(conversation);
@@ -38,7 +41,7 @@ impl Relay {
         self.has_claimed_name &= is_mschapv2;
     }
 
-    /// Notes a response of a peer that claims the name `claimed`.
+    /// Records an EAP response from a peer that claims the name `claimed`.
     pub(crate) fn note_response(&mut self, response: &Packet<'_>, claimed: &str) {
         // The types up to Nak are not methods.
         self.has_method |= response.kind > packet::NAK;

@@ -1,4 +1,5 @@
-//! A conversation as octets, for the process that goes on with it.
+//! Serialization of conversations and login results, so that another process can continue them
+//! after a failover.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -12,15 +13,17 @@ use crate::relay::Relay;
 
 /// The first format.
 const VERSION: u8 = 1;
-/// The format of a conversation that is routed by name, and of a success with all terms of a RADIUS server.
+/// The format for a conversation that is routed by name, and for a login result with all RADIUS
+/// authorization attributes.
 const VERSION_2: u8 = 2;
-/// The format of a success that says whether the name is proven, and has the certificate path.
+/// The format for a login result that also records whether the name is authenticated, and the
+/// certificate path.
 const VERSION_3: u8 = 3;
-/// The values of [`Authenticator::server_failure`], by their numbers in a record.
+/// The values of [`Authenticator::server_failure`], indexed by their serialized numbers.
 const SERVER_FAILURES: [Option<Failure>; 4] =
     [None, Some(Failure::Rejected), Some(Failure::NoAnswer), Some(Failure::InvalidAnswer)];
-/// Every offer with what there is beside it, by its number in a record. Members that know the first three alone have no
-/// configuration with another one.
+/// All combinations of a first offer and a fallback offer, indexed by their serialized numbers.
+/// Members that know only the first three cannot be configured with any other combination.
 const OFFERS: [(Offer, Option<Offer>); 9] = [
     (Offer::Passwords, None),
     (Offer::PasswordsOrRelay, None),
@@ -32,27 +35,29 @@ const OFFERS: [(Offer, Option<Offer>); 9] = [
     (Offer::Certificates, Some(Offer::PasswordsOrRelay)),
     (Offer::Certificates, Some(Offer::Relay)),
 ];
-/// Room for a conversation, so that the buffer never grows and leaves copies of keys behind.
+/// The capacity reserved for a serialized conversation, so that the buffer never reallocates and
+/// leaves copies of keys in memory.
 const CAPACITY: usize = 2_048;
 
 /// The newest format of a saved [`Success`] that every member can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SuccessFormat {
-    /// The name, the key, the addresses, the session timeout and the classes.
+    /// The name, the MSK, the addresses, the session timeout and the Class attributes.
     Basic,
-    /// Also the kind of proof and the other terms of a RADIUS server.
+    /// Adds the authentication method and the other RADIUS authorization attributes.
     Accounts,
-    /// Also [`Terms::is_name_unproven`] and [`Terms::certificate_path`].
+    /// Adds [`Terms::is_name_unproven`] and [`Terms::certificate_path`].
     Evidence,
 }
 
 impl Authenticator {
-    /// Serializes the conversation, including its keys. Older members can read it if it has [`Routing::ByMethod`].
+    /// Serializes the conversation, including its keys. Older members can read it if it has
+    /// [`Routing::ByMethod`].
     #[must_use]
     pub fn save(&self) -> SecretBytes {
         let mut out = Vec::with_capacity(CAPACITY);
         let offer = OFFERS.iter().position(|known| *known == (self.offer, self.other));
-        // One that is not among them is nothing that `or` is called with.
+        // `or` is never called with a combination that is missing from `OFFERS`.
         let offer = offer.and_then(|number| u8::try_from(number).ok()).unwrap_or(u8::MAX);
         let is_routed = self.routing != Routing::ByMethod;
         out.extend([
@@ -96,17 +101,18 @@ impl Authenticator {
         SecretBytes::new(out)
     }
 
-    /// Takes up a conversation that was [saved](Self::save), by whomever.
+    /// Restores a conversation that this or another process has [saved](Self::save).
     ///
     /// # Errors
-    /// [`EapError::State`] when it cannot be read.
+    /// [`EapError::State`] if the data cannot be parsed.
     pub fn restore(saved: &[u8]) -> Result<Self, EapError> {
         read(saved).map_err(|_| EapError::State)
     }
 }
 
 impl Success {
-    /// Serializes the login result for the next owner, without the fields that `known` does not have.
+    /// Serializes the login result for the next owner, without the fields that `known` does not
+    /// have.
     #[must_use]
     pub fn save(&self, known: SuccessFormat) -> SecretBytes {
         let mut out = Vec::with_capacity(2 * CAPACITY + self.terms.certificate_path.len());
@@ -125,7 +131,7 @@ impl Success {
         let version = match (self.proof, known) {
             (Proof::Password, _) | (Proof::Server, SuccessFormat::Basic) => VERSION,
             (_, SuccessFormat::Evidence) => VERSION_3,
-            // Members that cannot read this version have no configuration in which a certificate would do.
+            // Members that cannot read this version cannot be configured for EAP-TLS.
             _ => VERSION_2,
         };
         out.push(version);
@@ -157,10 +163,10 @@ impl Success {
         SecretBytes::new(out)
     }
 
-    /// Reads what was [saved](Self::save).
+    /// Restores a login result that was [saved](Self::save).
     ///
     /// # Errors
-    /// [`EapError::State`] when it cannot be read.
+    /// [`EapError::State`] if the data cannot be parsed.
     pub fn restore(saved: &[u8]) -> Result<Self, EapError> {
         read_success(saved).map_err(|_| EapError::State)
     }
@@ -203,12 +209,12 @@ fn read_success(saved: &[u8]) -> Result<Success, EapError> {
     Ok(Success { packet, identity, msk, terms, proof })
 }
 
-/// Appends so many octets, or none.
+/// Appends a length-prefixed field of `N` bytes, or an empty field for `None`.
 fn put_optional<const N: usize>(out: &mut Vec<u8>, octets: Option<[u8; N]>) {
     put(out, octets.as_ref().map_or(&[][..], |octets| &octets[..]));
 }
 
-/// So many octets, or none.
+/// Reads a length-prefixed field of `N` bytes. Returns `None` for an empty field.
 fn optional<const N: usize>(reader: &mut Reader<'_>) -> Result<Option<[u8; N]>, EapError> {
     match reader.counted()? {
         [] => Ok(None),

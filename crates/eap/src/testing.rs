@@ -8,20 +8,22 @@ use crate::mschapv2::{PasswordHash, challenge_hash};
 use crate::packet::{self, Packet};
 use crate::tls::START;
 
-/// The other end of a conversation. It panics on every request that RFC 3748, RFC 2759 or RFC 5216 does not allow.
+/// The client side of an EAP conversation. It panics on every request that RFC 3748, RFC 2759 or
+/// RFC 5216 does not allow.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The name in its Identity response.
+    /// The name in the peer's Identity response.
     pub identity: String,
-    /// The name in its MSCHAPv2 response, which may have a domain.
+    /// The name in the peer's MSCHAPv2 response, which may include a domain.
     pub name: String,
-    /// The passwords that it tries, one after another.
+    /// The passwords that the peer tries, in order.
     pub passwords: Vec<PasswordHash>,
-    /// Its own challenge.
+    /// The peer's MSCHAPv2 challenge.
     pub challenge: [u8; 16],
-    /// The key that it has in the end.
+    /// The MSK that the peer has derived.
     pub msk: Option<SecretBytes>,
-    /// The key that TLS would give it, if it has a certificate. Such a peer declines every other method.
+    /// The MSK that TLS would produce, if the peer has a certificate. Such a peer declines every
+    /// method except EAP-TLS.
     pub certificate: Option<SecretBytes>,
     /// The state of the conversation, which decides what the peer accepts next.
     pub progress: Progress,
@@ -39,7 +41,8 @@ pub struct Progress {
 enum Step {
     #[default]
     NoMethod,
-    /// The peer has sent a response with this MS-CHAPv2-ID, and expects this authenticator response.
+    /// The peer has sent a response with this MS-CHAPv2-ID, and expects this authenticator
+    /// response.
     Responded(u8, String),
     Acknowledged,
     GaveUp,
@@ -61,7 +64,7 @@ impl Peer {
         }
     }
 
-    /// Returns its response to a request.
+    /// Returns the peer's response to a request.
     #[must_use]
     pub fn answer(&mut self, request: &[u8]) -> Vec<u8> {
         let request = Packet::parse(request).expect("a well-formed request");
@@ -84,8 +87,8 @@ impl Peer {
         Packet { code: packet::RESPONSE, identifier, kind, data: &data }.emit()
     }
 
-    /// Checks the EAP-Success or EAP-Failure that ends the conversation (RFC 3748 section 4.2), and returns whether it
-    /// is a success.
+    /// Checks the EAP-Success or EAP-Failure that ends the conversation (RFC 3748 section 4.2), and
+    /// returns whether it is a success.
     #[must_use]
     pub fn conclude(&self, packet: &[u8]) -> bool {
         let identifier = self.progress.identifier.expect("a request before the result");
@@ -98,7 +101,7 @@ impl Peer {
         true
     }
 
-    /// Checks the framing only. The test plays TLS itself.
+    /// Checks only the EAP-TLS framing. The test simulates TLS itself.
     fn tls(&mut self, data: &[u8]) -> Vec<u8> {
         let flags = data.first().expect("the flags of EAP-TLS");
         assert_eq!(flags & 0x1F, 0, "reserved flags");

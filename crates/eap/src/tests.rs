@@ -1,4 +1,4 @@
-//! Whole conversations.
+//! Tests of complete EAP conversations.
 
 use super::*;
 use crate::radius::{Answer, Conversation, Terms};
@@ -9,7 +9,8 @@ fn users(name: &str) -> Option<User> {
     (name == "User").then(|| User { name: name.into(), password: PasswordHash::of("clientPass") })
 }
 
-/// Talks until the end, each time from what was saved, and tells all replies.
+/// Runs a conversation to its end, restoring it from the saved state in each round, and returns all
+/// replies.
 fn talk(offer: Offer, peer: &mut Peer) -> Vec<Reply> {
     let (mut ours, mut request) = Authenticator::begin(offer, "10.0.0.7", 254);
     let mut replies = Vec::new();
@@ -29,9 +30,9 @@ fn end(offer: Offer, peer: &mut Peer) -> Reply {
 }
 
 #[test]
-fn a_right_password_gives_both_sides_the_same_key() {
+fn correct_password_gives_both_sides_the_same_msk() {
     for name in ["User", r"OFFICE\User"] {
-        // Android gives its name only beside the password.
+        // Android sends its user name only in the MSCHAPv2 response.
         for identity in ["User", "", "somebody@else"] {
             let mut peer = Peer { identity: identity.into(), ..Peer::new(name, &["clientPass"]) };
             let Reply::Success(success) = end(Offer::Passwords, &mut peer) else {
@@ -55,7 +56,7 @@ fn a_password_may_be_mistyped_twice() {
     let failed = Reply::Failure { packet: vec![4, 1, 0, 4], reason: Failure::Password };
     assert_eq!(end(Offer::Passwords, peer), failed);
     assert_eq!(peer.passwords.len(), 1, "the fourth is not asked for");
-    // It gives up by itself.
+    // The peer gives up after one attempt.
     assert_eq!(
         end(Offer::Passwords, &mut Peer::new("User", &["a"])),
         Reply::Failure { packet: vec![4, 0, 0, 4], reason: Failure::Password }
@@ -63,26 +64,27 @@ fn a_password_may_be_mistyped_twice() {
 }
 
 #[test]
-fn who_does_not_exist_hears_what_a_wrong_password_hears() {
+fn unknown_user_gets_the_same_replies_as_a_wrong_password() {
     let known = talk(Offer::Passwords, &mut Peer::new("User", &["a", "b", "c"]));
     let unknown = talk(Offer::Passwords, &mut Peer::new("Nobody", &["a", "b", "c"]));
     assert_eq!(known, unknown);
-    // Nor does it help to know what stands in for their password.
+    // Knowing the dummy hash for unknown users does not help either.
     let passwords = vec![PasswordHash::of_nobody(); 3];
     let guess = &mut Peer { passwords, ..Peer::new("Nobody", &[]) };
     assert_eq!(Some(&end(Offer::Passwords, guess)), known.last());
 }
 
-/// CVE-2025-62291 and its kin: a length that says something else than the octets there are.
+/// Covers CVE-2025-62291 and similar bugs, in which a length field does not match the actual
+/// length.
 #[test]
-fn lengths_that_do_not_agree_end_the_conversation() {
+fn inconsistent_length_fields_fail_the_eap_conversation() {
     let (mut ours, request) = Authenticator::begin(Offer::Passwords, "", 0);
     let mut peer = Peer::new("User", &["clientPass"]);
     let reply = ours.handle(&peer.answer(&request), users, [1; 16]);
     let Reply::Request { packet: request, .. } = reply else { panic!("{reply:?}") };
     let good = peer.answer(&request);
     assert!(matches!(ours.clone().handle(&good, users, [2; 16]), Reply::Request { .. }));
-    // The length of EAP, that of MSCHAPv2, that of its value.
+    // The offsets of the EAP length, the MSCHAPv2 length and the value size.
     for at in [2, 3, 7, 8, 9] {
         for value in (0..=255).filter(|value| *value != good[at]) {
             let mut bad = good.clone();
@@ -92,7 +94,7 @@ fn lengths_that_do_not_agree_end_the_conversation() {
             assert_eq!(reply, wanted, "octet {at} is {value}");
         }
     }
-    // Cut short anywhere, with the length of EAP put right: only the name may end early.
+    // Truncate the response at every offset, and correct only the EAP length.
     for len in 5..good.len() {
         let mut bad = good[..len].to_vec();
         bad[3] = u8::try_from(len).unwrap();
@@ -102,7 +104,7 @@ fn lengths_that_do_not_agree_end_the_conversation() {
 }
 
 #[test]
-fn what_does_not_answer_our_request_ends_the_conversation() {
+fn unexpected_response_fails_the_eap_conversation() {
     let (ours, request) = Authenticator::begin(Offer::Passwords, "", 9);
     let good = Peer::new("User", &[]).answer(&request);
     for (at, value) in [(0, 1), (1, 8), (4, 26), (4, 3)] {
@@ -111,7 +113,8 @@ fn what_does_not_answer_our_request_ends_the_conversation() {
         let wanted = Reply::Failure { packet: vec![4, 9, 0, 4], reason: Failure::Unexpected };
         assert_eq!(ours.clone().handle(&bad, users, [0; 16]), wanted, "octet {at}");
     }
-    // Nobody succeeds without a password (CVE-2017-9148's class): an acknowledgement of what was never said.
+    // Acknowledging an MSCHAPv2 Success that was never sent must not bypass the password (as in
+    // CVE-2017-9148).
     let (mut ours, request) = Authenticator::begin(Offer::Passwords, "", 9);
     let _ = ours.handle(&Peer::new("User", &[]).answer(&request), users, [0; 16]);
     let reply = ours.handle(&[2, 10, 0, 6, 26, 3], users, [0; 16]);
@@ -126,7 +129,7 @@ fn challenge(identifier: u8, state: &[u8]) -> Answer {
 }
 
 #[test]
-fn another_method_goes_to_a_server_and_back() {
+fn peer_that_declines_mschapv2_is_relayed_to_radius_if_configured() {
     let nak = |identifier| [2, identifier, 0, 6, 3, 13];
     let (mut ours, request) = Authenticator::begin(Offer::Passwords, "", 0);
     let _ = ours.handle(&Peer::new("eve", &[]).answer(&request), users, [0; 16]);
@@ -167,7 +170,8 @@ fn another_method_goes_to_a_server_and_back() {
     assert_eq!(success.terms.session_timeout_s, Some(60));
 }
 
-/// The authenticator once it has heard the name, restored from what it saved, and its request.
+/// Returns an authenticator that has received the identity and was then saved and restored, and its
+/// next request.
 fn named(offer: Offer, other: Option<Offer>) -> (Authenticator, Vec<u8>) {
     let (ours, request) = Authenticator::begin(offer, "", 0);
     let mut ours = ours.or(other);
@@ -179,13 +183,13 @@ fn named(offer: Offer, other: Option<Offer>) -> (Authenticator, Vec<u8>) {
 }
 
 #[test]
-fn a_peer_with_a_certificate_is_who_tls_says() {
+fn eap_tls_peer_gets_the_identity_from_the_tls_handshake() {
     let (mut ours, request) = named(Offer::Certificates, None);
     assert_eq!(request, [1, 1, 0, 6, 13, 0x20]);
     let hello = [2, 1, 0, 7, 13, 0, 9];
     let Reply::Ask(question) = ours.handle(&hello, users, [0; 16]) else { panic!("not asked") };
     assert!(question.is_for_tls && question.conversation.is_none(), "{question:?}");
-    // A name alone, or the end before there was a beginning.
+    // An accept before the TLS handshake has started is refused.
     let accept = || Answer::Accept {
         msk: Some(SecretBytes::new(vec![7; 64])),
         user_name: Some("eve@office".into()),
@@ -213,7 +217,7 @@ fn a_peer_with_a_certificate_is_who_tls_says() {
 }
 
 #[test]
-fn a_peer_gets_the_method_that_it_has() {
+fn nak_switches_to_the_requested_method_only_if_it_is_offered() {
     let nak = |kind| [2, 1, 0, 6, 3, kind];
     let kind_of = |reply: &Reply| match reply {
         Reply::Request { packet, .. } => Some(packet[4]),
@@ -231,7 +235,7 @@ fn a_peer_gets_the_method_that_it_has() {
         let (mut ours, _) = named(offer, other);
         let reply = ours.handle(&nak(4), users, [0; 16]);
         assert!(matches!(reply, Reply::Failure { reason: Failure::Method, .. }), "{reply:?}");
-        // Who is to prove itself by a certificate alone gets no other way.
+        // If only EAP-TLS is offered, the peer cannot switch to passwords.
         let (mut ours, _) = named(Offer::Certificates, None);
         let reply = ours.handle(&nak(26), users, [0; 16]);
         assert!(matches!(reply, Reply::Failure { reason: Failure::Method, .. }), "{reply:?}");
@@ -242,7 +246,7 @@ fn a_peer_gets_the_method_that_it_has() {
 }
 
 #[test]
-fn what_members_of_before_cannot_read_they_do_without() {
+fn older_login_result_formats_omit_the_newer_fields() {
     let terms = Terms { idle_timeout_s: Some(60), session_timeout_s: Some(9), ..Terms::default() };
     let success = Success {
         packet: vec![3, 1, 0, 4],
@@ -251,7 +255,7 @@ fn what_members_of_before_cannot_read_they_do_without() {
         terms: Terms { dns: vec![[10, 0, 0, 53].into()], class: vec![b"a".to_vec()], ..terms },
         proof: Proof::Server,
     };
-    // A path can be longer than a 16-bit length allows.
+    // A certificate path can be longer than a 16-bit length allows.
     let terms = Terms {
         is_name_unproven: true,
         certificate_path: vec![9; 70_000],
@@ -268,7 +272,7 @@ fn what_members_of_before_cannot_read_they_do_without() {
 }
 
 #[test]
-fn a_server_that_accepts_a_name_alone_is_not_believed() {
+fn radius_accept_without_an_eap_method_is_refused() {
     let (mut ours, request) = Authenticator::begin(Offer::Relay, "", 0);
     let reply = ours.handle(&Peer::new("eve", &[]).answer(&request), users, [0; 16]);
     assert!(matches!(reply, Reply::Ask(_)), "{reply:?}");
@@ -278,7 +282,7 @@ fn a_server_that_accepts_a_name_alone_is_not_believed() {
 }
 
 #[test]
-fn a_server_that_never_comes_to_an_end_is_left() {
+fn relayed_conversation_fails_at_the_round_limit() {
     let (mut ours, request) = Authenticator::begin(Offer::Relay, "", 0);
     let _ = ours.handle(&Peer::new("eve", &[]).answer(&request), users, [0; 16]);
     for round in 2..64 {
@@ -292,7 +296,7 @@ fn a_server_that_never_comes_to_an_end_is_left() {
 }
 
 #[test]
-fn what_was_saved_is_read_whole_or_not_at_all() {
+fn truncated_or_extended_saved_conversation_is_rejected() {
     let (ours, _) = Authenticator::begin(Offer::Relay, "name", 3);
     let saved = ours.save();
     for len in 0..saved.len() {
@@ -313,8 +317,9 @@ fn success_and_failure_repeat_the_mschapv2_id_of_the_response() {
     }
 }
 
-/// Runs a conversation to its end, each round from the saved state. The RADIUS server checks passwords by MSCHAPv2, and
-/// proposes TLS to a peer with a certificate. Its Access-Accept has `user_name` and `terms`.
+/// Runs a conversation to its end, each round from the saved state. The RADIUS server checks
+/// passwords by MSCHAPv2, and proposes TLS to a peer with a certificate. Its Access-Accept has
+/// `user_name` and `terms`.
 fn log_in(
     (mut ours, mut request): (Authenticator, Vec<u8>),
     mut peer: Peer,
@@ -395,7 +400,7 @@ fn every_offer_runs_to_success_with_the_right_kind_of_proof() {
 }
 
 #[test]
-fn a_name_is_proven_only_if_something_ties_the_accept_to_it() {
+fn user_name_counts_as_proven_only_if_the_radius_accept_is_tied_to_it() {
     let by_password =
         |claimed: &str| Peer { identity: claimed.into(), ..Peer::new("bob", &["clientPass"]) };
     for (peer, user_name, trusts_user_name, is_unproven) in [

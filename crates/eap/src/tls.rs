@@ -1,44 +1,47 @@
-//! How the octets of TLS travel in EAP-TLS (RFC 5216, RFC 9190): in pieces, each of which the other end acknowledges by
-//! an empty message. TLS itself is somebody else's.
+//! EAP-TLS fragmentation and reassembly (RFC 5216, RFC 9190). The receiver acknowledges each
+//! fragment with an empty message. The caller runs TLS itself.
 
 use crate::EapError;
 use crate::octets::Reader;
 use crate::packet::{self, Packet};
 
-/// In the first octet of the data: its whole length stands in front, and there is more of it.
+/// The flags in the first data byte: L (the total length is included) and M (more fragments
+/// follow).
 const LENGTH: u8 = 0x80;
 const MORE: u8 = 0x40;
-/// All that the first request says; the peer answers it with ClientHello.
+/// The S (Start) flag, which is the only content of the first request. The peer responds with a
+/// ClientHello.
 pub(crate) const START: u8 = 0x20;
-/// Octets of one piece, so that IKE needs no fragments.
+/// The size of an EAP-TLS fragment in bytes, chosen so that IKE fragmentation is not needed.
 const PIECE_LEN: usize = 1_000;
-/// Octets of what one side says before the other does: certificates of the longest chains.
+/// The maximum size of a reassembled TLS flight in bytes, which is enough for the longest
+/// certificate chains.
 const MESSAGE_LEN_MAX: usize = 64 << 10;
 
-/// What came with a response.
+/// The content of an EAP-TLS response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// A piece; the peer sends the next one when it is asked for it.
+    /// A fragment. The peer sends the next fragment once this one is acknowledged.
     Piece,
-    /// All that it had to say.
+    /// A complete, reassembled TLS flight.
     Whole(Vec<u8>),
-    /// Nothing: it waits for the rest of ours, or has nothing to add.
+    /// No data: the peer acknowledges a fragment, or has nothing more to send.
     Nothing,
 }
 
-/// The octets between this side and one peer.
+/// The EAP-TLS fragmentation and reassembly buffers for one peer.
 #[derive(Debug, Default)]
 pub struct Pieces {
-    /// What is still to be sent, and how much of it was.
+    /// The outgoing TLS flight, of which the first `sent` bytes have been sent.
     outgoing: Vec<u8>,
     sent: usize,
     incoming: Vec<u8>,
-    /// Octets that the peer announced.
+    /// The total length that the peer announced, in bytes.
     announced: Option<usize>,
 }
 
 impl Pieces {
-    /// Takes a response of the peer.
+    /// Processes an EAP-TLS response from the peer.
     ///
     /// # Errors
     /// [`EapError::Malformed`]
@@ -64,7 +67,7 @@ impl Pieces {
             return Err(EapError::Malformed);
         }
         if flags & MORE != 0 {
-            // A piece without anything would never come to an end.
+            // Empty fragments would let the peer continue forever.
             return if data.is_empty() { Err(EapError::Malformed) } else { Ok(Heard::Piece) };
         }
         if len == 0 {
@@ -76,25 +79,26 @@ impl Pieces {
         Ok(Heard::Whole(std::mem::take(&mut self.incoming)))
     }
 
-    /// Has this sent, piece by piece.
+    /// Sets the TLS data to send in the following requests.
     pub fn say(&mut self, octets: Vec<u8>) {
         (self.outgoing, self.sent) = (octets, 0);
     }
 
-    /// Whether a part of it is still to be sent.
+    /// Returns whether there are fragments left to send.
     #[must_use]
     pub const fn has_more(&self) -> bool {
         self.sent < self.outgoing.len()
     }
 
-    /// The request that follows this response: the next piece, or an empty one that asks for the peer's next.
+    /// Returns the request that follows `response`: the next fragment, or an empty acknowledgement
+    /// that asks for the peer's next fragment.
     #[must_use]
     pub fn request(&mut self, response: &[u8]) -> Vec<u8> {
         let rest = self.outgoing.get(self.sent..).unwrap_or_default();
         let piece = rest.get(..PIECE_LEN).unwrap_or(rest);
         let (is_first, is_last) = (self.sent == 0, piece.len() == rest.len());
         let mut data = vec![if is_last { 0 } else { MORE }];
-        // The length stands before the first of several (RFC 9190 section 2.1.9).
+        // The first of several fragments carries the total length (RFC 9190 section 2.1.9).
         if is_first && !is_last {
             data = vec![LENGTH | MORE];
             let len = u32::try_from(rest.len()).unwrap_or(u32::MAX);
@@ -109,7 +113,7 @@ impl Pieces {
 
 #[cfg(any(test, feature = "testing"))]
 impl Pieces {
-    /// The peer's side: what a request says, as if it were a response.
+    /// Processes an EAP-TLS request as the peer, in the same way as `hear` processes a response.
     ///
     /// # Errors
     /// [`EapError::Malformed`]
@@ -121,7 +125,7 @@ impl Pieces {
         self.hear(&turned)
     }
 
-    /// The peer's side: the response to a request.
+    /// Returns the peer's response to an EAP-TLS request.
     #[must_use]
     pub fn response(&mut self, request: &[u8]) -> Vec<u8> {
         let mut turned = self.request(request);
@@ -136,7 +140,8 @@ impl Pieces {
 mod tests {
     use super::*;
 
-    /// What arrives of octets that one side says to the other, and in how many messages.
+    /// Sends `octets` from one side to the other, and returns the received data and the number of
+    /// messages.
     fn across(octets: &[u8]) -> (Vec<u8>, usize) {
         let (mut ours, mut theirs) = (Pieces::default(), Pieces::default());
         ours.say(octets.to_vec());
@@ -156,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_travels_in_pieces_and_arrives_whole() {
+    fn long_tls_messages_are_fragmented_and_reassembled() {
         for (len, messages) in [(1, 1), (1_000, 1), (1_001, 2), (3_000, 3), (65_536, 66)] {
             let octets: Vec<u8> = (0..len).map(|at: usize| at.to_le_bytes()[0]).collect();
             assert_eq!(across(&octets), (octets, messages), "{len}");
@@ -164,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_message_may_have_its_length_in_front_or_not() {
+    fn eap_tls_length_field_is_optional_but_must_be_correct() {
         let hear = |data: &[u8]| {
             let packet = Packet { code: packet::RESPONSE, identifier: 1, kind: packet::TLS, data };
             Pieces::default().hear(&packet.emit())
@@ -185,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_can_send_pieces_without_end() {
+    fn eap_tls_reassembly_is_limited_to_64_kib() {
         let mut pieces = Pieces::default();
         let data = [&[MORE][..], &[0; 1_000]].concat();
         let packet =

@@ -1,7 +1,7 @@
 //! Logins by hostap's `eapol_test`, an EAP peer that shares no code with ours or with strongSwan.
 //!
-//! The program speaks EAP only inside RADIUS, so the test puts a minimal RADIUS server on loopback in front of the
-//! authenticator.
+//! The program speaks EAP only inside RADIUS, so the test puts a minimal RADIUS server on loopback
+//! in front of the authenticator.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
@@ -26,7 +26,7 @@ const EAP_MESSAGE: u8 = 79;
 const MESSAGE_AUTHENTICATOR: u8 = 80;
 const HEADER_LEN: usize = 20;
 
-/// The end of a login, as both sides saw it.
+/// The outcome of a login on both sides.
 struct Login {
     ours: Result<Box<Success>, Failure>,
     has_peer_succeeded: bool,
@@ -34,7 +34,8 @@ struct Login {
 }
 
 impl Login {
-    /// Runs `eapol_test` with one EAP method against an authenticator with a first offer and an optional second one.
+    /// Runs `eapol_test` with one EAP method against an authenticator with a first offer and an
+    /// optional second one.
     fn run(offers: (Offer, Option<Offer>), method: &str, identity: &str, password: &str) -> Self {
         let folder = tempfile::tempdir().expect("a directory");
         let [config, log] = ["peer.conf", "peer.log"].map(|name| folder.path().join(name));
@@ -47,7 +48,8 @@ impl Login {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
         socket.set_read_timeout(Some(Duration::from_secs(TIMEOUT_S))).expect("a timeout");
         let port = socket.local_addr().expect("an address").port();
-        // With -n the program expects no keys in the Access-Accept. The test compares the key in its log instead.
+        // With -n the program expects no keys in the Access-Accept. The test compares the key in
+        // its log instead.
         let mut peer = Command::new("eapol_test")
             .args(["-n", "-a127.0.0.1", "-s", SECRET])
             .args([format!("-p{port}"), format!("-t{TIMEOUT_S}")])
@@ -97,7 +99,8 @@ fn user(name: &str) -> Option<User> {
     Some(User { name: name.to_owned(), password: PasswordHash::of(password) })
 }
 
-/// Answers Access-Requests until the login ends. Returns `None` if the peer falls silent before that.
+/// Answers Access-Requests until the login ends. Returns `None` if the peer falls silent before
+/// that.
 fn serve(
     socket: &UdpSocket,
     (offer, other): (Offer, Option<Offer>),
@@ -113,7 +116,8 @@ fn serve(
             continue;
         }
         let response = eap_message(request);
-        // The program has sent the Identity request to itself, with an identifier of its own choice.
+        // The program has sent the Identity request to itself, with an identifier of its own
+        // choice.
         let ours = authenticator
             .get_or_insert_with(|| Authenticator::begin(offer, "", response[1]).0.or(other));
         let send = |code, eap: &[u8]| {
@@ -150,7 +154,8 @@ fn eap_message(request: &[u8]) -> Vec<u8> {
     eap
 }
 
-/// Builds an answer with a Message-Authenticator (RFC 3579 section 3.2) and a Response Authenticator (RFC 2865 section 3).
+/// Builds an answer with a Message-Authenticator (RFC 3579 section 3.2) and a Response
+/// Authenticator (RFC 2865 section 3).
 fn radius_answer(request: &[u8], code: u8, eap: &[u8]) -> Vec<u8> {
     let eap_len = u8::try_from(eap.len() + 2).expect("one attribute holds the EAP packet");
     let mut answer = [&request[..HEADER_LEN], &[EAP_MESSAGE, eap_len], eap].concat();

@@ -1,4 +1,5 @@
-//! Against the real FreeRADIUS, on loopback: a process of our own, in a folder of its own.
+//! Interoperability tests against FreeRADIUS. Each test starts its own server on loopback, in a
+//! temporary directory.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
@@ -15,10 +16,10 @@ use holdfast_eap::testing::Peer;
 use holdfast_eap::{Authenticator, Failure, Offer, Reply, Routing, Success};
 use holdfast_packet::Nanos;
 
-/// Least configuration; line breaks matter in it.
+/// A minimal FreeRADIUS configuration. Its line breaks are significant.
 const CONFIGURATION: &str = include_str!("radiusd.conf");
 
-/// A server that ends with this value.
+/// A FreeRADIUS process that is killed when this value is dropped.
 struct FreeRadius {
     process: Child,
     server: Server,
@@ -27,7 +28,7 @@ struct FreeRadius {
 
 impl FreeRadius {
     fn start() -> Self {
-        // Both are free at the same moment, so they differ.
+        // Both sockets are bound at the same time, so their ports differ.
         let free = || UdpSocket::bind("127.0.0.1:0").expect("a free port");
         let ports = [free(), free()];
         let [access, accounting] =
@@ -55,7 +56,7 @@ impl FreeRadius {
         let server = Server { accounting: Some(accounting), ..Server::new(access, secret) };
         let started = Self { process, server, _folder: folder };
         assert!(is_ready, "{}", said.join("\n"));
-        // It waits for who reads what it says.
+        // Drain the server's output, because the server blocks when the pipe is full.
         std::thread::spawn(move || lines.for_each(drop));
         started
     }
@@ -68,7 +69,7 @@ impl Drop for FreeRadius {
     }
 }
 
-/// Sends what the client wants to send, and hands it one answer.
+/// Sends the client's next request, and passes one response back to the client.
 fn exchange(client: &mut Client, socket: &UdpSocket) {
     let Datagram { server, payload, .. } = client.poll_datagram().expect("a request");
     socket.send_to(&payload, server).expect("it is sent");
@@ -97,7 +98,7 @@ fn relayed(server: &Server, peer: &mut Peer) -> Result<Box<Success>, Failure> {
             Reply::Failure { reason, .. } => return Err(reason),
             other => panic!("{other:?}"),
         }
-        // Another process goes on.
+        // Simulate a failover to another process.
         ours = Authenticator::restore(ours.save().as_bytes()).expect("it reads what was saved");
     }
     unreachable!("a conversation ends")
@@ -111,9 +112,9 @@ fn socket(server: SocketAddr) -> UdpSocket {
 }
 
 #[test]
-fn a_real_server_lets_in_who_knows_the_password() {
+fn freeradius_accepts_the_correct_password_and_rejects_a_wrong_one() {
     let radius = FreeRadius::start();
-    // Who gives no name is asked for under the one that IKE knows.
+    // An empty EAP identity is replaced by the IKE identity.
     for (identity, known_as) in [("User", "User"), ("", "10.0.0.7")] {
         let mut peer = Peer { identity: identity.into(), ..Peer::new(known_as, &["clientPass"]) };
         let success = relayed(&radius.server, &mut peer).expect("it is let in");
@@ -132,7 +133,7 @@ fn a_real_server_lets_in_who_knows_the_password() {
 }
 
 #[test]
-fn a_real_server_takes_accounting() {
+fn freeradius_acknowledges_accounting_requests() {
     let radius = FreeRadius::start();
     let mut client = Client::new("gateway", vec![radius.server.clone()]);
     let socket = socket(radius.server.accounting.expect("it takes accounting"));

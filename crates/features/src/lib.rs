@@ -1,6 +1,7 @@
-//! One set of features for every step, and nothing else.
+//! An empty package that unifies Cargo features across the workspace.
 //!
-//! Cargo builds a crate anew for each set of its features, and those depend on what is built together: testing
-//! one crate alone would build most others a second time. Named beside that crate (`-p holdfast-member -p
-//! holdfast-features`), this package gives them the features that the whole workspace has, and adds nothing to
-//! build, as it has no test of its own. No program depends on it, so what is installed has its own features only.
+//! Cargo rebuilds a crate for each set of enabled features, and that set depends on which packages
+//! are built together. Testing one crate alone would therefore rebuild most of the others. Select
+//! this package together with that crate (`-p holdfast-member -p holdfast-features`) to enable the
+//! same features as a build of the whole workspace. The package has no tests, so it adds nothing to
+//! build. No binary depends on it, so installed binaries have only their own features.

@@ -1,7 +1,7 @@
 use crate::input::Input;
 use holdfast_crypto::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 
-/// Packets of a burst: more than run in lockstep.
+/// The maximum number of packets in a burst, which is more than are processed in parallel.
 const PACKETS: usize = 20;
 
 struct Packet {
@@ -19,7 +19,7 @@ impl Packet {
         let [key, flags] = input.array();
         let nonce = input.array();
         let aad = vec![key; input.below(40)];
-        // Long ones cost no octets of the input.
+        // Pad with a repeated byte, so that long packets do not need a long input.
         let mut plain = vec![flags; if flags & 1 == 0 { 0 } else { input.below(9_001) }];
         plain.extend(input.piece());
         let data = plain.clone();
@@ -35,8 +35,9 @@ impl Packet {
     }
 }
 
-/// One burst of AES-GCM with two keys, sealed and opened at every level this processor has, a forgery here and
-/// there.
+/// Encrypts and decrypts one burst with two keys in every AES-GCM implementation that this CPU
+/// supports, and compares the results with the portable implementation. Some packets are corrupted,
+/// and must fail authentication.
 pub fn aead(octets: &[u8]) {
     let mut input = Input::new(octets);
     let algorithms: [AeadAlgorithm; 2] =

@@ -4,7 +4,9 @@ use holdfast_pki::{Credential, DistinguishedName, Hashes, Name, Presented, Trust
 
 const OCTETS: &[u8] = b"what an AUTH payload covers";
 
-/// A peer's certificates and its signature, each its own or anything else; and what an operator gives for certificates.
+/// Verifies a peer's certificate and signature, each either genuine or modified, and checks that
+/// only genuine ones are accepted. Also parses arbitrary bytes as configured certificates, keys and
+/// CRLs.
 pub fn certificates(octets: &[u8]) {
     let mut input = Input::new(octets);
     let [flags, method] = input.array();
@@ -37,7 +39,8 @@ pub fn certificates(octets: &[u8]) {
     }
 }
 
-/// These octets with some others in one place, or others altogether; and whether they are still the same.
+/// Returns `octets` with up to two bytes changed, or entirely different bytes, and whether the
+/// result equals the original.
 fn changed(octets: &[u8], keeps_most: bool, input: &mut Input<'_>) -> (Vec<u8>, bool) {
     let changed = if keeps_most {
         let (mut changed, place) = (octets.to_vec(), input.below(octets.len()));

@@ -6,8 +6,9 @@ use holdfast_eap::{
 };
 use holdfast_packet::Nanos;
 
-/// Responses of a peer that knows no password, and datagrams of whoever stands between us and a RADIUS server: nobody is
-/// let in, and every conversation can be saved.
+/// Sends EAP responses from a peer that does not know the password, and RADIUS datagrams from an
+/// on-path attacker. Checks that no login succeeds, and that every conversation can be saved and
+/// restored.
 pub fn eap(octets: &[u8]) {
     let mut input = Input::new(octets);
     let (certificates, passwords) = (Offer::Certificates, Offer::Passwords);
@@ -22,7 +23,7 @@ pub fn eap(octets: &[u8]) {
     let choice = input.below(offers.len() * routings.len());
     let ((offer, other), routing) =
         (offers[choice % offers.len()], routings[choice / offers.len()]);
-    // A conversation that begins at the server needs methods of our own to fall back to.
+    // `ServerFirst` routing needs a local method to fall back to.
     let routing = if offer == Offer::Relay { routing.min(Routing::LocalFirst) } else { routing };
     let (ours, mut request) = Authenticator::begin(offer, "peer", input.octet());
     let (mut ours, mut pieces) = (ours.or(other).routed(routing), Pieces::default());
@@ -40,7 +41,8 @@ pub fn eap(octets: &[u8]) {
         client.handle_datagram(&Datagram { socket: 0, server: access, payload });
         assert_eq!(client.poll_answer(), None, "nobody knew the secret");
         let [high, low] = u16::try_from(response.len()).expect("short").to_be_bytes();
-        // Who gets code, identifier and length wrong comes no further.
+        // Correct the code, identifier and length, because otherwise the response is rejected
+        // immediately.
         if flags & 1 == 0
             && let Some(head) = response.get_mut(..4)
         {
@@ -50,7 +52,7 @@ pub fn eap(octets: &[u8]) {
         let known = |name: &str| Some(User { name: name.to_owned(), password });
         let mut reply = ours.handle(&response, known, random);
         if let Reply::Ask(Question { is_for_tls: true, eap, .. }) = &reply {
-            // Whatever it says is no handshake, and is acknowledged.
+            // Acknowledge the TLS data without running a handshake.
             let answer = match pieces.hear(eap) {
                 Ok(_) => {
                     let (eap, conversation) = (pieces.request(eap), Conversation::default());

@@ -20,13 +20,13 @@ const TARGET_MAC: MacAddr = MacAddr([2, 0, 0, 0, 3, 1]);
 const SPI: u32 = 0x1000;
 const SECRET: [u8; 20] = [7; 20];
 
-/// What the octets of one frame are.
+/// The way the fuzzer's bytes are turned into a frame.
 enum Kind {
     /// A whole frame.
     Whole(Side),
     /// An IPv4 packet from the peer or a target.
     Packet(Side),
-    /// What an authentic ESP packet has inside, its trailer included.
+    /// The plaintext of a correctly encrypted ESP packet, including its trailer.
     Text,
 }
 
@@ -42,8 +42,8 @@ impl Kind {
     }
 }
 
-/// Frames at both ports of an owner with one SA and one target. Nothing but ESP and messages of its own
-/// leaves towards the peers.
+/// Delivers frames to both ports of an owner's worker that has one SA and one target. Checks that
+/// only ESP and the gateway's own messages leave through the outside port.
 pub fn frames(octets: &[u8]) {
     let mut input = Input::new(octets);
     let mut worker = owner();
@@ -79,7 +79,8 @@ fn packet_from(side: Side, packet: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns whether a frame may be sent: ARP, a reply to a health probe, or ESP or an error from the common address.
+/// Returns whether a frame may be sent: ARP, a reply to a health probe, or ESP or an error from the
+/// common address.
 fn may_leave(sent: &[u8]) -> bool {
     let Ok(link) = ethernet::View::parse(sent) else { return false };
     if link.ether_type() != ethernet::TYPE_IPV4 {
@@ -92,7 +93,8 @@ fn may_leave(sent: &[u8]) -> bool {
     })
 }
 
-/// An ESP packet under the right key with any text (RFC 4303 section 2, RFC 4106 section 4).
+/// Returns an ESP packet with arbitrary plaintext, encrypted with the SA's key (RFC 4303 section 2,
+/// RFC 4106 section 4).
 fn authentic(sequence: u32, text: &[u8]) -> Vec<u8> {
     let key = AeadKey::new(AeadAlgorithm::Aes128Gcm16, &SECRET[..16]).expect("16 octets");
     let numbers = [SPI.to_be_bytes(), sequence.to_be_bytes()].concat();
@@ -100,7 +102,7 @@ fn authentic(sequence: u32, text: &[u8]) -> Vec<u8> {
     let mut nonce = [7; 12];
     nonce[4..].copy_from_slice(&iv);
     let mut data = text.to_vec();
-    // Whoever gets the boundary wrong comes no further.
+    // Pad to a multiple of four bytes, because a misaligned packet is dropped immediately.
     data.resize(data.len().next_multiple_of(4), 4);
     let tag = key.seal_one(&nonce, &numbers, &mut data).expect("short");
     [&numbers[..], &iv, &data, &tag].concat()
@@ -127,7 +129,7 @@ fn parameters() -> ChildSaParameters {
     }
 }
 
-/// A worker that may speak and has everything it needs for one tunnel.
+/// Returns a worker that holds the ownership lease and is configured with one tunnel.
 fn owner() -> Worker<MemoryPort> {
     const MTU: u16 = 1_500;
     let [outside, inside] = [OUTSIDE_MAC, INSIDE_MAC].map(|mac| MemoryPort::new(mac, MTU));

@@ -8,11 +8,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 const PEER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
 
-/// Where the header says how long the message is, and of which version.
+/// The offsets of the Length and Version fields in the IKE header.
 const LENGTH: std::ops::Range<usize> = 24..28;
 const VERSION: usize = 17;
 
-/// Datagrams to a gateway with one connection, some time apart.
+/// Sends arbitrary datagrams at varying intervals to a gateway with one connection, and checks that
+/// no IKE SA is established.
 pub fn ike(octets: &[u8]) {
     let mut connection =
         Connection::new("peers", SecretBytes::new(b"a key of the fuzzer".to_vec()));
@@ -27,7 +28,8 @@ pub fn ike(octets: &[u8]) {
         let [flags, pause] = input.array();
         let mut payload = input.piece().to_vec();
         if flags & 1 == 0 {
-            // Who gets these wrong comes no further.
+            // Correct the length and the version, because otherwise the message is dropped
+            // immediately.
             let length = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_be_bytes();
             if let Some(field) = payload.get_mut(LENGTH) {
                 field.copy_from_slice(&length);

@@ -1,6 +1,6 @@
-//! Choices out of octets. An input that has ended gives zeroes, so every input means something.
+//! Turns fuzzer input into choices. An exhausted input yields zeros, so every input is valid.
 
-/// The octets that are left.
+/// The unread part of the fuzzer's input.
 pub(crate) struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
@@ -18,13 +18,14 @@ impl<'a> Input<'a> {
         *first
     }
 
-    /// A number below `bound`.
+    /// Returns a number below `bound`.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         let number = usize::from(u16::from_be_bytes([self.octet(), self.octet()]));
         number % bound.max(1)
     }
 
-    /// The next octets, as many as two in front of them say and there are.
+    /// Reads a two-byte length (modulo 2048) and returns that many bytes, or fewer if the input
+    /// ends.
     pub(crate) fn piece(&mut self) -> &'a [u8] {
         let len = self.below(2_048).min(self.0.len());
         let (piece, rest) = self.0.split_at(len);

@@ -12,16 +12,16 @@ const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 const PEER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
 const INNER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 
-/// Exchanges that are answered at once: requests of either side lead to no more.
+/// The maximum number of message rounds in one step. No request from either side causes more.
 const ROUNDS_MAX: usize = 12;
-/// Types of payloads that mean something, from the first to the last.
+/// The range of known payload types.
 const PAYLOADS: std::ops::RangeInclusive<u8> = 33..=54;
-/// Where a message says what it begins with, and those that are encrypted.
+/// The offset of the Next Payload field in the IKE header, and the types of the encrypted payloads.
 const FIRST_PAYLOAD: usize = 16;
 const ENCRYPTED: u8 = 46;
 const ENCRYPTED_FRAGMENT: u8 = 53;
 
-/// What both ends know once they are connected.
+/// The committed state of both ends once they are connected.
 struct Start {
     gateway: Committed,
     client: Committed,
@@ -68,9 +68,9 @@ fn client() -> ClientConfig {
     config
 }
 
-/// A gateway with an IKE SA and a Child SA, and a peer that knows the keys: it talks as it should, changes
-/// what it says before it is encrypted, or makes things up. Meanwhile time passes, and other instances of
-/// the gateway carry on.
+/// Fuzzes a gateway that has an IKE SA and a Child SA with an authenticated peer. The peer follows
+/// the protocol, modifies its messages before encryption, or forges messages. Meanwhile time
+/// passes, and the gateway fails over to new instances.
 pub fn insider(octets: &[u8]) {
     let mut talk = Talk::begun();
     let mut input = Input::new(octets);
@@ -83,7 +83,7 @@ pub fn insider(octets: &[u8]) {
             4 => talk.pass(how),
             5 => talk.take_over(),
             6 => talk.noise(input.piece()),
-            // What both have to say already.
+            // Only exchange the pending messages.
             _ => {}
         }
         talk.exchange(what / 8, &mut input);
@@ -98,7 +98,7 @@ struct Talk {
     client: Client,
     committed: Committed,
     now: Nanos,
-    /// What the gateway has encrypted, by SPIs and IV.
+    /// The messages that the gateway has encrypted, by SPIs and IV.
     sealed: HashMap<[u8; 24], Vec<u8>>,
     instances: u8,
 }
@@ -119,7 +119,8 @@ impl Talk {
         talk
     }
 
-    /// Another instance knows what was committed.
+    /// Simulates a failover: replaces the gateway with a new instance that has only the committed
+    /// state.
     fn take_over(&mut self) {
         self.instances = self.instances.wrapping_add(1);
         let mut seed = [11; 32];
@@ -144,10 +145,10 @@ impl Talk {
         wish(&mut self.gateway, self.now, how, &children);
     }
 
-    /// A request with anything inside.
+    /// Sends a correctly encrypted request with arbitrary contents.
     fn forge(&mut self, how: u8, input: &mut Input<'_>) {
         let (first, content) = payloads(input);
-        // CREATE_CHILD_SA and INFORMATIONAL mostly.
+        // Mostly CREATE_CHILD_SA and INFORMATIONAL.
         let exchange = if how & 0x30 == 0x30 { 34 + (how & 7) } else { 36 + (how & 1) };
         let forged = self.client.forge_request((how >> 6).into(), exchange, (first, &content));
         if let Some(payload) = forged {
@@ -160,14 +161,14 @@ impl Talk {
     }
 
     fn pass(&mut self, how: u8) {
-        // Up to two hours and a half: beyond the lifetime of everything.
+        // Up to two and a half hours, which exceeds every lifetime.
         self.now = self.now.plus_ms(u64::from(how).pow(2) * 140);
         self.gateway.handle_timeout(self.now);
         self.client.handle_timeout(self.now);
     }
 
-    /// Both say what they have to say: `way` tells what the gateway's messages meet, and whether what the
-    /// client says is changed on the way to its encryption.
+    /// Exchanges the pending messages of both sides. `way` selects what happens to the gateway's
+    /// messages, and whether the client's messages are modified before encryption.
     fn exchange(&mut self, way: u8, input: &mut Input<'_>) {
         for _ in 0..ROUNDS_MAX {
             let heard = self.of_gateway();
@@ -181,9 +182,9 @@ impl Talk {
             }
             for datagram in heard {
                 match way & 3 {
-                    // Lost.
+                    // The message is lost.
                     1 => {}
-                    // Answered with anything.
+                    // The client responds with arbitrary contents.
                     2 => {
                         let (first, content) = payloads(input);
                         let inside = (first, &*content);
@@ -198,7 +199,7 @@ impl Talk {
         }
     }
 
-    /// What the client says with some octets changed, or cut short.
+    /// Returns the client's message with some plaintext bytes changed, or truncated.
     fn change(&mut self, datagram: &Datagram, input: &mut Input<'_>) -> Option<Vec<u8>> {
         let edits = input.piece();
         self.client.tamper(&datagram.payload, |content| {
@@ -221,7 +222,8 @@ impl Talk {
             .handle_datagram(self.now, &Datagram { local: None, local_port, remote, payload });
     }
 
-    /// Commits what the gateway changes, and yields what it says, as the client sees it.
+    /// Commits the gateway's changes, and returns its outgoing datagrams as the client would
+    /// receive them.
     fn of_gateway(&mut self) -> Vec<Datagram> {
         let mut all = Vec::new();
         while let Some(ready) = self.gateway.poll_ready() {
@@ -237,7 +239,7 @@ impl Talk {
         all
     }
 
-    /// What the client says, as the gateway sees it.
+    /// Returns the client's outgoing datagrams as the gateway would receive them.
     fn of_client(&mut self, mut committed: Option<&mut Committed>) -> Vec<Datagram> {
         let mut all = Vec::new();
         while let Some(ready) = self.client.poll_ready() {
@@ -253,7 +255,8 @@ impl Talk {
         all
     }
 
-    /// An IV never meets two messages under one key, whichever instance encrypted them.
+    /// Asserts that no IV is used for two different messages under one key, even by different
+    /// gateway instances.
     fn expect_fresh(&mut self, message: &[u8]) {
         let behind = match message.get(FIRST_PAYLOAD) {
             Some(&ENCRYPTED) => 32,
@@ -267,7 +270,7 @@ impl Talk {
         assert_eq!(before, message, "an IV for two messages");
     }
 
-    /// What is committed is what the gateway has.
+    /// Asserts that the committed SAs match the gateway's SAs.
     fn expect_order(&mut self) {
         self.of_gateway();
         let mut children = 0;
@@ -291,7 +294,8 @@ fn restore(ike: &mut Ike, now: Nanos, committed: &Committed) {
     assert!(errors.is_empty(), "a record of ours cannot be read: {errors:?}");
 }
 
-/// Asks one end for something it begins by itself. What is impossible at the moment is refused.
+/// Makes one end initiate an exchange. Operations that are currently impossible are refused, which
+/// is ignored.
 fn wish(ike: &mut Ike, now: Nanos, how: u8, children: &[Spi]) {
     let place = usize::from(how >> 3);
     let spis: Vec<IkeSpi> = ike.sas().map(|sa| sa.spi).collect();
@@ -310,7 +314,8 @@ fn wish(ike: &mut Ike, now: Nanos, how: u8, children: &[Spi]) {
     };
 }
 
-/// Payloads with right headers, or without any sense at all; and the type of the first.
+/// Returns the type of the first payload, and either a chain of payloads with valid headers or
+/// arbitrary bytes.
 fn payloads(input: &mut Input<'_>) -> (u8, Vec<u8>) {
     let count = input.below(8);
     if count == 0 {
@@ -334,7 +339,7 @@ fn payloads(input: &mut Input<'_>) -> (u8, Vec<u8>) {
     (kinds[0], content)
 }
 
-/// Whoever has the key gets what its connection allows, and no more.
+/// Asserts that a Child SA's traffic selectors are within those that its connection allows.
 fn expect_allowed(change: &Change) {
     let Change::PutChildSa { parameters, .. } = change else { return };
     let allowed = connection();

@@ -1,20 +1,21 @@
-//! Whatever reads octets that others wrote, as targets of a fuzzer.
+//! Fuzz targets for the code that parses untrusted input.
 //!
-//! What it is: functions from octets to nothing that panic when a promise is broken. `scripts/fuzz` puts
-//! libFuzzer around them, which looks for octets that reach new code; the tests here feed them some at random.
-//! What it is not: a part of the product.
+//! Each target is a function that takes bytes and panics if an invariant is violated.
+//! `scripts/fuzz` runs the targets under libFuzzer, which searches for inputs that reach new code.
+//! The tests in this crate feed them random inputs. The crate is not part of the product.
 //!
 //! ```text
-//!   octets --> aead       bursts of AES-GCM at any level: as the portable level does it
-//!         '--> certificates   a peer's, with its signature: whoever is let in has changed nothing
-//!         '--> eap        peers that know no password, and what stands between us and a RADIUS server
-//!         '--> frames     a worker's ports, also what is authentic under the right key: no packet in clear
-//!         '--> ike        the port of IKE, before anybody has authenticated
-//!         '--> insider    the same from a peer that has: nothing beyond its connection, every record readable
-//!         '--> records    log entries and snapshots: what is read is written alike
+//!   aead           every AES-GCM implementation agrees with the portable one
+//!   certificates   only an unmodified certificate and signature are accepted
+//!   eap            no login succeeds without the password or the RADIUS secret
+//!   frames         no frame, even valid ESP, makes a worker leak plaintext to the outside
+//!   ike            unauthenticated IKE messages never establish an SA
+//!   insider        an authenticated peer gets only what its connection allows, and every
+//!                  SA record can be restored
+//!   records        decoded log entries and snapshots round-trip through their encoding
 //! ```
 //!
-//! Contract: a target is a function of its octets alone, and keeps nothing.
+//! Contract: a target depends only on its input, and keeps no state between calls.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -41,7 +42,7 @@ pub use records::records;
 /// A function that a fuzzer calls.
 pub type Target = fn(&[u8]);
 
-/// Every target with its name.
+/// All fuzz targets and their names.
 pub const TARGETS: [(&str, Target); 7] = [
     ("aead", aead),
     ("certificates", certificates),
@@ -59,7 +60,7 @@ mod tests {
     use rand_core::{Rng, SeedableRng};
 
     #[test]
-    fn octets_at_random_break_no_promise() {
+    fn fuzz_targets_do_not_panic_on_random_input() {
         for (name, target) in TARGETS {
             for seed in 0..1_500 {
                 let mut random = ChaCha8Rng::seed_from_u64(seed);

@@ -1,4 +1,5 @@
-//! libFuzzer around one of the targets, which `HOLDFAST_FUZZ` names. See `scripts/fuzz`.
+//! The libFuzzer entry point. The `HOLDFAST_FUZZ` environment variable selects the target. See
+//! `scripts/fuzz`.
 #![no_main]
 
 use holdfast_fuzz::{TARGETS, Target};

@@ -1,9 +1,10 @@
 use holdfast_cluster::{Command, State};
 
-/// A log entry or a snapshot. What can be read is written and read again alike.
+/// Decodes the input as a log entry and as a snapshot, and checks that each decoded value
+/// round-trips through its encoding.
 pub fn records(octets: &[u8]) {
     if let Ok(command) = Command::decode(octets) {
-        // One that is too large for an entry cannot come out of the log.
+        // A command that is too large for a log entry cannot have come from the log.
         if let Ok(written) = command.encode() {
             assert_eq!(Command::decode(&written), Ok(command));
         }

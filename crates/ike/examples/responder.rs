@@ -1,9 +1,15 @@
-//! A shell of sockets around the machine, for trying it against other implementations.
+//! An IKE responder on UDP sockets, for interoperability tests with other implementations.
 //!
-//! `responder LOCAL PSK LOCAL_TS REMOTE_TS` answers IKE on ports 500 and 4500 of LOCAL; the option
-//! `cookies` demands one of everybody, `fragments` makes even short messages travel in pieces, `slow` lets requests cross on the way. It takes
-//! commands, one a line, from standard input: `list`, `rekey-child`, `rekey-ike`, `liveness`, `delete`,
-//! and `takeover`, which lets a second instance continue from what was committed.
+//! `responder LOCAL PSK LOCAL_TS REMOTE_TS [OPTION...]` answers IKE on ports 500 and 4500 of LOCAL.
+//! The options are:
+//!
+//! * `cookies`: require a cookie from every initiator.
+//! * `fragments`: fragment even short messages.
+//! * `slow`: delay processing, so that requests from both sides can cross.
+//!
+//! Commands are read from standard input, one per line: `list`, `rekey-child`, `rekey-ike`,
+//! `liveness`, `delete`, `quit` and `takeover`. The last simulates a failover to a new instance
+//! that restores the committed state.
 #![expect(clippy::print_stdout, reason = "an example shows what happens")]
 
 use std::collections::BTreeMap;
@@ -124,7 +130,7 @@ impl Shell {
                 Err(error) => return Err(error.into()),
             };
             let payload = buffer.get(..len).unwrap_or_default();
-            // On port 4500 the marker tells IKE from ESP (RFC 3948 section 2.2).
+            // On port 4500, the non-ESP marker distinguishes IKE from ESP (RFC 3948 section 2.2).
             let payload = if port == 500 { Some(payload) } else { payload.strip_prefix(&[0; 4]) };
             if let Some(payload) = payload {
                 let (remote, payload) = (from, payload.to_vec());

@@ -1,13 +1,14 @@
 //! Access control: decides which connection a peer gets, and whether it may keep it (invariant 7).
 //!
 //! ```text
-//!   login:   AUTH or EAP-Success --+                 +--> the connection, recorded with the evidence
-//!                                  +--> Rules::choose
-//!   review:  recorded evidence ----+                 +--> the SA stays, moves to another connection, or ends
+//!   login:   AUTH or EAP-Success --+                  +--> a connection, recorded with the evidence
+//!                                  +--> Rules::choose +
+//!   review:  recorded evidence ----+                  +--> the SA stays, changes connection or ends
 //! ```
 //!
-//! A review depends on the record and the configuration alone. It reads no clock and does no public-key work, so every
-//! member reaches the same verdict, and an expired certificate or a stale CRL only refuses new logins.
+//! A review depends on the record and the configuration alone. It reads no clock and does no
+//! public-key work, so every member reaches the same verdict, and an expired certificate or a stale
+//! CRL only refuses new logins.
 
 mod analysis;
 mod evidence;

@@ -1,12 +1,14 @@
-//! What a RADIUS server said of a user, for as long as its session lasts, and what it is told of that.
+//! RADIUS accounting sessions: the attributes that the server returned for a user, and the events
+//! to report to the server.
 //!
 //! ```text
-//!   login --> Began --> Looked at now and then: still there, so much carried --> Ended, and why
+//!   login --> Began --> Looked (periodic poll of the traffic counters) --> Ended (with a cause)
 //! ```
 //!
-//! A session begins with a login and goes over to every IKE SA that takes the place of another. It is part of the record,
-//! so a successor goes on with it under the same name. What the Child SAs carried others count: they hear of each that
-//! goes, and say by [`Ike::carried`] what came of a look.
+//! A session starts at login and is inherited by every IKE SA that replaces the original one. It is
+//! part of the replicated record, so the next owner continues it under the same session ID. The
+//! caller counts the traffic of the Child SAs: it is notified before a Child SA is removed, and
+//! answers each poll by calling [`Ike::carried`].
 
 use std::net::IpAddr;
 
@@ -19,28 +21,33 @@ use crate::codec::{Chain, Notify, NotifyType};
 use crate::sa::{IkeSa, Phase};
 use crate::{Ike, IkeSpi, Outcome};
 
-/// Seconds between two looks at a session, at least: each asks the workers, and may be recorded.
+/// The minimum interval between two polls of a session, in seconds. Each poll queries the workers
+/// and may write a record.
 const LOOK_S_MIN: u32 = 10;
-/// Looks within the time that a user may be idle, so that it is not much longer in the end.
+/// The number of polls per idle timeout, so that an idle session does not outlast the timeout by
+/// much.
 const IDLE_LOOKS: u32 = 6;
-/// Milliseconds within which a successor tells of all sessions that they go on.
+/// The period, in milliseconds, over which a new owner spreads the first interim updates of all
+/// sessions.
 const RESUMED_WITHIN_MS: u64 = 30_000;
 
-/// A session as its IKE SA knows it.
+/// The accounting state that is stored with an IKE SA.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Account {
-    /// The first IKE SA, which names the session to the servers.
+    /// The SPI of the session's first IKE SA, which is the session ID for the RADIUS servers.
     pub(crate) session: IkeSpi,
     pub(crate) class: Vec<Vec<u8>>,
     pub(crate) began_unix_s: u64,
-    /// Seconds between interim messages, and without traffic before it ends; 0 for none.
+    /// The interim update interval and the idle timeout, in seconds. 0 disables either.
     pub(crate) interim_s: u32,
     pub(crate) idle_s: u32,
-    /// When its time is over, in seconds since 1970: records may be old. 0 for never.
+    /// The end of the session in Unix seconds, or 0 for never. The time is absolute because a
+    /// record may be old when it is restored.
     pub(crate) ends_unix_s: u64,
-    /// What it had carried when that was recorded last.
+    /// The traffic counters that were last written to the record.
     pub(crate) recorded: Traffic,
-    /// The same when this gateway took it up. Not part of the record, nor is what follows.
+    /// The traffic counters at the time this member restored the session. This field and the
+    /// following ones are not replicated.
     pub(crate) before: Traffic,
     pub(crate) ends_at: Option<Nanos>,
     pub(crate) look_at: Option<Nanos>,
@@ -48,53 +55,53 @@ pub(crate) struct Account {
     pub(crate) seen: Traffic,
     pub(crate) moved_at: Nanos,
     pub(crate) cause: Option<Cause>,
-    /// What the server wants its user to have.
+    /// The attributes that the RADIUS server assigned to the user.
     pub(crate) wishes: Terms,
 }
 
-/// What became of a session.
+/// An accounting event of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionNews {
-    /// Its present IKE SA.
+    /// The session's current IKE SA.
     pub ike: IkeSpi,
-    /// Names it to the servers from its beginning to its end.
+    /// The session ID for the RADIUS servers, which stays the same for the whole session.
     pub session: IkeSpi,
-    /// Whose it is.
+    /// The user's name.
     pub user_name: String,
-    /// Where the user is.
+    /// The user's outer IP address.
     pub peer: IpAddr,
-    /// The addresses that it has.
+    /// The pool addresses assigned to the user.
     pub lease: Vec<IpAddr>,
-    /// What the server wants to hear again with each message.
+    /// The Class attributes, which the server expects back in every accounting message.
     pub class: Vec<Vec<u8>>,
-    /// Seconds since it began.
+    /// The duration of the session so far, in seconds.
     pub time_s: u64,
-    /// What it carried before this gateway had it.
+    /// The session's traffic before this member took the session over.
     pub before: Traffic,
-    /// Its Child SAs.
+    /// The inbound SPIs of the session's Child SAs.
     pub children: Vec<Spi>,
-    /// What it is about.
+    /// The kind of event.
     pub change: SessionChange,
 }
 
-/// What can become of a session.
+/// The kind of an accounting event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionChange {
-    /// It began.
+    /// The session started.
     Began,
-    /// It goes on. Say by [`Ike::carried`] what it has carried.
+    /// The session is due for a poll. Report its traffic counters with [`Ike::carried`].
     Looked {
-        /// Whether the servers want to hear of it.
+        /// Whether an interim update is due at the RADIUS servers.
         is_interim: bool,
     },
-    /// The only one of the Child SAs that is told here is about to go.
+    /// The single Child SA listed in the event is about to be removed.
     ChildGoes,
-    /// It ended.
+    /// The session ended for the given cause.
     Ended(Cause),
 }
 
 impl Account {
-    /// That of a user who has just logged in by a server.
+    /// Creates the session of a user whom a RADIUS server has just authenticated.
     pub(crate) fn of(now: Nanos, unix_s: u64, session: IkeSpi, success: &Success) -> Self {
         let terms = success.terms.clone();
         Self {
@@ -110,7 +117,7 @@ impl Account {
         }
     }
 
-    /// The address that the server gives.
+    /// Returns the IPv4 or IPv6 address that the RADIUS server assigned.
     pub(crate) fn address(&self, is_v6: bool) -> Option<IpAddr> {
         match is_v6 {
             true => self.wishes.address_v6.map(IpAddr::from),
@@ -118,7 +125,7 @@ impl Account {
         }
     }
 
-    /// The DNS servers that it gives.
+    /// Returns the DNS servers that the RADIUS server assigned.
     pub(crate) fn dns(&self) -> &[IpAddr] {
         &self.wishes.dns
     }
@@ -134,7 +141,7 @@ impl Account {
         self.look_at = [self.interim_at, idle].into_iter().flatten().min();
     }
 
-    /// Begins to be looked at, `after_ms` from now for the first time.
+    /// Starts the session's timers. The first interim update is due in `after_ms`.
     fn begin(&mut self, (now, unix_s): (Nanos, u64), after_ms: u64) {
         let left_s = self.ends_unix_s.saturating_sub(unix_s);
         self.ends_at = (self.ends_unix_s > 0).then(|| now.plus_secs(left_s));
@@ -145,7 +152,7 @@ impl Account {
 }
 
 impl IkeSa {
-    /// Notes why its session ends, unless there is a reason already.
+    /// Records the cause for ending the accounting session, unless a cause is already set.
     pub(crate) fn ends_because(&mut self, cause: Cause) {
         if let Some(account) = &mut self.account {
             account.cause.get_or_insert(cause);
@@ -175,7 +182,8 @@ impl Ike {
         self.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
     }
 
-    /// A user is in, and its client is told how long that may last (RFC 4478).
+    /// Starts the accounting session after a login, and sends the client its authentication
+    /// lifetime (RFC 4478).
     pub(crate) fn begin_session(&mut self, now: Nanos, sa: &mut IkeSa, chain: &mut Chain) {
         let unix_s = self.unix_s(now);
         let Some(account) = &mut sa.account else { return };
@@ -187,7 +195,8 @@ impl Ike {
         self.tell_session(now, sa, SessionChange::Began);
     }
 
-    /// Goes on with the session of a record. `random` spreads what is told of all of them.
+    /// Resumes a session that was restored from a record. `random` staggers the interim updates of
+    /// all restored sessions.
     pub(crate) fn resume_session(&self, now: Nanos, sa: &mut IkeSa, random: u64) {
         let unix_s = self.unix_s(now);
         if let Some(account) = &mut sa.account {
@@ -196,7 +205,7 @@ impl Ike {
         }
     }
 
-    /// Its IKE SA is gone, and has no other in its place.
+    /// Ends the session of an IKE SA that was removed without a replacement.
     pub(crate) fn end_session(&mut self, now: Nanos, sa: &mut IkeSa) {
         let Some(account) = &sa.account else { return };
         let by_us = if sa.phase == Phase::Closing { Cause::AdminReset } else { Cause::UserRequest };
@@ -205,14 +214,15 @@ impl Ike {
         sa.account = None;
     }
 
-    /// A Child SA of a session goes, and with it what it counted.
+    /// Reports that a Child SA of a session is about to be removed, together with its traffic
+    /// counters.
     pub(crate) fn child_of_session_goes(&mut self, sa: &IkeSa, spi: Spi) {
         let news = sa.news(0, SessionChange::ChildGoes);
         let news = news.map(|news| SessionNews { children: vec![spi], ..news });
         self.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
     }
 
-    /// Does what is due for a session: it is looked at, or its time is over.
+    /// Handles a session's timers: requests a poll, or expires the IKE SA at the session timeout.
     pub(crate) fn session_timeout(&mut self, now: Nanos, sa: &mut IkeSa) {
         let Some(account) = &mut sa.account else { return };
         if account.ends_at.take_if(|at| *at <= now).is_some() {
@@ -231,8 +241,8 @@ impl Ike {
         self.tell_session(now, sa, SessionChange::Looked { is_interim });
     }
 
-    /// Takes what the session of an IKE SA has carried since its beginning, as was asked for by
-    /// [`SessionChange::Looked`]. One that carried nothing for long ends.
+    /// Reports the total traffic of an IKE SA's session, in reply to [`SessionChange::Looked`].
+    /// Ends the session if it has exceeded its idle timeout.
     pub fn carried(&mut self, now: Nanos, ike: IkeSpi, traffic: Traffic, is_interim: bool) {
         let Some(mut sa) = self.sas.remove(&ike) else { return };
         if let Some(account) = &mut sa.account {

@@ -1,14 +1,15 @@
-//! Whose an inner address is (RFC 4301 section 4.4.3.4; RFC 7296 section 2.9).
+//! Decides which peer holds an inner address (RFC 4301 section 4.4.3.4; RFC 7296 section 2.9).
 //!
 //! ```text
-//!   between connections    that of the fewest addresses of `remote_ts` around it
-//!   within one             who asked for it first, as long as that peer answers
-//!   all of `remote_ts`     claims nothing: who asks for it gets what is left
+//!   between connections   the connection with the narrowest `remote_ts` that contains the address
+//!   within a connection   the peer that requested the address first, as long as it responds
+//!   all of `remote_ts`    is not a claim: the peer gets whatever other peers do not hold
 //! ```
 //!
-//! Nobody gets an address that is another's. Who asks for more addresses than others have among them gets
-//! its selectors whole, for they cannot shrink again when one more peer comes: there the narrowest policy
-//! decides about each packet, in both directions.
+//! No peer gets an address that another peer holds. A peer that requests a superset of other peers'
+//! addresses keeps its selectors unchanged, because they could not be narrowed again when a further
+//! peer connects. Where selectors overlap, the narrowest policy decides for each packet, in both
+//! directions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,16 +24,17 @@ use crate::probe::{Inquiry, Presence};
 use crate::sa::IkeSa;
 use crate::{Ike, IkeSpi};
 
-/// What every Child SA holds for its peer alone.
+/// An index of the inner addresses that each Child SA holds exclusively for its peer.
 #[derive(Debug, Default)]
 pub(crate) struct Holdings {
-    /// Nothing is before every SPI: a search begins there.
+    /// Single addresses. `None` sorts before every SPI and serves as the lower bound of a lookup.
     hosts: BTreeSet<(IpAddr, Option<Spi>)>,
     networks: BTreeMap<Width, BTreeMap<u128, BTreeSet<Spi>>>,
 }
 
-/// Whether addresses are of IPv6, and how many there are behind the first one: of one width each has its place by the
-/// first address, so that a look at a few places tells who has what is asked for.
+/// The size class of a range: whether it is IPv6, and the number of addresses after the first.
+/// Ranges of one size are sorted by their first address, so a few lookups find the holders of a
+/// requested range.
 type Width = (bool, u128);
 
 fn width_of(range: &AddressRange) -> Width {
@@ -51,7 +53,7 @@ impl Holdings {
         }
     }
 
-    /// The Child SA is gone, whose selectors these are.
+    /// Removes the entries of a Child SA with these selectors.
     pub(crate) fn remove(&mut self, spi: Spi, selectors: &Selectors) {
         for range in selectors.remote.iter().map(|selector| &selector.addresses) {
             let (width, (first, _)) = (width_of(range), range.ends());
@@ -78,9 +80,12 @@ impl Holdings {
         its_own.filter_map(|(_, spi)| *spi).collect()
     }
 
-    /// Those that hold all of `wanted`, or a part of it and something else, with the fewest addresses around
-    /// it: nobody gets a part of what others hold, so these were first. Who holds but a part keeps it beside
-    /// whoever has the rest.
+    /// Returns the Child SAs with the narrowest ranges that conflict with `wanted`.
+    ///
+    /// A range conflicts if it contains all of `wanted`, or overlaps it and extends beyond it. No
+    /// peer gets a part of what others hold, so the holders of the narrowest ranges came first. A
+    /// range that is a proper subset of `wanted` does not conflict: its holder keeps it, and the
+    /// requester gets the rest.
     fn against(&self, wanted: &AddressRange) -> Vec<Spi> {
         if wanted.is_empty() {
             return Vec::new();
@@ -92,8 +97,9 @@ impl Holdings {
         let (is_v6, own_span) = width_of(wanted);
         let (first, last) = wanted.ends();
         for ((_, span), held) in self.networks.range((is_v6, 0)..=(is_v6, u128::MAX)) {
-            // Those that begin before and reach in, and those that begin within and reach out; as wide a one or a
-            // wider one does either, or is the same.
+            // Find ranges that start before `wanted` and overlap it, and ranges that start inside
+            // it and extend beyond it. An overlapping range that is at least as wide does one of
+            // the two, or equals `wanted`.
             let before = first.saturating_sub(*span)..first;
             let within = if *span < own_span { (last - span).saturating_add(1) } else { first };
             let against = held.range(before).chain(held.range(within..=last));
@@ -107,22 +113,23 @@ impl Holdings {
     }
 }
 
-/// A peer that has what another one asks for.
+/// A peer's Child SA that holds addresses which another peer requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Holder {
     ike: IkeSpi,
     child: Spi,
-    /// The address belongs to the other one's connection by now.
+    /// Whether the addresses now belong to the requester's connection, whose `remote_ts` is
+    /// narrower.
     is_outranked: bool,
 }
 
 impl Ike {
-    /// A Child SA is there, and with it what it holds.
+    /// Adds the addresses that a new Child SA claims to the index.
     pub(crate) fn hold(&mut self, spi: Spi, connection: &Connection, selectors: &Selectors) {
         self.holdings.put(spi, claims(connection, &selectors.remote));
     }
 
-    /// Notes what each Child SA of an IKE SA holds for its peer alone.
+    /// Adds the addresses that all Child SAs of an IKE SA claim to the index.
     pub(crate) fn hold_all(&mut self, sa: &IkeSa) {
         let Some(connection) = self.connection_of(sa) else { return };
         for (spi, child) in &sa.children {
@@ -130,8 +137,9 @@ impl Ike {
         }
     }
 
-    /// What is left for a peer of the addresses that it asks for. `known` are those it had before its Child
-    /// SA was rekeyed, which no rekey takes from it (RFC 7296 section 2.9.2).
+    /// Returns those of the requested selectors that are available to the peer. `known` are the
+    /// selectors of the Child SA that is being rekeyed, which a rekey never takes away (RFC 7296
+    /// section 2.9.2).
     pub(crate) fn left_for(
         &self,
         sa: &IkeSa,
@@ -150,7 +158,8 @@ impl Ike {
         remote
     }
 
-    /// Returns the number of the last address of the widest range around `address` that a peer holds for itself.
+    /// Returns, as an integer, the highest last address of the exclusively held ranges that contain
+    /// `address`.
     pub(crate) fn held_up_to(&self, address: IpAddr) -> Option<u128> {
         let (is_v6, (number, _)) = (address.is_ipv6(), AddressRange::only(address).ends());
         let widths = self.holdings.networks.range((is_v6, 0)..=(is_v6, u128::MAX));
@@ -161,13 +170,14 @@ impl Ike {
         ends.max().or_else(|| (!self.holdings.of_host(address).is_empty()).then_some(number))
     }
 
-    /// Returns the IKE SA of a peer that holds an address for itself.
+    /// Returns the IKE SA of the peer that holds an address exclusively.
     pub(crate) fn claimant_of(&self, address: IpAddr) -> Option<&IkeSa> {
         let children = self.holdings.against(&AddressRange::only(address));
         self.sas.get(self.child_owners.get(children.first()?)?).map(Box::as_ref)
     }
 
-    /// Whose some addresses are, if they are not this peer's: in the words of the log.
+    /// Returns a log message that names the other connection or peer that the requested addresses
+    /// belong to, if there is one.
     pub(crate) fn owner_of(
         &self,
         sa: &IkeSa,
@@ -185,7 +195,7 @@ impl Ike {
         })
     }
 
-    /// The addresses that a peer asks for, as they are seen from here.
+    /// Returns the remote selectors that the peer requests, narrowed to what the connection allows.
     pub(crate) fn wanted(
         &self,
         sa: &IkeSa,
@@ -198,8 +208,9 @@ impl Ike {
         }
     }
 
-    /// Whether a request for addresses that others hold has to wait until it is known who of them answers:
-    /// `since` tells from when on. Those that do not lose the Child SA in question.
+    /// Returns whether a request for addresses that other peers hold must wait until those peers
+    /// have been probed. `since` stores the start of the probing. A holder that does not respond
+    /// loses the conflicting Child SA.
     pub(crate) fn waits_for_holders(
         &mut self,
         now: Nanos,
@@ -234,7 +245,8 @@ impl Ike {
         waits
     }
 
-    /// The Child SAs that hold some addresses for another peer; none when this one holds them itself.
+    /// Returns the Child SAs that hold `range` for other peers, or nothing if this peer holds the
+    /// range itself.
     fn holders(&self, sa: &IkeSa, connection: &Connection, range: &AddressRange) -> Vec<Holder> {
         let own_width = width(connection, range);
         let mut holders = Vec::new();
@@ -244,12 +256,12 @@ impl Ike {
             if ike == sa.local_spi || other.is_some_and(|other| self.is_same_peer(other, sa)) {
                 return Vec::new();
             }
-            // Hosts behind one NAT share its address; of them each has its own traffic.
+            // Hosts behind one NAT share its address, but each host has its own traffic.
             if other.is_some_and(|other| other.is_host_beside(sa, child)) {
                 continue;
             }
             let theirs = other.and_then(|other| self.connection_of(other));
-            // Of several ways to one network each may have all of it.
+            // Redundant tunnels to one network may each cover the whole network.
             if theirs.as_ref().is_some_and(|theirs| theirs.is_beside(connection)) {
                 continue;
             }
@@ -260,7 +272,8 @@ impl Ike {
         holders
     }
 
-    /// Another connection with fewer addresses around these, whose peers are others than this one.
+    /// Returns another connection that contains `range` in a narrower `remote_ts` and that this
+    /// peer cannot use.
     fn narrower_connection(
         &self,
         sa: &IkeSa,
@@ -276,7 +289,8 @@ impl Ike {
         })
     }
 
-    /// Whether two IKE SAs have the same peer. Its identity alone shows that only if nobody else can prove it.
+    /// Returns whether two IKE SAs have the same peer. An equal identity is sufficient only if no
+    /// other peer can authenticate with that identity.
     fn is_same_peer(&self, one: &IkeSa, other: &IkeSa) -> bool {
         let (a, b) = (&one.authenticated, &other.authenticated);
         a.identity() == b.identity()
@@ -285,8 +299,8 @@ impl Ike {
                 || self.connection_of(one).is_some_and(|connection| self.proves(&connection)))
     }
 
-    /// Whether who uses a connection has proven its identity: by a certificate, or by a key that belongs to a single
-    /// one.
+    /// Returns whether authenticating on this connection proves the peer's identity. That is true
+    /// unless the connection uses a pre-shared key that several identities can share.
     pub(crate) fn proves(&self, connection: &Connection) -> bool {
         let shares = |other: &Connection| {
             other.name != connection.name && other.shares_proof_with(connection)
@@ -298,7 +312,8 @@ impl Ike {
 }
 
 impl IkeSa {
-    /// Whether a Child SA of this one is in transport mode, and the other's peer at the same outer address.
+    /// Returns whether `child` is a transport mode Child SA of this IKE SA, and the peer of `other`
+    /// has the same outer address.
     fn is_host_beside(&self, other: &Self, child: Spi) -> bool {
         let child = self.children.get(&child);
         child.is_some_and(|child| child.parameters.mode.is_transport())
@@ -306,14 +321,15 @@ impl IkeSa {
     }
 }
 
-/// How many addresses a connection has around a range, in its narrowest selector that has all of it.
+/// Returns the size (span) of the connection's narrowest remote selector that contains all of
+/// `range`.
 fn width(connection: &Connection, range: &AddressRange) -> Option<u128> {
     let around = connection.remote_ts.iter().filter(|own| own.addresses.covers(range));
     around.map(|own| own.addresses.span()).min()
 }
 
-/// What a peer claims for itself: everything it asks for, but for whole networks of `remote_ts`, also when it
-/// asks for them in parts.
+/// Returns the ranges that a peer claims exclusively: everything that it requests except entire
+/// networks of `remote_ts`, even if it requests such a network in parts.
 fn claims(connection: &Connection, remote: &[TrafficSelector]) -> Vec<AddressRange> {
     let asked: Vec<AddressRange> = remote.iter().map(|selector| selector.addresses).collect();
     let networks = connection.remote_ts.iter().map(|own| own.addresses);
@@ -322,13 +338,13 @@ fn claims(connection: &Connection, remote: &[TrafficSelector]) -> Vec<AddressRan
     asked.into_iter().filter(|range| !whole.iter().any(|network| network.covers(range))).collect()
 }
 
-/// Whether some ranges together have all addresses of a network.
+/// Returns whether `ranges` together cover every address of `network`.
 fn is_covered(network: &AddressRange, ranges: &[AddressRange]) -> bool {
     let (first, last) = network.ends();
     let within = ranges.iter().filter_map(|range| network.intersect(range));
     let mut within: Vec<(u128, u128)> = within.map(|range| range.ends()).collect();
     within.sort_unstable();
-    // The first address that none of those before has.
+    // The first address that the ranges so far do not cover.
     let mut missing = first;
     for (from, to) in within {
         if from > missing || to >= last {
@@ -352,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_finds_whom_a_request_is_against() {
+    fn address_index_finds_the_child_sas_that_conflict_with_a_range() {
         let range =
             |first, last| AddressRange::V4([10, 0, 0, first].into(), [10, 0, 0, last].into());
         let ends = || (0..6_u8).flat_map(|first| (0..6_u8).map(move |last| (first, last)));
@@ -361,7 +377,7 @@ mod tests {
         for held in networks().flat_map(|a| networks().map(move |b| [(one, a), (other, b)])) {
             let mut holdings = Holdings::default();
             held.iter().for_each(|(spi, range)| holdings.put(*spi, vec![*range]));
-            // Also of ranges that end before they begin.
+            // This includes inverted ranges, which end before they start.
             for wanted in ends().map(|(first, last)| range(first, last)) {
                 let expected = by_definition(&held, &wanted);
                 assert_eq!(holdings.against(&wanted), expected, "{wanted:?} beside {held:?}");

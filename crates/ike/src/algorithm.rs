@@ -1,5 +1,5 @@
-//! Which algorithms an IKE SA and its Child SAs may use, and how one suite is chosen from an offer
-//! (RFC 7296 sections 2.7 and 3.3.6; RFC 8247 section 2 for what is worth offering).
+//! The algorithms of IKE SAs and Child SAs, and the selection of a suite from a peer's proposals
+//! (RFC 7296 sections 2.7 and 3.3.6). RFC 8247 section 2 recommends which algorithms to offer.
 
 use std::str::FromStr;
 
@@ -17,10 +17,10 @@ const ENCR_AES_GCM_16: u16 = 20;
 const ENCR_NULL_AUTH_AES_GMAC: u16 = 21;
 const ENCR_CHACHA20_POLY1305: u16 = 28;
 
-/// An encryption algorithm for IKE's own messages.
+/// An encryption algorithm for IKE messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum IkeEncryption {
-    /// AES-GCM with a 16-octet ICV (RFC 5282).
+    /// AES-GCM with a 16-byte ICV (RFC 5282).
     Gcm(AeadAlgorithm),
     /// AES-CBC with a 128-bit key; needs an integrity algorithm.
     Cbc128,
@@ -38,7 +38,8 @@ impl IkeEncryption {
         Transform::new(TransformType::ENCR, ENCR_AES_CBC, Some(bits))
     }
 
-    /// Octets of SK_ei or SK_er: the key, and for GCM four octets of salt (RFC 5282 section 7.1).
+    /// Returns the length of SK_ei or SK_er in bytes: the key, plus a 4-byte salt for GCM (RFC 5282
+    /// section 7.1).
     pub(crate) const fn key_len(self) -> usize {
         match self {
             Self::Gcm(algorithm) => algorithm.key_len() + 4,
@@ -52,8 +53,8 @@ impl IkeEncryption {
     }
 }
 
-/// The transform that names an algorithm's cipher, with a Key Length attribute where the key may have several
-/// lengths (RFC 7634 section 4: ChaCha20-Poly1305's has one).
+/// Returns the encryption transform of an algorithm. It has a Key Length attribute only if the
+/// cipher supports several key lengths, which ChaCha20-Poly1305 does not (RFC 7634 section 4).
 fn aead_transform(algorithm: AeadAlgorithm) -> Transform {
     use AeadAlgorithm as A;
     let (id, bits) = match algorithm {
@@ -72,8 +73,8 @@ fn aead_transform(algorithm: AeadAlgorithm) -> Transform {
     Transform::new(TransformType::ENCR, id, bits)
 }
 
-/// The other transform of a composition; without one there is none, or that with the number of NONE
-/// (RFC 7296 section 3.3.3).
+/// Returns the integrity transform of an encrypt-then-MAC algorithm. For an AEAD, a proposal has no
+/// integrity transform, or NONE (RFC 7296 section 3.3.3).
 fn integrity_transform(algorithm: AeadAlgorithm) -> Option<Transform> {
     let AeadAlgorithm::Composed(Composition { integrity, .. }) = algorithm else { return None };
     Some(Transform::new(TransformType::INTEG, integrity_id(integrity), None))
@@ -100,20 +101,20 @@ const fn integrity_id(integrity: IntegrityAlgorithm) -> u16 {
 /// The algorithms of one IKE SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IkeSuite {
-    /// How messages are encrypted.
+    /// The encryption algorithm.
     pub encryption: IkeEncryption,
-    /// How they are authenticated; `None` with an AEAD.
+    /// The integrity algorithm, or `None` with an AEAD.
     pub integrity: Option<IntegrityAlgorithm>,
-    /// How keys are derived.
+    /// The pseudorandom function (PRF) for key derivation.
     pub prf: PrfAlgorithm,
     /// The Diffie-Hellman group.
     pub group: Group,
-    /// A key exchange of another kind behind that, if there is one (RFC 9370).
+    /// The additional key exchange that follows Diffie-Hellman, if there is one (RFC 9370).
     pub additional: Option<Kem>,
 }
 
 impl IkeSuite {
-    /// The proposal that offers or accepts exactly this suite.
+    /// Returns a proposal that offers or accepts exactly this suite.
     pub(crate) fn proposal(&self, number: u8, spi: Vec<u8>) -> Proposal {
         let mut transforms = vec![
             self.encryption.transform(),
@@ -128,7 +129,7 @@ impl IkeSuite {
         Proposal { number, protocol: Some(Protocol::Ike), spi, transforms }
     }
 
-    /// Whether an offer allows it.
+    /// Returns whether `offer` allows this suite.
     pub(crate) fn is_in(&self, offer: &Proposal) -> bool {
         let has = |kind, id| offer.transforms.contains(&Transform::new(kind, id, None));
         offer.protocol == Some(Protocol::Ike)
@@ -141,10 +142,11 @@ impl IkeSuite {
     }
 }
 
-/// What may be combined into a suite for an IKE SA, each list in order of preference.
+/// The algorithms that may be combined into a suite for an IKE SA. Each list is in order of
+/// preference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IkeProposal {
-    /// Encryption algorithms, either all AEAD or none.
+    /// Encryption algorithms. AEAD and non-AEAD algorithms cannot be mixed.
     pub encryption: Vec<IkeEncryption>,
     /// Integrity algorithms; empty with AEAD.
     pub integrity: Vec<IntegrityAlgorithm>,
@@ -152,12 +154,12 @@ pub struct IkeProposal {
     pub prf: Vec<PrfAlgorithm>,
     /// Diffie-Hellman groups.
     pub groups: Vec<Group>,
-    /// Key exchanges behind that (RFC 9370); `None` does without.
+    /// Additional key exchanges (RFC 9370). A `None` entry makes the additional exchange optional.
     pub additional: Vec<Option<Kem>>,
 }
 
 impl IkeProposal {
-    /// What is accepted when nothing is configured: AES-GCM first, then AES-CBC with HMAC-SHA2.
+    /// Returns the default proposals: AES-GCM first, then AES-CBC with HMAC-SHA2.
     #[must_use]
     pub fn defaults() -> Vec<Self> {
         let prf =
@@ -200,7 +202,7 @@ impl IkeProposal {
             && share(&self.additional, &other.additional)
     }
 
-    /// What of it is weak, in the words of the configuration.
+    /// Returns the configuration keywords of the weak algorithms in this proposal.
     #[must_use]
     pub fn weak(&self) -> Vec<&'static str> {
         let integrity = self.integrity.iter().any(|integrity| integrity.is_weak());
@@ -209,13 +211,14 @@ impl IkeProposal {
         named(&[(integrity, "sha1"), (prf, "prfsha1"), (group, "modp1024")])
     }
 
-    /// Whether it allows an IKE SA without an additional key exchange: the only kind that we begin.
+    /// Returns whether the proposal allows an IKE SA without an additional key exchange, which is
+    /// the only kind that the gateway initiates.
     pub(crate) fn may_be_dialled(&self) -> bool {
         self.additional.contains(&None)
     }
 
-    /// Offers everything this allows, but for additional key exchanges that are left to the peer's wish: to one that
-    /// does not know them the whole proposal would be unacceptable.
+    /// Returns an offer of everything that this proposal allows, except optional additional key
+    /// exchanges. A peer that does not support those would reject the whole offer.
     pub(crate) fn offer(&self, number: u8, spi: Vec<u8>) -> Proposal {
         let of = |kind, id| Transform::new(kind, id, None);
         let mut transforms: Vec<_> = self.encryption.iter().map(|e| e.transform()).collect();
@@ -229,7 +232,7 @@ impl IkeProposal {
         Proposal { number, protocol: Some(Protocol::Ike), spi, transforms }
     }
 
-    /// Chooses a suite this allows from one offer, with the group of the KE payload if that is allowed:
+    /// Chooses an allowed suite from one offer. Prefers the group of the KE payload, because
     /// another group would cost a round trip.
     fn choose(&self, offer: &Proposal, ke_group: u16) -> Option<IkeSuite> {
         if offer.protocol != Some(Protocol::Ike) || !only_known_types(offer, IKE_TYPES) {
@@ -252,7 +255,7 @@ impl IkeProposal {
     }
 }
 
-/// The words that apply.
+/// Returns the keywords whose flag is set.
 fn named(words: &[(bool, &'static str)]) -> Vec<&'static str> {
     words.iter().filter(|(applies, _)| *applies).map(|(_, word)| *word).collect()
 }
@@ -262,9 +265,10 @@ const IKE_TYPES: &[TransformType] =
 const ESP_TYPES: &[TransformType] =
     &[TransformType::ENCR, TransformType::INTEG, TransformType::DH, TransformType::ESN];
 
-/// A proposal with a transform type we do not understand is unacceptable as a whole (section 3.3.6).
+/// Returns whether all transform types of an offer are known. A proposal with an unknown type is
+/// unacceptable as a whole (section 3.3.6).
 fn only_known_types(offer: &Proposal, known: &[TransformType]) -> bool {
-    // What is answered to additional key exchanges is for `answer_to` to say.
+    // `answer_to` handles additional key exchanges.
     let mut kinds = offer.transforms.iter().map(|transform| transform.kind);
     kinds.all(|kind| known.contains(&kind) || kind.is_additional())
 }
@@ -277,8 +281,8 @@ fn choose_group(allowed: &[Group], offer: &Proposal, ke_group: u16) -> Option<Gr
     of_ke.filter(offered).or_else(|| allowed.iter().copied().find(offered))
 }
 
-/// Chooses the suite of an IKE SA and names the number of the offer it is from. What we prefer decides,
-/// not the order of the peer's offers.
+/// Chooses the suite of an IKE SA, and returns it with the number and SPI of the chosen offer. Our
+/// order of preference decides, not the order of the peer's offers.
 pub(crate) fn choose_ike(
     allowed: &[IkeProposal],
     offers: &[Proposal],
@@ -295,12 +299,12 @@ pub(crate) fn choose_ike(
 /// Whether extended (64-bit) sequence numbers are negotiated (RFC 4303 section 2.2.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EsnPolicy {
-    /// 32-bit numbers only.
+    /// Use only 32-bit sequence numbers.
     Never,
-    /// 64-bit numbers when the peer offers them.
+    /// Use 64-bit sequence numbers if the peer offers them.
     #[default]
     Allow,
-    /// 64-bit numbers or no Child SA.
+    /// Refuse Child SAs without 64-bit sequence numbers.
     Require,
 }
 
@@ -309,19 +313,19 @@ pub enum EsnPolicy {
 pub(crate) struct ChildSuite {
     pub(crate) cipher: AeadAlgorithm,
     pub(crate) esn: bool,
-    /// Group of the exchange's own Diffie-Hellman, if it has one.
+    /// The Diffie-Hellman group for PFS, if the exchange has one.
     pub(crate) group: Option<Group>,
-    /// A key exchange of another kind behind that, if there is one (RFC 9370).
+    /// The additional key exchange that follows Diffie-Hellman, if there is one (RFC 9370).
     pub(crate) additional: Option<Kem>,
 }
 
 impl ChildSuite {
-    /// Without a key exchange of its own, as IKE_AUTH has it.
+    /// Creates a suite without a key exchange, as used in IKE_AUTH.
     pub(crate) const fn plain(cipher: AeadAlgorithm, esn: bool) -> Self {
         Self { cipher, esn, group: None, additional: None }
     }
 
-    /// The proposal that offers or accepts exactly this suite.
+    /// Returns a proposal that offers or accepts exactly this suite.
     pub(crate) fn proposal(&self, number: u8, spi: Vec<u8>) -> Proposal {
         let mut transforms = vec![aead_transform(self.cipher)];
         transforms.extend(integrity_transform(self.cipher));
@@ -334,34 +338,35 @@ impl ChildSuite {
         Proposal { number, protocol: Some(Protocol::Esp), spi, transforms }
     }
 
-    /// The proposal that offers this suite, also with any of `groups` in place of its own.
+    /// Returns a proposal that offers this suite, with `groups` as alternatives to its own group.
     pub(crate) fn offer(&self, number: u8, spi: Vec<u8>, groups: &[Group]) -> Proposal {
         let mut proposal = self.proposal(number, spi);
         let others = groups.iter().filter(|group| self.group != Some(**group));
         let others = others.map(|g| Transform::new(TransformType::DH, g.transform_id(), None));
-        // Beside its own, in front of the numbers' width.
+        // Insert the other groups just before the ESN transform.
         let place = proposal.transforms.len().saturating_sub(1);
         proposal.transforms.splice(place..place, others);
         proposal
     }
 }
 
-/// What may be combined into a suite for a Child SA, each list in order of preference.
+/// The algorithms that may be combined into a suite for a Child SA. Each list is in order of
+/// preference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EspProposal {
-    /// Ciphers. One that encrypts nothing (RFC 4543) is used when it is named here, and never
-    /// without.
+    /// Ciphers. AES-GMAC, which does not encrypt (RFC 4543), is used only if it is listed here
+    /// explicitly.
     pub ciphers: Vec<AeadAlgorithm>,
-    /// Groups for a Diffie-Hellman exchange of its own when rekeying; empty allows those of
-    /// [`Connection::rekey_groups`](crate::Connection::rekey_groups), and asks for none.
+    /// The Diffie-Hellman groups for PFS when rekeying. An empty list does not require PFS, but
+    /// allows the groups in [`Connection::rekey_groups`](crate::Connection::rekey_groups).
     pub groups: Vec<Group>,
-    /// Key exchanges behind that (RFC 9370); `None` does without.
+    /// Additional key exchanges (RFC 9370). A `None` entry makes the additional exchange optional.
     pub additional: Vec<Option<Kem>>,
 }
 
 impl EspProposal {
-    /// What is accepted when nothing is configured: AES-GCM, and for peers without it AES-CBC with
-    /// HMAC-SHA2-256, which everybody has (RFC 8221 sections 5 and 6).
+    /// Returns the default proposals: AES-GCM first, then AES-CBC with HMAC-SHA2-256, which every
+    /// implementation supports (RFC 8221 sections 5 and 6).
     #[must_use]
     pub fn defaults() -> Vec<Self> {
         let integrity = IntegrityAlgorithm::HmacSha256_128;
@@ -373,7 +378,7 @@ impl EspProposal {
         [gcm, cbc.to_vec()].map(of).into()
     }
 
-    /// What of it is weak, in the words of the configuration.
+    /// Returns the configuration keywords of the weak algorithms in this proposal.
     #[must_use]
     pub fn weak(&self) -> Vec<&'static str> {
         let is_weak = |cipher: &AeadAlgorithm| matches!(cipher, AeadAlgorithm::Composed(both) if both.integrity.is_weak());
@@ -389,7 +394,8 @@ impl EspProposal {
         let cipher = *self.ciphers.iter().find(|cipher| {
             let wanted = aead_transform(**cipher);
             offer.of(TransformType::ENCR).any(|transform| *transform == wanted)
-                // An AEAD leaves out what else the proposal has for other ciphers, or by mistake.
+                // For an AEAD, ignore integrity transforms, which are meant for other ciphers or
+                // were included by mistake.
                 && integrity_transform(**cipher)
                     .is_none_or(|wanted| offers(TransformType::INTEG, wanted.id))
         })?;
@@ -399,7 +405,8 @@ impl EspProposal {
         Some(ChildSuite { cipher, esn, group, additional })
     }
 
-    /// The key exchange behind that in `group`. IKE_AUTH has none, whatever a peer names there for its rekeys.
+    /// Chooses the additional key exchange that follows the one in `group`. IKE_AUTH never has one,
+    /// even if the peer lists one there for later rekeys.
     fn choose_additional(
         &self,
         offer: &Proposal,
@@ -414,7 +421,7 @@ impl EspProposal {
         allowed.find(|kem| answer_to(offer, **kem).is_some()).copied()
     }
 
-    /// The one that it demands.
+    /// Returns the preferred additional key exchange if the proposal makes one mandatory.
     pub(crate) fn demanded(&self) -> Option<Kem> {
         self.additional
             .iter()
@@ -424,12 +431,12 @@ impl EspProposal {
             .filter(|_| !self.additional.contains(&None))
     }
 
-    /// `Some(None)` chooses to do without an exchange of its own.
+    /// Chooses the group for PFS. `Some(None)` means no key exchange, and `None` means no match.
     fn choose_group(&self, offer: &Proposal, request: ChildRequest<'_>) -> Option<Option<Group>> {
         let may_omit = !offer.mentions(TransformType::DH)
             || offer.of(TransformType::DH).any(|transform| transform.id == NONE);
-        // IKE_AUTH has no KE payload, so no group can be chosen there. Some peers name the one that their
-        // rekeys will have, though they must not (section 1.2).
+        // IKE_AUTH has no KE payload, so no group can be chosen there. Some peers list the group
+        // for their later rekeys, although they must not (section 1.2).
         let Some(ke_group) = request.ke_group else { return Some(None) };
         let allowed = if self.groups.is_empty() { request.groups } else { &self.groups };
         match choose_group(allowed, offer, ke_group) {
@@ -440,18 +447,19 @@ impl EspProposal {
     }
 }
 
-/// What else decides about a Child SA's suite.
+/// The inputs, other than the proposals, for choosing a Child SA's suite.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChildRequest<'a> {
     pub(crate) esn: EsnPolicy,
-    /// Group of the KE payload; `Some(0)` in a CREATE_CHILD_SA without one, `None` in IKE_AUTH.
+    /// The group of the KE payload. It is `Some(0)` in a CREATE_CHILD_SA without a KE payload, and
+    /// `None` in IKE_AUTH.
     pub(crate) ke_group: Option<u16>,
-    /// Groups that are allowed where a proposal names none.
+    /// The groups that are allowed if our proposal names none.
     pub(crate) groups: &'a [Group],
 }
 
-/// The proposal must mention ESN: it is a mandatory type of ESP (section 3.3.3). A peer that leaves it
-/// out all the same means 32-bit numbers, which costs us nothing to grant.
+/// Chooses whether to use extended sequence numbers. The ESN transform is mandatory for ESP
+/// (section 3.3.3), but an offer that omits it is harmless and is taken to mean 32-bit numbers.
 fn choose_esn(offer: &Proposal, policy: EsnPolicy) -> Option<bool> {
     let extended = offer.of(TransformType::ESN).any(|transform| transform.id == 1);
     let plain = !offer.mentions(TransformType::ESN)
@@ -483,9 +491,9 @@ pub(crate) fn choose_child(
 
 enum Keyword {
     Encryption(IkeEncryption),
-    /// Of Child SAs only.
+    /// A cipher for Child SAs only.
     Esp(AeadAlgorithm),
-    /// A cipher of Child SAs only, with an integrity algorithm beside it.
+    /// A cipher for Child SAs only that needs an integrity algorithm.
     Mode(BlockMode),
     Integrity(IntegrityAlgorithm, PrfAlgorithm),
     Prf(PrfAlgorithm),
@@ -537,8 +545,8 @@ fn keyword(word: &str) -> Result<Keyword, ProposalError> {
     })
 }
 
-/// Reads the notation operators know, such as `aes256gcm16-prfsha384-ecp384` or
-/// `aes128-sha256-modp2048`. With AES-CBC an integrity algorithm names the PRF too, unless one is given.
+/// Parses a proposal string such as `aes256gcm16-prfsha384-ecp384` or `aes128-sha256-modp2048`.
+/// With AES-CBC, the integrity algorithm also selects the PRF, unless a PRF is given.
 impl FromStr for IkeProposal {
     type Err = ProposalError;
 
@@ -595,9 +603,9 @@ impl FromStr for IkeProposal {
     }
 }
 
-/// Reads the notation operators know, such as `aes256gcm16`, `chacha20poly1305`, `aes128gcm16-ecp256`
-/// or `aes256-sha256`. Whether sequence
-/// numbers are extended is the connection's [`EsnPolicy`], not part of this.
+/// Parses a proposal string such as `aes256gcm16`, `chacha20poly1305`, `aes128gcm16-ecp256` or
+/// `aes256-sha256`. Extended sequence numbers are set by the connection's [`EsnPolicy`], not in
+/// this string.
 impl FromStr for EspProposal {
     type Err = ProposalError;
 
@@ -654,7 +662,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cipher_of_esp_is_agreed_on_by_its_transform_alone() {
+    fn each_esp_aead_is_negotiated_only_by_its_own_transform() {
         let words = [
             "aes128gcm16",
             "aes192gcm16",
@@ -677,7 +685,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cipher_and_an_integrity_algorithm_are_agreed_on_as_a_pair() {
+    fn esp_cipher_and_integrity_algorithm_are_negotiated_as_a_pair() {
         let modes = ["aes128", "aes192", "aes256", "aes128ctr", "aes192ctr", "aes256ctr"];
         let hashes = ["sha256", "sha384", "sha512", "sha1"];
         let words: Vec<String> =
@@ -709,11 +717,11 @@ mod tests {
     }
 
     #[test]
-    fn what_peers_must_not_write_into_ike_auth_costs_them_nothing() {
+    fn superfluous_dh_and_integrity_transforms_in_ike_auth_are_ignored() {
         use TransformType as T;
         let gcm = (T::ENCR, ENCR_AES_GCM_16, Some(256));
         let suite = ChildSuite::plain(AeadAlgorithm::Aes256Gcm16, false);
-        // The group of a rekey to come, and an integrity algorithm beside an AEAD.
+        // Add the group for a later rekey, or an integrity algorithm next to an AEAD.
         for also in [(T::DH, 14, None), (T::DH, 31, None), (T::DH, 2, None), (T::INTEG, 12, None)] {
             assert_eq!(chosen_by_default(&[gcm, also]), Some(suite), "{also:?}");
         }
@@ -722,7 +730,7 @@ mod tests {
 
     /// RFC 7296 sections 2.18, 3.3.5 and 3.3.6.
     #[test]
-    fn an_offer_without_a_length_or_a_group_that_must_be_there_is_none() {
+    fn proposal_without_mandatory_key_length_or_dh_group_is_rejected() {
         use TransformType as T;
         let without_length = [(T::ENCR, ENCR_AES_CBC, None), (T::INTEG, 12, None)];
         assert_eq!(chosen_by_default(&without_length), None);
@@ -751,7 +759,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_weak_is_used_only_where_it_is_named_and_said_to_be_weak() {
+    fn weak_algorithms_are_not_in_the_defaults_and_are_reported_when_configured() {
         assert!(IkeProposal::defaults().iter().all(|proposal| proposal.weak().is_empty()));
         assert!(EspProposal::defaults().iter().all(|proposal| proposal.weak().is_empty()));
         let ike: IkeProposal = "aes256-aes128-sha1-sha256-modp1024-ecp256".parse().unwrap();
@@ -763,7 +771,7 @@ mod tests {
     }
 
     #[test]
-    fn what_encrypts_nothing_is_used_only_where_it_is_named() {
+    fn default_esp_ciphers_encrypt_and_esp_only_ciphers_are_rejected_for_ike() {
         for proposal in EspProposal::defaults() {
             assert!(proposal.ciphers.iter().all(|cipher| cipher.encrypts()));
         }

@@ -1,4 +1,4 @@
-//! Answering IKE_AUTH (RFC 7296 sections 1.2 and 2.15).
+//! The responder side of IKE_AUTH (RFC 7296 sections 1.2 and 2.15).
 
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_eap::Proof;
@@ -27,7 +27,7 @@ use crate::{Datagram, Ike, IkeSpi, Outcome, Refusal};
 
 const KEY_PAD: &[u8] = b"Key Pad for IKEv2";
 
-/// What an AUTH payload covers.
+/// The data that an AUTH payload authenticates.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SignedOctets<'a> {
     pub(crate) prf: PrfAlgorithm,
@@ -39,31 +39,31 @@ pub(crate) struct SignedOctets<'a> {
     pub(crate) nonce: &'a [u8],
     /// The body of the signer's Identification payload.
     pub(crate) id: &'a [u8],
-    /// What there was between IKE_SA_INIT and IKE_AUTH.
+    /// The authentication data of the IKE_INTERMEDIATE exchanges, if there were any.
     pub(crate) intermediate: &'a [u8],
 }
 
 impl SignedOctets<'_> {
-    /// `prf(prf(Shared Secret, "Key Pad for IKEv2"), <SignedOctets>)`.
+    /// Computes `prf(prf(Shared Secret, "Key Pad for IKEv2"), <SignedOctets>)`.
     pub(crate) fn mac(&self, psk: &SecretBytes) -> SecretBytes {
         let key = self.prf.prf(psk.as_bytes(), &[KEY_PAD]);
         let id = self.prf.prf(self.p.as_bytes(), &[self.id]);
         self.prf.prf(key.as_bytes(), &[self.message, self.nonce, id.as_bytes(), self.intermediate])
     }
 
-    /// What a signature covers.
+    /// Returns the bytes that a signature covers.
     pub(crate) fn whole(&self) -> Vec<u8> {
         let id = self.prf.prf(self.p.as_bytes(), &[self.id]);
         [self.message, self.nonce, id.as_bytes(), self.intermediate].concat()
     }
 }
 
-/// The body of an AUTH payload that shows knowledge of a key.
+/// Returns the body of an AUTH payload for shared key authentication.
 pub(crate) fn auth_body(mac: &SecretBytes) -> Vec<u8> {
     [&[METHOD_SHARED_KEY, 0, 0, 0][..], mac.as_bytes()].concat()
 }
 
-/// A refusal of IKE_AUTH and why.
+/// The error notification and the reason for refusing an IKE_AUTH request.
 pub(crate) type Refused = (NotifyType, Refusal);
 pub(crate) const FAILED: NotifyType = NotifyType::AUTHENTICATION_FAILED;
 
@@ -71,7 +71,8 @@ pub(crate) const FAILED: NotifyType = NotifyType::AUTHENTICATION_FAILED;
 #[derive(Debug)]
 pub(crate) enum Stop {
     Refused(Refused),
-    /// A job must run first. Nothing has changed, and the request is handled again when the result arrives.
+    /// A job must run first. Nothing has changed, and the request is handled again when the result
+    /// arrives.
     Needs(Box<Work>),
 }
 
@@ -103,7 +104,8 @@ impl Ike {
         };
         let rounds = half_open.rounds.as_ref();
         let is_leaving = header.exchange == ExchangeType::Informational && rounds.is_some();
-        // A guesser that could go on without the withheld answer would learn its content at once.
+        // A password guesser that could continue without the delayed response would learn the
+        // result at once.
         let expected = (header.exchange == ExchangeType::IkeAuth || is_leaving)
             && rounds.is_none_or(|rounds| rounds.withheld.is_none())
             && !header.response
@@ -124,7 +126,8 @@ impl Ike {
         );
         let Some((first, content)) = opened else { return };
         if is_leaving {
-            // Before the IKE SA is established, a client sends INFORMATIONAL only to give up (section 2.21.2).
+            // Before the IKE SA is established, a client sends INFORMATIONAL only to give up
+            // (section 2.21.2).
             let contents = Contents::parse(first, &content, 0);
             let ending =
                 Ending::Left { rejects_us: contents.is_ok_and(|it| it.notify(FAILED).is_some()) };
@@ -137,7 +140,7 @@ impl Ike {
         );
     }
 
-    /// Answers IKE_AUTH, or keeps the request while it cannot be told yet what the peer may have.
+    /// Answers an IKE_AUTH request, or holds it while the peer's addresses cannot be decided yet.
     pub(crate) fn answer_auth(&mut self, now: Nanos, request: Request) {
         let Request { datagram, header, first, content } = &request;
         let spi = IkeSpi(header.spi_r);
@@ -165,7 +168,8 @@ impl Ike {
             },
         };
         match outcome {
-            // Nothing to keep once it was answered, nor where the answer comes from elsewhere.
+            // Hold the request only if it is still unanswered and is not waiting for an external
+            // server.
             Ok(()) if self.half_open.get(spi).is_some_and(|it| it.awaits(header)) => {
                 self.half_open.hold(now, request);
             }
@@ -191,7 +195,8 @@ impl Ike {
         self.refuse_auth(now, request, &notify, ending);
     }
 
-    /// Refuses under protection and forgets the keys; the refusal stays to be repeated.
+    /// Sends an encrypted error notification and discards the keys. The response is kept for
+    /// retransmission.
     pub(crate) fn refuse_auth(
         &mut self,
         now: Nanos,
@@ -204,7 +209,7 @@ impl Ike {
         self.end_auth(now, (Path::of(datagram), header), &chain, ending);
     }
 
-    /// Establishes the IKE SA of a peer that has shown who it is, and makes its first Child SA if that can be.
+    /// Establishes the IKE SA of an authenticated peer, and creates its first Child SA if possible.
     pub(crate) fn admit(
         &mut self,
         now: Nanos,
@@ -233,7 +238,7 @@ impl Ike {
         let (nonce_i, nonce_r) = (half_open.nonce_i.clone(), half_open.nonce_r.clone());
         let mut sa = IkeSa::establish(authenticated, seed);
         sa.sealed = half_open.sealed;
-        // An EAP client has accepted our proof already, or it would not have gone on.
+        // An EAP client has already accepted our AUTH, or it would not have continued.
         let is_unconfirmed = half_open.rounds.is_none();
         let success = half_open.rounds.as_ref().and_then(|rounds| rounds.success());
         let by_server = success.filter(|success| success.proof == Proof::Server);
@@ -254,7 +259,8 @@ impl Ike {
             return Ok(());
         }
         sa.expected_request = header.message_id;
-        // A responder asserts nothing its initiator did not (RFC 6311 section 5).
+        // A responder announces only capabilities that the initiator announced (RFC 6311 section
+        // 5).
         sa.sync = SyncSupport::asserted(contents).and(connection.sync_support());
         sa.sync.append(&mut chain);
         mobike::agree(&mut sa, contents, &mut chain);
@@ -276,7 +282,8 @@ impl Ike {
         Ok(())
     }
 
-    /// Where a key can be read in several ways, the operator is to know which one a peer has: once for each.
+    /// Reports which interpretation of an ambiguous pre-shared key a peer uses, once per connection
+    /// and interpretation.
     pub(crate) fn tell_reading(&mut self, connection: &Connection, key: usize) {
         let Some((_, reading)) = connection.keys().nth(key) else { return };
         if connection.other_keys.is_empty()
@@ -288,9 +295,11 @@ impl Ike {
         self.outcomes.push_back(Outcome::KeyRead { connection: connection.name.clone(), reading });
     }
 
-    /// The peer says this IKE SA is its only one: every other one is gone (section 2.4). One that comes from
-    /// elsewhere under a name that others may have too is believed only once the peer there does not answer,
-    /// which it is asked `since` a moment ago, or from now on.
+    /// Handles INITIAL_CONTACT by closing the peer's other IKE SAs (section 2.4).
+    ///
+    /// If another IKE SA has a different peer address and the identity may be shared, that SA is
+    /// closed only once its peer fails to respond. `since` is the time at which probing of that
+    /// peer started, if it already has.
     fn close_others(
         &mut self,
         now: Nanos,
@@ -301,7 +310,7 @@ impl Ike {
         let identity = sa.authenticated.identity();
         for spi in self.of_peer(identity, connection) {
             let Some(mut other) = self.sas.remove(&spi) else { continue };
-            // Whoever gets addresses from us may have several devices, also behind one NAT.
+            // A user who gets pool addresses may have several devices, even behind one NAT.
             let has_devices = connection.pool.is_some();
             let is_elsewhere = other.path.remote.ip() != sa.path.remote.ip()
                 || has_devices && other.path.remote != sa.path.remote;
@@ -330,15 +339,15 @@ impl Ike {
         }
     }
 
-    /// Closes an IKE SA in whose place another one has come, and tells its peer. Where that one is, nobody is
-    /// left to answer.
+    /// Closes an IKE SA that a new one has replaced, and sends its peer a Delete. If the new SA
+    /// uses the same path, no response can be expected, so the old SA is discarded at once.
     pub(crate) fn dismiss(&mut self, now: Nanos, mut sa: Box<IkeSa>, new: Path) {
         for child in sa.children.keys().copied().collect::<Vec<_>>() {
             self.remove_child(&mut sa, child);
         }
         self.end_lease(&mut sa);
         self.call_off(now, sa.local_spi);
-        // The user is back elsewhere, and was not heard here any more.
+        // The user has reconnected, and was no longer heard on this IKE SA.
         sa.ends_because(Cause::LostCarrier);
         sa.phase = Phase::Closing;
         sa.tasks.insert(Task::CloseIke);
@@ -355,7 +364,7 @@ impl Contents<'_> {
 }
 
 impl HalfOpen {
-    /// What the peer's AUTH covers.
+    /// Returns the data that the peer's AUTH payload covers.
     pub(crate) fn signed_by_peer<'a>(&'a self, id: &'a [u8]) -> SignedOctets<'a> {
         SignedOctets {
             prf: self.suite.prf,
@@ -367,7 +376,7 @@ impl HalfOpen {
         }
     }
 
-    /// What our own AUTH covers.
+    /// Returns the data that our AUTH payload covers.
     pub(crate) fn signed_by_us<'a>(&'a self, id: &'a [u8]) -> SignedOctets<'a> {
         SignedOctets {
             prf: self.suite.prf,
@@ -379,7 +388,7 @@ impl HalfOpen {
         }
     }
 
-    /// IDr, certificates and AUTH of our answer.
+    /// Returns the IDr, CERT and AUTH payloads of our response.
     pub(crate) fn prove_us(
         &self,
         config: &IkeConfig,
@@ -393,7 +402,7 @@ impl HalfOpen {
         Ok(chain)
     }
 
-    /// IDr alone, where EAP proves it.
+    /// Returns only the IDr payload, for EAP-only authentication.
     pub(crate) fn name_us(
         &self,
         config: &IkeConfig,

@@ -1,30 +1,34 @@
-//! IKE SAs whose records may be behind their peers: the cluster lost power everywhere, or was put back to an
-//! earlier state, and nobody can tell which.
+//! Recovery of IKE SAs whose records may be stale, because the whole cluster lost power or was
+//! restored to an earlier state. The two cases cannot be told apart.
 //!
-//! Then the keys are the right ones and all else is doubtful. Three things could do harm, and this is what is
-//! done about them:
+//! The keys of such an IKE SA are correct, but all other state is in doubt. There are three
+//! hazards:
 //!
-//! * *An IV that was used before* would give AES-GCM away. From here on IVs count on from a number drawn at random
-//!   out of all 2^64.
-//! * *An answer to an old request* that made an SA would make it once more, with the same keys and with numbers from
-//!   one. So no request that makes a Child SA is repeated, and no answer to one is used. An IKE SA that was only begun
-//!   is given up; a peer that makes it yet, or has it, would send into it, and is told to close it.
-//! * *Message IDs*: the peer takes the next request only (RFC 7296 section 2.3), and may have had more of them
-//!   than the record says. So its place is searched for:
+//! * *IV reuse* would break AES-GCM. The IV counter therefore restarts at a random 64-bit value.
+//! * *A response to an old request* that created an SA would create that SA again, with the same
+//!   keys and with sequence numbers starting at 1. Requests that create a Child SA are therefore
+//!   not retransmitted, and responses to them are not used. An IKE SA that was still being
+//!   initiated is abandoned. If the peer has established it or still does so, the peer is told to
+//!   delete it, because its traffic would be lost.
+//! * *Message IDs*: the peer accepts only the next request (RFC 7296 section 2.3), and may have
+//!   received more requests than the record shows. The Message ID that the peer expects is
+//!   therefore found by probing:
 //!
 //! ```text
-//!   Lost -- empty INFORMATIONALs from the next ID on, ever more at a time, until the last one is answered --> Regained
-//!     |     '- a peer that is ahead ignores those it had, and answers the rest one after the other
-//!     '- nothing found: a new IKE SA is begun in its place, and the peer gets no answer on this one, so that its own
-//!        liveness checks end it
+//!   Lost -- growing batches of empty INFORMATIONALs, until the last ID is answered --> Regained
+//!     |     '- a peer that is ahead ignores the IDs it has seen, and answers the rest in order
+//!     '- no answer: a new IKE SA is initiated as a replacement. The peer's requests on the
+//!        old IKE SA are not answered, so that the peer's own DPD closes it
 //! ```
 //!
-//! An old answer to a request with the same ID may come back instead. It is taken for the place it shows and for
-//! nothing else. The octets of a probe follow from the IKE SA and the ID alone: whoever sends it again repeats it.
+//! The peer may instead retransmit its response to an old request with the same ID. Such a response
+//! is used only to learn the Message ID. The bytes of a probe depend only on the IKE SA and the
+//! Message ID, so every member that sends it produces an exact retransmission.
 //!
-//! Of what the peer asks, any ID beyond the last known one is taken from then on: it never asks twice with one, and
-//! the messages are authentic. How far a search goes is recorded before its messages leave. A successor searches at
-//! least as far, so that nothing it asks later has the ID of one that is still under way.
+//! From then on, requests of the peer are accepted with any Message ID above the last known one.
+//! This is safe because the peer never reuses an ID and the messages are authenticated. The highest
+//! probed ID is recorded before the probes are sent. The next owner probes at least that far, so
+//! that none of its later requests shares an ID with a probe that is still in flight.
 
 use holdfast_packet::Nanos;
 use rand_chacha::ChaCha20Rng;
@@ -35,45 +39,47 @@ use crate::protect::IvSource;
 use crate::sa::{IkeSa, Outstanding, Pending};
 use crate::{Ike, Outcome};
 
-/// Where our next request stands with the peer.
+/// The state of our knowledge of the Message ID that the peer expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Footing {
-    /// The record says it.
+    /// The record has the correct Message ID.
     Firm,
-    /// It is to be found out.
+    /// The Message ID must be found by probing.
     Lost,
-    /// It was found out; how far the peer's own requests have come is still unknown.
+    /// The Message ID was found. The Message ID of the peer's own next request is still unknown.
     Regained,
 }
 
-/// IDs tried in each round. Requests of ours are rare, liveness checks of silent peers for the most part: the last
-/// round reaches an hour of them. What has moved on further has most likely been replaced.
+/// The number of Message IDs to probe in each round. Our requests are rare, mostly DPD checks of
+/// silent peers, and the last round covers an hour of them. An IKE SA that has advanced further has
+/// most likely been replaced.
 const ROUNDS: [u32; 4] = [1, 8, 32, 128];
 
-/// IDs that the last synchronisation passed over: the peer may not have had it. Those below may have been used for
-/// something else.
+/// The number of Message IDs that the last synchronisation skipped, which the peer may not have
+/// received. Lower IDs may have been used for other requests.
 const PASSED_OVER: u32 = 1;
 
-/// Milliseconds from one round to the next: longer than a round trip anywhere on earth.
+/// The interval between rounds, in milliseconds. It is longer than any terrestrial round trip.
 const ROUND_MS: u64 = 500;
 
-/// Sets probes apart from everything else that the same secret is used for.
+/// The label that separates the derivation of probes from other uses of the same secret.
 const PROBE: &[u8] = b"holdfast: where are you?";
 
 impl Ike {
-    /// Prepares an IKE SA for carrying on although its record may be behind the peer.
+    /// Prepares an IKE SA for use when its record may be stale.
     pub(crate) fn unsettle(&mut self, sa: &mut IkeSa) {
         sa.sealed = self.random.next_u64();
         sa.footing = Footing::Lost;
         let Some(outstanding) = sa.outstanding.take() else { return };
-        // The peer may not have had it.
+        // The peer may not have received the outstanding request.
         if matches!(outstanding.pending, Pending::Synchronise { .. }) {
             sa.lead = sa.next_request.min(PASSED_OVER);
             sa.next_request -= sa.lead;
         } else {
             sa.next_request = outstanding.message_id;
         }
-        // Its octets may be repeated. Others of the same ID would be another request.
+        // The same bytes may be sent again, but different bytes with the same Message ID would be a
+        // different request.
         if outstanding.pending.exchange() == ExchangeType::Informational
             && !matches!(outstanding.pending, Pending::Synchronise { .. })
         {
@@ -83,7 +89,7 @@ impl Ike {
         self.ask_anew(sa);
     }
 
-    /// Begins to search for the place of a peer that something is to be asked of.
+    /// Starts probing for the Message ID that the peer expects, so that a request can be sent.
     pub(crate) fn search(&mut self, now: Nanos, sa: &mut IkeSa) {
         self.search_round(sa, 0);
         let pending = Pending::Search;
@@ -94,7 +100,8 @@ impl Ike {
         sa.outstanding = Some(Box::new(search));
     }
 
-    /// A peer has shown that it can be reached, and where: goes on searching there without a long pause.
+    /// Starts probing, or moves the next round forward, after the peer has shown that it is
+    /// reachable.
     pub(crate) fn search_soon(&mut self, now: Nanos, sa: &mut IkeSa) {
         let soon = now.plus_ms(ROUND_MS);
         match &mut sa.outstanding {
@@ -103,14 +110,14 @@ impl Ike {
         }
     }
 
-    /// No answer yet: tries more IDs, or the same once more when there are none. `None` when it is time to give
-    /// up.
+    /// Sends the next round of probes after a timeout: more Message IDs, or the same ones again
+    /// after the last round. Returns `None` when it is time to give up.
     pub(crate) fn search_on(&mut self, now: Nanos, sa: &mut IkeSa) -> Option<()> {
         let attempt = sa.outstanding.as_ref()?.attempt.saturating_add(1);
         let rounds = u32::try_from(ROUNDS.len()).unwrap_or(u32::MAX);
         let wait_ms = match attempt.checked_sub(rounds) {
             None => ROUND_MS,
-            // Perhaps the way there is interrupted: as patient as with any other request.
+            // The path may be down, so follow the normal retransmission schedule.
             Some(further) => self.config.retransmit.wait_ms(further)?,
         };
         if attempt == rounds {
@@ -142,7 +149,7 @@ impl Ike {
         }
     }
 
-    /// The peer has answered the last probe.
+    /// Ends probing after the peer has answered the last probe.
     pub(crate) fn regain(&mut self, sa: &mut IkeSa, message_id: u32) {
         sa.footing = Footing::Regained;
         sa.next_request = message_id.saturating_add(1);
@@ -158,7 +165,7 @@ fn last_of_round(sa: &IkeSa, attempt: u32) -> u32 {
 }
 
 impl IkeSa {
-    /// The next request has an ID that was never used.
+    /// Clears the probing state, once the next request has a Message ID that was never used.
     pub(crate) fn end_search(&mut self) {
         self.lead = 0;
         self.searched = None;
@@ -166,7 +173,7 @@ impl IkeSa {
     }
 }
 
-/// An empty request with this Message ID: the same octets whenever it is made.
+/// Builds an empty INFORMATIONAL request with this Message ID. The bytes are the same every time.
 fn probe(sa: &IkeSa, message_id: u32) -> Option<Vec<u8>> {
     let header = Header {
         spi_i: sa.spi_i(),

@@ -1,4 +1,5 @@
-//! The per-second budget for the requests of authenticated peers, and the source that a datagram is charged to.
+//! The per-second budget for the requests of authenticated peers, and the source that a datagram is
+//! charged to.
 
 use holdfast_crypto::Group;
 use holdfast_packet::Nanos;
@@ -10,12 +11,14 @@ use crate::job::cost_of;
 use crate::sa::IkeSa;
 use crate::{Datagram, Ike};
 
-/// The budget per second for all peers' requests, in the unit of [`cost_of`]. One peer gets half: a fifth of a core.
+/// The budget per second for all peers' requests, in the unit of [`cost_of`]. One peer gets half: a
+/// fifth of a core.
 const COST_PER_SECOND: u32 = 4_000;
-/// The cost that each peer may cause in a second, whatever others do: a few rekeys in the largest group.
+/// The cost that each peer may cause in a second, whatever others do: a few rekeys in the largest
+/// group.
 const GUARANTEED_COST: u32 = 128;
-/// The extra cost of rekeying an IKE SA. The replaced SA may stay for five minutes, so this keeps one peer from filling
-/// the table of IKE SAs.
+/// The extra cost of rekeying an IKE SA. The replaced SA may stay for five minutes, so this keeps
+/// one peer from filling the table of IKE SAs.
 const IKE_REKEY_COST: u32 = 50;
 
 /// Returns an unspent budget for requests on established IKE SAs.
@@ -32,8 +35,8 @@ impl IkeSa {
 }
 
 impl Ike {
-    /// Returns the source to charge for the steps that a datagram causes. The source follows from the IKE SA and not from
-    /// the datagram's address, which may be spoofed.
+    /// Returns the source to charge for the steps that a datagram causes. The source follows from
+    /// the IKE SA and not from the datagram's address, which may be spoofed.
     #[must_use]
     pub fn source_of(&self, datagram: &Datagram) -> Source {
         let header = Header::parse(&datagram.payload).ok().map(|(header, _)| header);
@@ -61,8 +64,8 @@ impl Ike {
 }
 
 impl Datagram {
-    /// Returns whether this is a response to IKE_SA_INIT. Such a response depends on no record, so it need not wait for
-    /// earlier steps to be committed.
+    /// Returns whether this is a response to IKE_SA_INIT. Such a response depends on no record, so
+    /// it need not wait for earlier steps to be committed.
     #[must_use]
     pub fn is_init_response(&self) -> bool {
         Header::parse(&self.payload)

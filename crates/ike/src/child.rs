@@ -1,5 +1,5 @@
-//! What all ways to a new Child SA share: choosing its suite and selectors, and making its parameters
-//! (RFC 7296 sections 2.7, 2.9 and 2.17).
+//! The code shared by all exchanges that create a Child SA: choosing its algorithms and traffic
+//! selectors, and building its parameters (RFC 7296 sections 2.7, 2.9 and 2.17).
 
 use holdfast_crypto::{CryptoError, PrivateKey, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Mode, SaKey, Selectors, Spi, TrafficSelector, narrow};
@@ -19,18 +19,19 @@ use crate::sa::{Child, IkeSa, Task};
 use crate::transport::{Coverage, use_transport};
 use crate::{Ike, IkeSpi, Refusal};
 
-/// Traffic selectors of one side that a Child SA may have: each costs a comparison with ours, and the whole
-/// set is kept in every member. A peer that proposes more gets the first ones (RFC 7296 section 2.9).
+/// The maximum number of traffic selectors per side of a Child SA. Each selector costs a comparison
+/// with ours, and every member stores the whole set. A peer that proposes more gets the first ones
+/// (RFC 7296 section 2.9).
 const PROPOSED_SELECTORS_MAX: usize = 64;
 
-/// Why a Child SA cannot be made; the exchange around it goes on.
+/// The reason why a Child SA cannot be created. The enclosing exchange continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ChildRefusal {
-    /// The request is malformed: fatal for the IKE SA (section 2.21.3).
+    /// The request is malformed, which is fatal for the IKE SA (section 2.21.3).
     Syntax,
-    /// To be answered with this notification.
+    /// The request is answered with this notification.
     Notify(NotifyType, Refusal, Vec<u8>),
-    /// Not to be answered yet: the peer will repeat it.
+    /// The request is not answered yet. The peer will retransmit it.
     Later,
 }
 
@@ -46,21 +47,21 @@ impl ChildRefusal {
     }
 }
 
-/// A Child SA agreed upon with us as the exchange's responder.
+/// A Child SA that we negotiated as the responder of the exchange.
 #[derive(Debug)]
 pub(crate) struct Agreed {
-    /// What is answered to the offer; our SPI is still to come.
+    /// The accepted proposal for the response, still without our SPI.
     answer: Proposal,
     pub(crate) suite: ChildSuite,
     outbound_spi: Spi,
-    /// Our public value and the shared secret, if the exchange has Diffie-Hellman of its own.
+    /// Our public value and the shared secret, if the exchange uses PFS.
     exchange: Option<(Vec<u8>, SecretBytes)>,
     pub(crate) coverage: Coverage,
     pub(crate) per_worker: PerWorker,
 }
 
 impl Agreed {
-    /// The keys, with the secret of an additional key exchange if there was one.
+    /// Derives the keys. `additional` is the secret of the additional key exchange, or empty.
     pub(crate) fn keys(
         &self,
         sa: &IkeSa,
@@ -72,7 +73,7 @@ impl Agreed {
         ChildKeys::derive(sa.suite.prf, &sa.keys.d, self.suite.cipher, secrets, nonces)
     }
 
-    /// Appends the answer. `nonce` is ours in CREATE_CHILD_SA.
+    /// Appends the response payloads. `nonce` is our nonce in CREATE_CHILD_SA.
     pub(crate) fn write(&self, inbound_spi: Spi, nonce: Option<&[u8]>, chain: &mut Chain) {
         let spi = inbound_spi.get().to_be_bytes().to_vec();
         let proposal = Proposal { spi, ..self.answer.clone() };
@@ -97,8 +98,8 @@ impl Agreed {
 }
 
 impl Ike {
-    /// Makes the Child SA that IKE_AUTH asks for, or says in `chain` why not: the IKE SA stands either
-    /// way (section 1.2).
+    /// Creates the Child SA that IKE_AUTH requests, or appends an error notification to `chain`.
+    /// The IKE SA is established either way (section 1.2).
     pub(crate) fn first_child(
         &mut self,
         now: Nanos,
@@ -124,8 +125,9 @@ impl Ike {
         }
     }
 
-    /// Chooses suite and selectors for a Child SA the peer asks for, in place of `old` if there is one. `ke` is
-    /// the KE payload of a CREATE_CHILD_SA request, and `None` in IKE_AUTH.
+    /// Chooses the algorithms and selectors of a Child SA that the peer requests. `old` is the
+    /// Child SA being rekeyed, if any. `ke` is the KE payload of a CREATE_CHILD_SA request, and
+    /// `None` in IKE_AUTH.
     pub(crate) fn agree_child(
         &mut self,
         sa: &IkeSa,
@@ -164,7 +166,8 @@ impl Ike {
         Ok(Agreed { answer, suite, outbound_spi, exchange, coverage, per_worker })
     }
 
-    /// What the Child SA is to protect: the part of what the peer asks for that is allowed and nobody else's.
+    /// Chooses the mode and the selectors: the part of the requested traffic that the connection
+    /// allows and that no other peer holds.
     fn agree_coverage(
         &mut self,
         sa: &IkeSa,
@@ -192,8 +195,8 @@ impl Ike {
         Ok((Mode::Tunnel, selectors))
     }
 
-    /// Installs what was agreed upon and appends the answer. `nonce` is ours in CREATE_CHILD_SA.
-    /// Returns the inbound SPI.
+    /// Installs a negotiated Child SA, appends the response payloads, and returns the inbound SPI.
+    /// `nonce` is our nonce in CREATE_CHILD_SA.
     pub(crate) fn answer_child(
         &mut self,
         now: Nanos,
@@ -212,7 +215,7 @@ impl Ike {
         Some(inbound_spi)
     }
 
-    /// Installs what was agreed upon under keys that are complete.
+    /// Installs a negotiated Child SA with its final keys.
     pub(crate) fn install_agreed(
         &mut self,
         now: Nanos,
@@ -227,7 +230,8 @@ impl Ike {
         self.install(now, sa, connection, (parameters, agreed.suite, replaces));
     }
 
-    /// A fresh inbound SPI for what was agreed upon, on the worker that is to have it.
+    /// Allocates the inbound SPI of a negotiated Child SA, so that the SPI maps to the right
+    /// worker.
     pub(crate) fn draw_spi_for(
         &mut self,
         sa: &IkeSa,
@@ -251,7 +255,8 @@ impl Ike {
         }
     }
 
-    /// The parameters of a Child SA agreed upon; of SPIs and keys the inbound ones come first.
+    /// Builds the parameters of a negotiated Child SA. In the pairs of SPIs and keys, inbound comes
+    /// first.
     pub(crate) fn parameters(
         &self,
         sa: &IkeSa,
@@ -277,7 +282,7 @@ impl Ike {
         }
     }
 
-    /// Adds a Child SA to its IKE SA and to the changes.
+    /// Adds a Child SA to its IKE SA and to the changes to commit.
     pub(crate) fn install(
         &mut self,
         now: Nanos,
@@ -301,7 +306,7 @@ impl Ike {
         sa.put_off = None;
     }
 
-    /// Removes a Child SA from its IKE SA and tells so.
+    /// Removes a Child SA from its IKE SA and adds the removal to the changes to commit.
     pub(crate) fn remove_child(&mut self, sa: &mut IkeSa, spi: Spi) -> Option<Box<Child>> {
         self.child_of_session_goes(sa, spi);
         let child = sa.children.remove(&spi)?;
@@ -312,7 +317,8 @@ impl Ike {
         Some(child)
     }
 
-    /// Forgets the Child SAs of an IKE SA that have ended, as others know.
+    /// Drops those Child SAs of an IKE SA that the caller knows to have ended, without emitting
+    /// changes or notifying the peer.
     pub fn forget_children(&mut self, ike: IkeSpi, ended: impl Fn(Spi) -> bool) {
         let Some(sa) = self.sas.get_mut(&ike) else { return };
         for (spi, child) in sa.children.extract_if(.., |spi, _| ended(*spi)) {
@@ -324,27 +330,26 @@ impl Ike {
         }
     }
 
-    /// Removes a Child SA that the peer may not have at once, and tells the peer, which ignores what it
-    /// does not know.
+    /// Removes a Child SA at once and queues a Delete for it. The peer may not have the Child SA,
+    /// in which case it ignores the Delete.
     pub(crate) fn withdraw_child(&mut self, sa: &mut IkeSa, spi: Spi) {
         self.remove_child(sa, spi);
         sa.tasks.insert(Task::CloseChild(spi));
     }
 
-    /// A fresh inbound SPI, whose low bits name any worker that exists.
+    /// Allocates an inbound SPI that maps to any existing worker.
     pub(crate) fn draw_spi(&mut self) -> Spi {
         self.draw_spi_with(0, 0)
     }
 
-    /// A fresh inbound SPI on the worker of another one, whose place it takes: what that worker knows about
-    /// the peer's connections goes on to be of use, and an SA for one processor stays one (RFC 9611,
-    /// section 3).
+    /// Allocates an inbound SPI on the same worker as the SA that it replaces. The worker's state
+    /// for the peer's flows stays useful, and a per-CPU SA stays on its CPU (RFC 9611, section 3).
     pub(crate) fn draw_spi_beside(&mut self, old: Spi) -> Spi {
         self.draw_spi_on(old.worker(self.worker_mask()) % self.config.workers.max(1))
     }
 
-    /// A fresh inbound SPI on the worker that this peer has for this traffic whenever it connects: its connections
-    /// are known there, also after it has negotiated anew.
+    /// Allocates an inbound SPI on a worker that depends only on the peer's identity and selectors.
+    /// A peer that reconnects thus returns to the worker that knows its flows.
     fn draw_spi_at_home(&mut self, sa: &IkeSa, selectors: &Selectors) -> Spi {
         let identity = sa.authenticated.identity().emit();
         let ends = selectors.remote.iter().map(|selector| selector.addresses.ends());
@@ -352,7 +357,8 @@ impl Ike {
         self.draw_spi_by(identity.into_iter().chain(octets.flatten()))
     }
 
-    /// A fresh inbound SPI on the worker that these octets name, the same on every member.
+    /// Allocates an inbound SPI on the worker that a hash of these bytes selects. The hash is the
+    /// same on every member.
     pub(crate) fn draw_spi_by(&mut self, octets: impl Iterator<Item = u8>) -> Spi {
         // FNV-1a.
         let hash = octets
@@ -360,12 +366,12 @@ impl Ike {
         self.draw_spi_on(hash % self.config.workers.max(1))
     }
 
-    /// A fresh inbound SPI, whose low bits name this worker.
+    /// Allocates an inbound SPI whose low bits select this worker.
     pub(crate) fn draw_spi_on(&mut self, worker: u32) -> Spi {
         self.draw_spi_with(self.worker_mask(), worker)
     }
 
-    /// A fresh inbound SPI, in which the bits of `mask` are those of `bits`.
+    /// Allocates an inbound SPI that equals `bits` in the positions set in `mask`.
     pub(crate) fn draw_spi_with(&mut self, mask: u32, bits: u32) -> Spi {
         loop {
             if let Ok(spi) = Spi::new(self.random.next_u32() & !mask | bits & mask)
@@ -377,14 +383,15 @@ impl Ike {
         }
     }
 
-    /// The bits of an SPI that name a worker.
+    /// Returns the mask of the SPI bits that select a worker.
     pub(crate) fn worker_mask(&self) -> u32 {
         let workers = self.config.workers.max(1);
         workers.checked_next_power_of_two().map_or(u32::MAX, |power| power - 1)
     }
 
-    /// When an SA that is made now is rekeyed and when it expires: at nine tenths of its life, earlier
-    /// by up to a tenth at random, so that not all are due at once (section 2.8).
+    /// Returns the rekey time and the expiry time of an SA that is created now. The rekey is due at
+    /// 90% of the lifetime, minus a random jitter of up to 10% so that not all SAs are due at once
+    /// (section 2.8).
     pub(crate) fn lifetime(
         &mut self,
         now: Nanos,
@@ -400,7 +407,7 @@ impl Ike {
     }
 }
 
-/// The part of the proposed selectors that is allowed.
+/// Narrows the proposed selectors to what the connection allows.
 pub(crate) fn narrowed(
     connection: &Connection,
     contents: &Contents<'_>,
@@ -410,13 +417,15 @@ pub(crate) fn narrowed(
     let (ts_i, ts_r) = contents.selectors()?;
     let mut remote = narrow(&proposed(ts_i)?, &connection.remote_ts);
     let mut local = narrow(&proposed(ts_r)?, &connection.local_ts);
-    // Mostly there is one, and room for four. They are kept for as long as the Child SA.
+    // There is usually one selector but capacity for four, and the vectors live as long as the
+    // Child SA.
     [&mut remote, &mut local].into_iter().for_each(Vec::shrink_to_fit);
     let selectors = Selectors { local, remote };
     if selectors.pair_up() { Ok(selectors) } else { Err(unacceptable) }
 }
 
-/// The selectors in the body of a Traffic Selector payload, as many as we take.
+/// Parses the body of a Traffic Selector payload, keeping at most `PROPOSED_SELECTORS_MAX`
+/// selectors.
 pub(crate) fn proposed(body: &[u8]) -> Result<Vec<TrafficSelector>, Malformed> {
     let mut proposed = parse_selectors(body)?;
     proposed.truncate(PROPOSED_SELECTORS_MAX);

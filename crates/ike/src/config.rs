@@ -1,4 +1,4 @@
-//! What the operator decides.
+//! The configuration of the IKE endpoint and its connections.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,120 +20,133 @@ use crate::sa::Path;
 use crate::state::RecordFormat;
 use crate::sync::SyncSupport;
 
-/// Who may connect, and to what: one entry of the Peer Authorization Database joined with the policy
-/// its Child SAs get.
+/// A connection: one entry of the Peer Authorization Database, which says who may connect, combined
+/// with the policy for its Child SAs.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    /// The operator's name for it.
+    /// The name that the operator gave the connection.
     pub name: String,
-    /// The identity, or the pattern of identities, that may use the connection; `None` admits every identity.
+    /// The identity, or the pattern of identities, that may use the connection; `None` admits every
+    /// identity.
     pub remote_identity: Option<Identity>,
-    /// The meaning of `remote_id` in releases below feature level 15, if that is not `remote_identity`. Below that level
-    /// the connection admits exactly this identity.
+    /// The meaning of `remote_id` in releases below feature level 15, if that is not
+    /// `remote_identity`. Below that level the connection admits exactly this identity.
     pub previous_remote_id: Option<Identity>,
-    /// How we prove who we are.
+    /// The gateway's authentication method.
     pub local_auth: LocalAuth,
-    /// How a peer proves who it is.
+    /// The peer's authentication method.
     pub remote_auth: RemoteAuth,
-    /// The pre-shared key, for whichever side proves itself with it; empty when neither does.
+    /// The pre-shared key, for each side that authenticates with one. Empty if neither side does.
     pub psk: SecretBytes,
-    /// Keys a peer may know instead, because what the operator wrote can be read in more than one way.
+    /// Alternative keys that a peer may use, because the configured text can be interpreted in
+    /// several ways.
     pub other_keys: Vec<OtherKey>,
-    /// What peers may reach.
+    /// The local traffic selectors: the networks that peers may reach.
     pub local_ts: Vec<TrafficSelector>,
-    /// Where peers may come from.
+    /// The remote traffic selectors: the inner addresses that peers may use.
     pub remote_ts: Vec<TrafficSelector>,
-    /// Where peers get their inner addresses from, when they do not bring their own: `remote_ts` is all of it then.
+    /// The pool that assigns inner addresses to peers that have none of their own. If it is set,
+    /// `remote_ts` is the whole pool.
     pub pool: Option<Arc<AddressPool>>,
-    /// Whether a peer that asks for transport mode gets it; others get tunnel mode all the same.
+    /// Whether transport mode is granted to peers that request it. Other peers still get tunnel
+    /// mode.
     pub transport: bool,
-    /// Whether a peer may have several Child SAs for the same traffic, one for each of its processors, and
-    /// they are spread over our workers (RFC 9611). Only for peers that are trusted not to ask for more than
-    /// they need (section 7 there).
+    /// Whether a peer may have one Child SA per CPU for the same traffic, which are then
+    /// distributed over the workers (RFC 9611). Enable this only for peers that are trusted not to
+    /// request more SAs than they need (section 7 of that RFC).
     pub per_worker: bool,
     /// Algorithms of IKE SAs, in order of preference.
     pub ike_proposals: Vec<IkeProposal>,
     /// Algorithms of Child SAs, in order of preference.
     pub esp_proposals: Vec<EspProposal>,
-    /// Groups in which Child SAs may be rekeyed if `esp_proposals` names none for their cipher, beside that of
-    /// the IKE SA.
+    /// The groups allowed for rekeying a Child SA, in addition to the IKE SA's group, if
+    /// `esp_proposals` names no group for its cipher.
     pub rekey_groups: Vec<Group>,
     /// Whether Child SAs have 64-bit sequence numbers.
     pub esn: EsnPolicy,
-    /// Seconds after which a Child SA is closed unless rekeyed; we rekey shortly before. 0: never.
+    /// The lifetime of a Child SA in seconds, or 0 for unlimited. The gateway rekeys shortly before
+    /// the end.
     pub child_lifetime_s: u32,
-    /// Packets in each direction after which a Child SA is closed unless rekeyed; it is rekeyed shortly
-    /// before. 0: as many as there are. Volumes are minded by whoever counts them, not by this crate.
+    /// The lifetime of a Child SA in packets per direction, or 0 for as many as the sequence
+    /// numbers allow. The SA is rekeyed shortly before the end. Volume limits are enforced by the
+    /// code that counts the traffic, not by this crate.
     pub child_lifetime_packets: u64,
-    /// Octets of inner packets, likewise.
+    /// The lifetime of a Child SA in bytes of inner packets. It works like
+    /// `child_lifetime_packets`.
     pub child_lifetime_bytes: u64,
-    /// Seconds after which an IKE SA is closed unless rekeyed; we rekey shortly before. 0: never.
+    /// The lifetime of an IKE SA in seconds, or 0 for unlimited. The gateway rekeys shortly before
+    /// the end.
     pub ike_lifetime_s: u32,
-    /// Seconds of silence after which the peer is asked whether it lives.
+    /// The DPD interval: the seconds of silence after which the peer is checked.
     pub liveness_s: Option<u32>,
     /// Size of the anti-replay window of Child SAs, in packets.
     pub replay_window: u32,
-    /// What a new owner does about SAs it took over.
+    /// The policy that a new owner applies to the SAs after a failover.
     pub policy: TakeoverPolicy,
-    /// What becomes of other IKE SAs of a peer that says it has only one.
+    /// The handling of a peer's other IKE SAs when it sends INITIAL_CONTACT.
     pub unique: Unique,
-    /// The only common address at which its peers get in, and from which we begin it; `None` for all.
+    /// The only common address (cluster VIP) at which this connection accepts peers and from which
+    /// it is initiated. `None` allows all common addresses.
     pub common: Option<IpAddr>,
-    /// Where the peer is, for a connection that we may begin; they are tried one after the other.
+    /// The peer's addresses, which are tried in order when the gateway initiates.
     pub remote_addresses: Vec<IpAddr>,
-    /// When we begin it.
+    /// The condition under which the gateway initiates the connection.
     pub start: Start,
-    /// Of several connections with the same `remote_ts` the lowest that is up carries what leaves for it, as among
-    /// routes.
+    /// The priority, like a route metric. Among connections with the same `remote_ts`, outbound
+    /// traffic uses the one with the lowest metric that is up.
     pub metric: u8,
-    /// Whether we ask for a Child SA for each pair of a local and a remote selector, as many site-to-site devices
-    /// want it, and not for one with all.
+    /// Whether the gateway requests one Child SA for each pair of a local and a remote selector, as
+    /// many site-to-site devices require, instead of one Child SA with all selectors.
     pub per_subnet_pair: bool,
-    /// What each Child SA may use in each direction, minded by the workers.
+    /// The limits for each Child SA in each direction, which the workers enforce.
     pub limits: Limits,
 }
 
-/// What becomes of other IKE SAs of an identity whose peer says that it has only one (RFC 7296 section 2.4).
+/// The handling of an identity's other IKE SAs when a peer sends INITIAL_CONTACT (RFC 7296 section
+/// 2.4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Unique {
-    /// They are closed. Those of peers elsewhere only if the identity cannot be somebody else's too, or if they
-    /// do not answer any more.
+    /// The other IKE SAs are closed. An IKE SA with a peer at another address is closed only if the
+    /// identity cannot be shared, or if that peer no longer responds.
     #[default]
     Replace,
-    /// They stay.
+    /// The other IKE SAs are kept.
     Never,
 }
 
-/// Another reading of what the operator wrote as the pre-shared key.
+/// An alternative interpretation of the configured pre-shared key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtherKey {
-    /// The key that comes of it.
+    /// The resulting key.
     pub psk: SecretBytes,
-    /// How it is read, for the log: "as hexadecimal".
+    /// A description of the interpretation for the log, such as "as hexadecimal".
     pub reading: &'static str,
 }
 
-/// What a new owner does about the SAs it took over from another one. Numbers its predecessor may
-/// have accepted are refused whatever the policy; it only decides how the SA gets beyond them.
+/// The policy that a new owner applies to inherited SAs after a failover.
+///
+/// Sequence numbers that the previous owner may have accepted (the ambiguous zone) are rejected
+/// under every policy. The policy decides only how the SA gets past them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TakeoverPolicy {
-    /// Rekey a Child SA whose peer is heard in the ambiguous zone, at once, and the silent ones
+    /// Rekey a Child SA as soon as a packet arrives in the ambiguous zone, and rekey idle Child SAs
     /// later.
     #[default]
     Renew,
-    /// Ask the peer to count on from beyond the zone (RFC 6311); renew where it cannot.
+    /// Ask the peer to skip its sequence numbers past the ambiguous zone (RFC 6311). Falls back to
+    /// `Renew` if the peer does not support that.
     Sync,
-    /// Wait until the peer has counted beyond the zone by itself.
+    /// Wait until the peer's sequence numbers pass the ambiguous zone by themselves.
     Strict,
-    /// Negotiate new IKE SAs from the records, as initiator, and give the old ones up.
+    /// Initiate new IKE SAs to the peers in the records, and abandon the old SAs.
     Reestablish,
 }
 
 impl TakeoverPolicy {
-    /// Every policy.
+    /// All policies.
     pub const ALL: [Self; 4] = [Self::Renew, Self::Sync, Self::Strict, Self::Reestablish];
 
-    /// Its name in configuration and answers.
+    /// Returns the name used in the configuration and in API responses.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -145,88 +158,99 @@ impl TakeoverPolicy {
     }
 }
 
-/// When an unanswered request is sent again (RFC 7296 section 2.4: exponentially rarer).
+/// The retransmission schedule for unanswered requests, with exponential backoff (RFC 7296 section
+/// 2.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetransmitSchedule {
-    /// Milliseconds before the first repetition; each following one waits twice as long.
+    /// The timeout before the first retransmission, in milliseconds. It doubles with each
+    /// retransmission.
     pub first_ms: u32,
-    /// Milliseconds no wait exceeds.
+    /// The maximum timeout, in milliseconds.
     pub longest_ms: u32,
-    /// Repetitions before the peer is taken for dead and the IKE SA is closed.
+    /// The number of retransmissions before the peer is considered dead and the IKE SA is closed.
     pub attempts: u32,
 }
 
 impl Default for RetransmitSchedule {
-    /// A dozen repetitions over about four minutes, as RFC 7296 section 2.4 suggests.
+    /// Returns a schedule of 12 retransmissions over about four minutes, as RFC 7296 section 2.4
+    /// suggests.
     fn default() -> Self {
         Self { first_ms: 500, longest_ms: 30_000, attempts: 12 }
     }
 }
 
-/// Attempts whose waits are added up: a schedule that is longer is taken for this long.
+/// The maximum number of attempts that count towards the total timeout of a schedule.
 const ATTEMPTS_COUNTED: u32 = 64;
 
 impl RetransmitSchedule {
-    /// Milliseconds to wait for an answer after transmission number `attempt`, counted from 0; `None`
-    /// when it is time to give up.
+    /// Returns the milliseconds to wait for a response after transmission number `attempt`, counted
+    /// from 0. Returns `None` when it is time to give up.
     pub(crate) fn wait_ms(&self, attempt: u32) -> Option<u64> {
         if attempt > self.attempts {
             return None;
         }
         let wait = u64::from(self.first_ms).checked_shl(attempt.min(32)).unwrap_or(u64::MAX);
-        // At least one, or a schedule of zeros would never let time pass.
+        // Wait at least 1 ms, or a schedule of zeros would never let time advance.
         Some(wait.min(self.longest_ms.into()).max(1))
     }
 
-    /// Milliseconds from the first transmission to the end of the last wait.
+    /// Returns the total timeout in milliseconds, from the first transmission to the end of the
+    /// last wait.
     pub(crate) fn patience_ms(&self) -> u64 {
         (0..=self.attempts.min(ATTEMPTS_COUNTED)).filter_map(|attempt| self.wait_ms(attempt)).sum()
     }
 }
 
-/// Everything an [`crate::Ike`] is told about its task.
+/// The configuration of an [`crate::Ike`] endpoint.
 #[derive(Clone, Debug)]
 pub struct IkeConfig {
-    /// The first common address, at which peers reach us. Others are told by [`Datagram::local`](crate::Datagram::local).
+    /// The primary common address (cluster VIP) at which peers reach the gateway. Other common
+    /// addresses are passed in [`Datagram::local`](crate::Datagram::local).
     pub local: Ipv4Addr,
-    /// The first one for peers that come over IPv6, when there is any.
+    /// The primary IPv6 common address, if there is one.
     pub local_v6: Option<Ipv6Addr>,
-    /// Our UDP port for ESP and for IKE with its marker. Peers go on with 4500 by themselves when they detect a
-    /// NAT (RFC 7296 section 2.23), so another one must be known to them, or to a NAT in front of us.
+    /// The local UDP port for NAT traversal, which carries ESP and IKE with the non-ESP marker.
+    /// Peers switch to port 4500 when they detect a NAT (RFC 7296 section 2.23), so any other port
+    /// must be configured on the peers, or on a NAT in front of the gateway.
     pub nat_traversal_port: u16,
-    /// The name we authenticate under.
+    /// The gateway's default IKE identity.
     pub local_identity: Identity,
-    /// Further names of ours: a peer that asks for one of them gets it, in place of the first.
+    /// Additional identities of the gateway. A peer that requests one of them gets it instead of
+    /// `local_identity`.
     pub other_identities: Vec<Identity>,
-    /// Certificates of ours, for connections that show one: the first that serves is taken, and before all others
-    /// one for the name that the peer asks for.
+    /// The gateway's certificates, for connections that authenticate with one. A certificate for
+    /// the identity that the peer requests is preferred. Otherwise the first suitable certificate
+    /// is used.
     pub credentials: Vec<Arc<Credential>>,
-    /// The connections. A peer gets the most specific one that its proof opens, and the first of several equal ones.
+    /// The connections. A peer gets the most specific connection that it authenticates for, or the
+    /// first of several equally specific ones.
     pub connections: Vec<Connection>,
-    /// Passwords of users, by their names: for connections with EAP.
+    /// The password hashes of EAP users, by user name.
     pub users: BTreeMap<String, PasswordHash>,
-    /// Half-open IKE SAs from which on peers must prove with a COOKIE that they can be reached
-    /// (RFC 7296 section 2.6).
+    /// The number of half-open IKE SAs at which initiators must start proving their reachability
+    /// with a COOKIE (RFC 7296 section 2.6).
     pub half_open_cookie_threshold: usize,
-    /// The size of the table of half-open IKE SAs. One source can fill half of it; see [`crate::FairTable`].
+    /// The size of the table of half-open IKE SAs. One source can fill half of it; see
+    /// [`crate::FairTable`].
     pub half_open_limit: usize,
-    /// IKE SAs there may be: as many as the records hold.
+    /// The maximum number of IKE SAs, which is the capacity of the replicated records.
     pub ike_sas_max: usize,
-    /// Octets of the largest IP datagram sent; longer messages are fragmented when the peer can
-    /// (RFC 7383).
+    /// The size of the largest IP datagram to send, in bytes. Longer messages are fragmented if the
+    /// peer supports it (RFC 7383).
     pub fragment_size: u16,
-    /// Workers of the datapath. Inbound SPIs are spread over them: an SPI's low bits, modulo this
-    /// number rounded up to a power of two, name one.
+    /// The number of datapath workers. The low bits of an inbound SPI select its worker: the SPI
+    /// modulo this number rounded up to a power of two.
     pub workers: u32,
-    /// The kinds of ESP for which the outside NIC chooses a worker by its RSS hash under [`crate::RSS_KEY`]. Child SAs of
-    /// these kinds are placed on that worker, and all others are spread evenly.
+    /// The kinds of ESP for which the outside NIC chooses a worker by its RSS hash under
+    /// [`crate::RSS_KEY`]. Child SAs of these kinds are placed on that worker, and all others are
+    /// spread evenly.
     pub hashed_esp: crate::EspKinds,
-    /// When unanswered requests are repeated.
+    /// The retransmission schedule for unanswered requests.
     pub retransmit: RetransmitSchedule,
 }
 
 impl IkeConfig {
-    /// A configuration without connections, with every number at its default.
+    /// Creates a configuration with default settings and no connections.
     #[must_use]
     pub fn new(local: Ipv4Addr, local_identity: Identity) -> Self {
         Self {
@@ -248,8 +272,9 @@ impl IkeConfig {
         }
     }
 
-    /// The name we answer under to a peer that asks for one in the body of an IDr payload. Who asks for none, or not
-    /// for one of ours, gets the address that it has connected to, if that is one of our names, else the first.
+    /// Returns the identity to present to a peer. `asked` is the body of the peer's IDr payload. If
+    /// the peer requests none of our identities, the address that it connected to is used if that
+    /// is one of them, and the default identity otherwise.
     pub(crate) fn identity_for(&self, asked: Option<&[u8]>, reached: Option<IpAddr>) -> &Identity {
         let asked = asked.and_then(|body| Identity::parse(body).ok());
         let find = |wanted: Option<Identity>| {
@@ -261,7 +286,7 @@ impl IkeConfig {
         find(asked).or_else(reached).unwrap_or(&self.local_identity)
     }
 
-    /// Our address as a peer knows it, whose datagrams reach us by the same version of IP as ours reach it.
+    /// Returns the primary common address of the same IP version as `peer`.
     pub(crate) fn address_towards(&self, peer: IpAddr) -> IpAddr {
         match peer {
             IpAddr::V4(_) => self.local.into(),
@@ -269,13 +294,14 @@ impl IkeConfig {
         }
     }
 
-    /// Our end of a way.
+    /// Returns the local address and port of a path.
     pub(crate) fn local_end(&self, path: Path) -> SocketAddr {
         let common = || self.address_towards(path.remote.ip());
         SocketAddr::new(path.local.unwrap_or_else(common), path.local_port)
     }
 
-    /// The address from which we begin a connection with a peer, where it is not the first common one.
+    /// Returns the source address for initiating a connection to `peer`, or `None` if it is the
+    /// primary common address.
     pub(crate) fn own_for(&self, connection: &Connection, peer: IpAddr) -> Option<IpAddr> {
         let first = self.address_towards(peer);
         connection.common.filter(|own| *own != first && own.is_ipv4() == peer.is_ipv4())
@@ -283,19 +309,20 @@ impl IkeConfig {
 }
 
 impl Connection {
-    /// Every key a peer may know, numbered from 0, with how each is read.
+    /// Returns every key that a peer may use, with a description of its interpretation. Keys are
+    /// numbered from 0 in this order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = (&SecretBytes, &'static str)> {
         let others = self.other_keys.iter().map(|other| (&other.psk, other.reading));
         std::iter::once((&self.psk, "as it is written")).chain(others)
     }
 
-    /// A copy of this connection whose PSK, for both directions, is key number `key`.
+    /// Returns a copy of this connection whose PSK, for both directions, is key number `key`.
     pub(crate) fn with_key(&self, key: usize) -> Self {
         let psk = self.keys().nth(key).map_or_else(|| self.psk.clone(), |(psk, _)| psk.clone());
         Self { psk, ..self.clone() }
     }
 
-    /// Whether its peers get in at this address of ours.
+    /// Returns whether the connection accepts peers at this local address.
     pub(crate) fn is_at(&self, own: IpAddr) -> bool {
         self.common.is_none_or(|common| common == own)
     }
@@ -306,25 +333,27 @@ impl Connection {
         previous.or(self.remote_identity.as_ref())
     }
 
-    /// Whether a peer of this identity may use it, if it knows the key.
+    /// Returns whether a peer with this identity may use the connection, provided that it
+    /// authenticates.
     pub(crate) fn admits(&self, identity: &Identity, format: RecordFormat) -> bool {
         self.remote_id(format).is_none_or(|wanted| wanted.matches(identity))
     }
 
-    /// The groups a Child SA may be rekeyed in where its proposal names none. That of the IKE SA is among them
-    /// even if it is weak: whoever named it there would gain nothing by its refusal here.
+    /// Returns the groups allowed for rekeying a Child SA whose proposal names none. The IKE SA's
+    /// group is included even if it is weak, because refusing it here gains nothing once the
+    /// operator has allowed it for IKE.
     pub(crate) fn groups_unnamed(&self, of_ike: Group) -> Vec<Group> {
         let others = self.rekey_groups.iter().copied().filter(|group| *group != of_ike);
         std::iter::once(of_ike).chain(others).collect()
     }
 
-    /// What is asserted of RFC 6311.
+    /// Returns the RFC 6311 capabilities to announce.
     pub(crate) fn sync_support(&self) -> SyncSupport {
         if self.policy == TakeoverPolicy::Sync { SyncSupport::BOTH } else { SyncSupport::NONE }
     }
 
-    /// What is offered for the first Child SA of an IKE SA that we begin: each cipher by itself, with
-    /// `inbound` as the SPI.
+    /// Returns the proposals for the first Child SA of an IKE SA that we initiate: one for each
+    /// cipher, with `inbound` as the SPI.
     pub(crate) fn esp_offers(&self, inbound: Spi) -> Vec<Proposal> {
         let mut ciphers: Vec<AeadAlgorithm> = Vec::new();
         for cipher in self.esp_proposals.iter().flat_map(|proposal| &proposal.ciphers) {
@@ -344,7 +373,7 @@ impl Connection {
         (1..).zip(&ciphers).map(offer).collect()
     }
 
-    /// A connection anybody who knows `psk` may use, with every other setting at its default.
+    /// Creates a connection with default settings that any peer who knows `psk` may use.
     #[must_use]
     pub fn new(name: &str, psk: SecretBytes) -> Self {
         Self {

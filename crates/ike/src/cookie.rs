@@ -1,4 +1,5 @@
-//! Cookies: no state for initiators that have not shown that they can be reached (RFC 7296 section 2.6).
+//! Cookies, which avoid keeping state for an initiator until it has proven that it is reachable at
+//! its address (RFC 7296 section 2.6).
 
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_packet::Nanos;
@@ -9,10 +10,11 @@ use subtle::ConstantTimeEq;
 
 use crate::nat::octets;
 
-/// Milliseconds a secret is used; cookies of the one before are still accepted.
+/// The lifetime of a secret, in milliseconds. Cookies made with the previous secret are still
+/// accepted.
 const SECRET_MS: u64 = 60_000;
 
-/// The current secret and the one before it.
+/// The current and the previous cookie secret.
 #[derive(Debug)]
 pub(crate) struct CookieJar {
     version: u8,
@@ -33,7 +35,7 @@ impl CookieJar {
         Self { version: 0, since: Nanos::ZERO, current, previous }
     }
 
-    /// Changes the secret when it is old.
+    /// Rotates the secret if its lifetime is over.
     pub(crate) fn refresh(&mut self, now: Nanos, random: &mut ChaCha20Rng) {
         if now.ms_since(self.since) >= SECRET_MS {
             self.since = now;
@@ -42,7 +44,7 @@ impl CookieJar {
         }
     }
 
-    /// `version | prf(secret, Ni | IPi | port | SPIi)`.
+    /// Computes a cookie as `version | prf(secret, Ni | IPi | port | SPIi)`.
     fn bake(
         version: u8,
         secret: &SecretBytes,
@@ -56,12 +58,12 @@ impl CookieJar {
         [&[version], hash.as_bytes()].concat()
     }
 
-    /// The cookie to demand.
+    /// Returns the cookie that this initiator must echo.
     pub(crate) fn demand(&self, nonce: &[u8], from: SocketAddr, spi_i: u64) -> Vec<u8> {
         Self::bake(self.version, &self.current, nonce, from, spi_i)
     }
 
-    /// Whether `cookie` is one we gave to this initiator.
+    /// Returns whether `cookie` was issued to this initiator.
     pub(crate) fn accepts(
         &self,
         cookie: &[u8],

@@ -1,7 +1,7 @@
-//! Why input was not acted upon, counted by name.
+//! Counters for IKE events and for the reasons why input was refused.
 
 holdfast_packet::counted! {
-    /// Why a datagram, or a request in it, was not acted upon.
+    /// The reason why a datagram, or a request in it, was dropped or refused.
     pub enum Refusal {
         Malformed, "malformed", "The datagram is not a well-formed IKE message.";
         Version, "version", "The message has an IKE major version other than 2, such as IKEv1.";
@@ -59,29 +59,29 @@ holdfast_packet::counted! {
     }
 }
 
-/// How often each thing happened since this [`crate::Ike`] was made.
+/// The event counts since the [`crate::Ike`] was created.
 #[derive(Clone, Debug)]
 pub struct IkeCounters {
     refusals: [u64; Refusal::ALL.len()],
-    /// IKE SAs established by IKE_AUTH, begun by either side.
+    /// IKE SAs established by IKE_AUTH, whichever side initiated.
     pub established: u64,
-    /// IKE SAs begun by us.
+    /// IKE SAs that we initiated.
     pub begun: u64,
-    /// Synchronisations of ours that were answered (RFC 6311).
+    /// Counter synchronisation requests of ours that the peer answered (RFC 6311).
     pub synchronised: u64,
     /// Child SAs rekeyed, by either side.
     pub child_rekeys: u64,
     /// IKE SAs rekeyed, by either side.
     pub ike_rekeys: u64,
-    /// Peers told that nothing has the SPI they send to.
+    /// Messages that told a peer that it is sending to an unknown SPI.
     pub disowned: u64,
-    /// Responses repeated for a repeated request.
+    /// Responses that were retransmitted because the request was retransmitted.
     pub repeated_responses: u64,
-    /// Requests of our own sent again.
+    /// Retransmissions of our own requests.
     pub retransmissions: u64,
 }
 
-/// Nothing has happened.
+/// All counters start at zero.
 impl Default for IkeCounters {
     fn default() -> Self {
         Self {
@@ -99,13 +99,13 @@ impl Default for IkeCounters {
 }
 
 impl IkeCounters {
-    /// How often `reason` occurred.
+    /// Returns how often `reason` occurred.
     #[must_use]
     pub fn refused(&self, reason: Refusal) -> u64 {
         self.refusals.get(reason as usize).copied().unwrap_or_default()
     }
 
-    /// Every reason with its count.
+    /// Returns every reason with its count.
     pub fn refusals(&self) -> impl Iterator<Item = (Refusal, u64)> + '_ {
         Refusal::ALL.iter().map(|reason| (*reason, self.refused(*reason)))
     }

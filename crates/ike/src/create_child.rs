@@ -1,4 +1,5 @@
-//! Answering CREATE_CHILD_SA: a new Child SA, or the rekey of one (RFC 7296 sections 1.3 and 2.8).
+//! The responder side of CREATE_CHILD_SA, which creates or rekeys a Child SA (RFC 7296 sections 1.3
+//! and 2.8).
 
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -12,8 +13,9 @@ use crate::per_worker::MAX_QUEUE;
 use crate::sa::{ChildPhase, Collision, IkeSa, Outstanding, Pending, Phase, Task};
 use crate::{Datagram, Ike, Refusal};
 
-/// Milliseconds a side that rekeyed has for deleting what it replaced, before we do it. Longer than
-/// peers repeat a request whose answer they do not get: until then they know nothing of the new SA.
+/// The time, in milliseconds, that a peer has to delete the old SA after a rekey before we delete
+/// it. This is longer than peers retransmit a request, because a peer does not know the new SA
+/// until it receives our response.
 pub(crate) const REPLACED_MS: u64 = 300_000;
 
 impl Ike {
@@ -42,7 +44,8 @@ impl Ike {
             Ok(()) => {
                 let early = self.step.datagrams.split_off(before);
                 self.respond(sa, datagram, header, &chain);
-                // A new IKE SA may ask for something at once: the peer knows it by this answer.
+                // A new IKE SA may send a request at once. That request must follow the response
+                // from which the peer learns of the SA.
                 self.step.datagrams.extend(early);
                 Fate::Keep
             }
@@ -109,7 +112,8 @@ impl Ike {
         Ok(())
     }
 
-    /// Whether a request waits for those who have the addresses it asks for.
+    /// Returns whether a request must wait while the current holders of the requested addresses are
+    /// probed.
     fn child_waits(
         &mut self,
         now: Nanos,
@@ -125,8 +129,9 @@ impl Ike {
         waits
     }
 
-    /// The peer rekeys a Child SA once more: it gave up an earlier request and does not know what that
-    /// made here. Nothing was sent with that one yet.
+    /// Deletes the earlier replacements of a Child SA that the peer is rekeying again. The peer has
+    /// abandoned its earlier request and does not know the SA that it created. No traffic was sent
+    /// on that SA yet.
     fn withdraw_replacements(&mut self, sa: &mut IkeSa, old: Spi) {
         let earlier = sa.children.iter().filter(|(_, child)| child.replaces == Some(old));
         for spi in earlier.map(|(spi, _)| *spi).collect::<Vec<_>>() {
@@ -138,12 +143,13 @@ impl Ike {
 pub(crate) const TEMPORARY_FAILURE: ChildRefusal =
     ChildRefusal::new(NotifyType::TEMPORARY_FAILURE, Refusal::TemporaryFailure);
 
-/// The Child SA a REKEY_SA notification is about, if there is one.
+/// Returns the Child SA that the REKEY_SA notification refers to, or `None` without such a
+/// notification.
 fn rekeyed_child(sa: &IkeSa, contents: &Contents<'_>) -> Result<Option<Spi>, ChildRefusal> {
     let Some(notify) = contents.notify(NotifyType::REKEY_SA) else { return Ok(None) };
     let found = notify.esp_spi().and_then(|spi| sa.child_by_outbound(spi));
     let Some((spi, child)) = found.and_then(|spi| Some((spi, sa.children.get(&spi)?))) else {
-        // Only four octets are echoed, whatever length the peer sent.
+        // Exactly four bytes are echoed, whatever length the peer sent.
         let spi = notify.esp_spi().unwrap_or_default().to_be_bytes().to_vec();
         let kind = NotifyType::CHILD_SA_NOT_FOUND;
         return Err(ChildRefusal::Notify(kind, Refusal::ChildSaNotFound, spi));
@@ -154,8 +160,9 @@ fn rekeyed_child(sa: &IkeSa, contents: &Contents<'_>) -> Result<Option<Spi>, Chi
     Ok(Some(spi))
 }
 
-/// The peer has rekeyed a Child SA and will delete the old one; if it does not, we do. If we are
-/// rekeying it too, nonces will decide which of the new ones stays (section 2.8.1).
+/// Records that the peer has rekeyed a Child SA. The peer should delete the old SA, and we delete
+/// it otherwise. If we are rekeying it at the same time, the nonces decide later which new SA is
+/// kept (section 2.8.1).
 pub(crate) fn note_rekey(now: Nanos, sa: &mut IkeSa, old: Spi, made: Collision<Spi>) {
     if let Some(Outstanding { pending: Pending::RekeyChild { old: ours, collision, .. }, .. }) =
         sa.outstanding.as_deref_mut()
@@ -167,9 +174,10 @@ pub(crate) fn note_rekey(now: Nanos, sa: &mut IkeSa, old: Spi, made: Collision<S
     mark_replaced(now, sa, old);
 }
 
-/// Leaves a Child SA that the peer has rekeyed to the peer, which deletes it. From here on it is not
-/// ours to rekey: a successor that did would make a second replacement. It is kept beyond the end of its own
-/// life if need be: it is the only one that the peer knows until our answer gets there.
+/// Marks a Child SA as rekeyed by the peer, which is responsible for deleting it.
+///
+/// The SA must not be rekeyed again, or a new owner would create a second replacement. It is kept
+/// beyond its lifetime if necessary, because the peer knows no other SA until our response arrives.
 pub(crate) fn mark_replaced(now: Nanos, sa: &mut IkeSa, old: Spi) {
     sa.tasks.remove(&Task::RekeyChild(old));
     if let Some(child) = sa.children.get_mut(&old) {

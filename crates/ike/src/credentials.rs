@@ -1,14 +1,16 @@
-//! Certificates on either side of a connection (RFC 7296 sections 2.15, 3.6 and 3.7, RFC 7427, RFC 4945).
+//! Certificate authentication of the gateway and of peers (RFC 7296 sections 2.15, 3.6 and 3.7, RFC
+//! 7427, RFC 4945).
 //!
 //! ```text
-//!   IKE_SA_INIT   both announce the hashes they take in signatures; we name the authorities we trust
-//!   IKE_AUTH      the peer:  IDi, CERT..., AUTH --> PeerProof --Authenticated::verify--> Authenticated
-//!                 ours:      the credential for the name that is asked for --> IDr, CERT..., AUTH
+//!   IKE_SA_INIT   both sides announce their signature hash algorithms; we list our trusted CAs
+//!   IKE_AUTH      peer:     IDi, CERT..., AUTH --> PeerProof --Authenticated::verify--> Authenticated
+//!                 gateway:  the certificate for the requested identity --> IDr, CERT..., AUTH
 //! ```
 //!
-//! Each side of a connection has its own way: we may show a certificate to peers that know a key, or the other way
-//! round. Certificates are never fetched: Hash-and-URL (section 3.6) is neither announced nor taken, which departs
-//! from that section, because whoever sends a URL would choose whom we ask.
+//! Each side of a connection has its own method: the gateway may present a certificate to peers
+//! that use a pre-shared key, or vice versa. Certificates are never fetched. Hash-and-URL is
+//! neither announced nor accepted, which deviates from section 3.6, because the sender of a URL
+//! could choose which hosts the gateway contacts.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -28,37 +30,40 @@ use crate::config::{Connection, Identity, IkeConfig};
 use crate::job::{Signature, Work};
 use crate::{Ike, Refusal};
 
-/// X.509 Certificate - Signature (section 3.6): the only encoding that is sent and taken.
+/// "X.509 Certificate - Signature" (section 3.6), the only encoding that is sent and accepted.
 pub(crate) const ENCODING_X509: u8 = 4;
-/// Authorities that are named in IKE_SA_INIT, which cannot be fragmented. Clients take the list for a hint.
+/// The maximum number of CAs listed in IKE_SA_INIT, which cannot be fragmented. Clients treat the
+/// list as a hint.
 const AUTHORITIES_NAMED_MAX: usize = 20;
 
-/// How we prove who we are to the peers of a connection.
+/// The method by which the gateway authenticates itself to the peers of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LocalAuth {
-    /// With the connection's pre-shared key.
+    /// The connection's pre-shared key.
     #[default]
     Psk,
-    /// With one of [`IkeConfig::credentials`].
+    /// A certificate from [`IkeConfig::credentials`].
     Certificate,
 }
 
-/// How the peers of a connection prove who they are.
+/// The method by which the peers of a connection authenticate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum RemoteAuth {
-    /// With the connection's pre-shared key.
+    /// The connection's pre-shared key.
     #[default]
     Psk,
-    /// With a certificate of one of these authorities that bears their name.
+    /// A certificate that one of these CAs issued and that contains the peer's identity.
     Certificate(Arc<Trust>),
-    /// By EAP, with these methods; the connection's identity is the name they prove.
+    /// EAP with these methods. The connection's identity is matched against the name that EAP
+    /// authenticates.
     Eap(Offer),
-    /// By EAP-TLS, with a certificate of one of these authorities.
+    /// EAP-TLS with a certificate that one of these CAs issued.
     EapTls(Arc<Trust>),
 }
 
 impl Identity {
-    /// The name that a certificate must bear; `None` for what no certificate can prove.
+    /// Returns the name that a certificate must contain, or `None` for identities that no
+    /// certificate can prove.
     fn to_name(&self) -> Option<Name> {
         Some(match self {
             Self::Ipv4(address) => Name::Address((*address).into()),
@@ -95,10 +100,10 @@ impl From<&Name> for Identity {
     }
 }
 
-/// What IKE_SA_INIT says of certificates; nothing where no connection has any.
+/// The certificate-related contents of IKE_SA_INIT. Empty if no connection uses certificates.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Announcement {
-    /// The hashes that we take in signatures.
+    /// The hash algorithms that we accept in signatures.
     pub(crate) hashes: Hashes,
     /// The body of a Certificate Request payload.
     pub(crate) request: Option<Vec<u8>>,
@@ -122,7 +127,8 @@ impl Announcement {
     }
 }
 
-/// Says which hashes are taken in signatures, if any (RFC 7427 section 4).
+/// Appends the notification that lists the accepted signature hash algorithms, if there are any
+/// (RFC 7427 section 4).
 pub(crate) fn announce(hashes: Hashes, chain: &mut Chain) {
     if hashes != Hashes::NONE {
         let data = hashes.emit();
@@ -131,14 +137,14 @@ pub(crate) fn announce(hashes: Hashes, chain: &mut Chain) {
 }
 
 impl Contents<'_> {
-    /// The hashes that its sender takes in signatures.
+    /// Returns the hash algorithms that the sender accepts in signatures.
     pub(crate) fn hashes(&self) -> Hashes {
         let notify = self.notify(NotifyType::SIGNATURE_HASH_ALGORITHMS);
         notify.map_or(Hashes::NONE, |notify| Hashes::parse(notify.data))
     }
 }
 
-/// What a peer presents to prove who it is.
+/// The identity, certificates and AUTH data that a peer presents.
 #[derive(Debug)]
 pub(crate) struct PeerProof<'a> {
     pub(crate) identity: &'a Identity,
@@ -147,12 +153,13 @@ pub(crate) struct PeerProof<'a> {
     pub(crate) data: &'a [u8],
     certificates: &'a [&'a [u8]],
     unix_s: u64,
-    /// What became of it before the same authorities.
+    /// The cached verification results, one for each set of trusted CAs.
     pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
 }
 
 impl<'a> PeerProof<'a> {
-    /// What `contents` have of it at a moment; `None` without an AUTH payload.
+    /// Extracts the proof from `contents`, to be verified at the time `unix_s`. Returns `None` if
+    /// there is no AUTH payload.
     pub(crate) fn of(
         contents: &'a Contents<'_>,
         identity: &'a Identity,
@@ -171,7 +178,8 @@ impl<'a> PeerProof<'a> {
         }))
     }
 
-    /// Verifies the certificate against these CAs, the name and the signature, and returns the verified path.
+    /// Verifies the certificate against these CAs, the name and the signature, and returns the
+    /// verified path.
     pub(crate) fn convinces(&mut self, trust: &Arc<Trust>) -> Result<CertificatePath, Refusal> {
         let known = self.verdicts.iter().find(|(known, _)| Arc::ptr_eq(known, trust));
         if let Some((_, verdict)) = known {
@@ -182,8 +190,8 @@ impl<'a> PeerProof<'a> {
         verdict
     }
 
-    /// Returns the job that must run first, if any, so that checking this proof for a connection needs no public-key
-    /// work.
+    /// Returns the job that must run first, if any, so that checking this proof for a connection
+    /// needs no public-key work.
     pub(crate) fn missing_work(&self, connection: &Connection) -> Option<Work> {
         let RemoteAuth::Certificate(trust) = &connection.remote_auth else { return None };
         let is_known = self.verdicts.iter().any(|(known, _)| Arc::ptr_eq(known, trust));
@@ -228,7 +236,7 @@ impl From<PkiError> for Refusal {
     }
 }
 
-/// Who we are for one peer, and by what we prove it.
+/// The identity that the gateway presents to one peer, and the key or certificate that proves it.
 #[derive(Debug)]
 pub(crate) struct OwnProof {
     pub(crate) identity: Identity,
@@ -242,7 +250,8 @@ enum Means {
 }
 
 impl OwnProof {
-    /// Appends the CERT payloads and AUTH of a responder. Asks for a job unless `made` is the signature that is needed.
+    /// Appends the CERT payloads and AUTH of a responder. Asks for a job unless `made` is the
+    /// signature that is needed.
     pub(crate) fn append(
         &self,
         signed: &SignedOctets<'_>,
@@ -255,7 +264,8 @@ impl OwnProof {
         Ok(())
     }
 
-    /// Returns the data of AUTH, or `None` if signing failed. Asks for a job unless `made` is the signature that is needed.
+    /// Returns the data of AUTH, or `None` if signing failed. Asks for a job unless `made` is the
+    /// signature that is needed.
     pub(crate) fn auth(
         &self,
         signed: &SignedOctets<'_>,
@@ -277,7 +287,8 @@ impl OwnProof {
         }
     }
 
-    /// Appends CERT payloads, our own certificate first; none where a key proves us.
+    /// Appends the CERT payloads, starting with our own certificate. Appends nothing for a
+    /// pre-shared key.
     pub(crate) fn append_certificates(&self, chain: &mut Chain) {
         if let Means::Certificate(credential, _) = &self.by {
             for certificate in credential.chain() {
@@ -293,17 +304,19 @@ pub(crate) fn push_auth(auth: &AuthData, chain: &mut Chain) {
 }
 
 impl Ike {
-    /// Takes these certificates of ours from now on; SAs there are stay as they are.
+    /// Replaces the gateway's certificates. Existing SAs are not affected.
     pub fn set_credentials(&mut self, credentials: Vec<Arc<Credential>>) {
         self.config.credentials = credentials;
     }
 
-    /// Tells the time, in seconds since 1970: without it, and on a machine with a wrong clock, no certificate is valid.
+    /// Sets the wall-clock time in Unix seconds. Certificates fail validation if the time is not
+    /// set or is wrong.
     pub const fn set_clock(&mut self, now: Nanos, unix_s: u64) {
         self.clock = (now, unix_s);
     }
 
-    /// Whether none of our certificates serves for a connection that is to show one, with what its peer says of hashes.
+    /// Returns whether a connection needs a gateway certificate and none is usable with the hash
+    /// algorithms that the peer announced.
     pub(crate) fn lacks_credential(
         &self,
         now: Nanos,
@@ -315,7 +328,7 @@ impl Ike {
         known.is_some_and(|known| self.config.own_proof(known, (None, None), at).is_none())
     }
 
-    /// Seconds since 1970, by [`set_clock`](Self::set_clock).
+    /// Returns the Unix time in seconds, based on [`set_clock`](Self::set_clock).
     #[must_use]
     pub fn unix_s(&self, now: Nanos) -> u64 {
         let (at, unix_s) = self.clock;
@@ -324,9 +337,12 @@ impl Ike {
 }
 
 impl IkeConfig {
-    /// Who we are for a peer of a connection that may ask for somebody, in the body of an IDr payload, and that takes
-    /// these hashes; `reached` is the common address it has connected to, if that is not the first. `None` when no
-    /// certificate of ours serves.
+    /// Chooses the identity and the credential to present to a peer. Returns `None` if no
+    /// certificate is usable.
+    ///
+    /// `asked` is the body of the peer's IDr payload, and `hashes` are the signature hash
+    /// algorithms that the peer accepts. `reached` is the common address that the peer connected
+    /// to, unless that is the primary one.
     pub(crate) fn own_proof(
         &self,
         connection: &Connection,
@@ -341,8 +357,9 @@ impl IkeConfig {
         let usual = std::iter::once(&self.local_identity).chain(&self.other_identities);
         let reached = reached.map(Identity::from);
         let known: Vec<&Identity> = asked.iter().chain(&reached).chain(usual).collect();
-        // The first of the best: for whom is asked for, in time, and with RSA for peers of the old kind, some of which
-        // know nothing else.
+        // Prefer a certificate for the requested identity, then one that is currently valid, then
+        // RSA for legacy peers, some of which support nothing else. The first certificate wins a
+        // tie.
         let rank = |credential: &&Arc<Credential>| {
             let name = known.iter().position(|name| name.is_borne_by(credential));
             let is_asked_for = asked.as_ref().is_some_and(|asked| asked.is_borne_by(credential));
@@ -363,12 +380,13 @@ impl IkeConfig {
 }
 
 impl Connection {
-    /// Whether its peers prove themselves with its pre-shared key.
+    /// Returns whether peers authenticate with the connection's pre-shared key.
     pub(crate) const fn is_keyed(&self) -> bool {
         matches!(self.remote_auth, RemoteAuth::Psk)
     }
 
-    /// Whether a peer that is let in by one may be by the other, if both take its name: it has one key or certificate.
+    /// Returns whether one key or certificate can authenticate a peer on both connections, provided
+    /// that both accept its identity.
     pub(crate) fn shares_proof_with(&self, other: &Self) -> bool {
         match (&self.remote_auth, &other.remote_auth) {
             (RemoteAuth::Psk, RemoteAuth::Psk) => {

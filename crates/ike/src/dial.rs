@@ -1,7 +1,8 @@
-//! Connections that we begin ourselves, because the operator wants them up: to where, what is in use, and which IKE SA
-//! stays when there are two.
+//! Connections that the gateway initiates: starting an attempt, querying a connection's state, and
+//! choosing between duplicate IKE SAs.
 //!
-//! When to begin, and how often, is for the caller to say: this machine makes one attempt, with repetitions.
+//! The caller decides when and how often to initiate. Each call makes one attempt, with
+//! retransmissions.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
@@ -14,27 +15,27 @@ use crate::initiate::Dial;
 use crate::sa::{IkeSa, Phase};
 use crate::{Ike, IkeError, IkeSpi};
 
-/// Repetitions of a request after which a peer that should be there counts as lost: a quarter of a minute by default.
-/// It may have been restarted and know nothing of the IKE SA.
+/// The number of retransmissions after which a peer counts as unresponsive, about 15 seconds by
+/// default. The peer may have restarted and lost the IKE SA.
 const UNANSWERED_MAX: u32 = 5;
 
-/// When we begin a connection ourselves.
+/// The condition under which the gateway initiates a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Start {
-    /// Not unless an operator says so: the peer begins it.
+    /// Only on an operator's command. Normally the peer initiates.
     #[default]
     Never,
-    /// When there is traffic for it and no SA.
+    /// When there is traffic for the connection and no SA.
     OnTraffic,
-    /// At once, and again whenever it is down.
+    /// Immediately, and again whenever the connection is down.
     Now,
 }
 
 impl Start {
-    /// Every one.
+    /// All values.
     pub const ALL: [Self; 3] = [Self::Never, Self::OnTraffic, Self::Now];
 
-    /// Its name in configuration and answers.
+    /// Returns the name used in the configuration and in API responses.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -45,37 +46,38 @@ impl Start {
     }
 }
 
-/// How a connection is.
+/// The current state of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionState {
-    /// An IKE SA of it that is in use and whose peer answers, if there is one.
+    /// An established IKE SA of the connection whose peer is responsive, if there is one.
     pub ike: Option<IkeSpi>,
-    /// Whether that has a Child SA.
+    /// Whether that IKE SA has a Child SA.
     pub has_child: bool,
-    /// Whether it has all that the connection is to have: see [`Ike::complete`].
+    /// Whether that IKE SA has all Child SAs that the connection requires. See [`Ike::complete`].
     pub is_complete: bool,
-    /// Whether we are beginning one.
+    /// Whether the gateway is currently initiating an IKE SA for the connection.
     pub is_begun: bool,
 }
 
-/// Two IKE SAs with one peer where one is enough.
+/// A pair of duplicate IKE SAs with one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Double {
-    /// The one that both sides keep if they go by this rule.
+    /// The IKE SA to keep. Both sides choose the same one if both apply this rule.
     pub keep: IkeSpi,
-    /// The other one.
+    /// The IKE SA to close.
     pub close: IkeSpi,
     /// The number of IKE SAs with this peer, these two included.
     pub count: usize,
 }
 
 impl Ike {
-    /// Begins an IKE SA of a connection with its peer at `address`; changes nothing while one is being begun.
-    /// [`Outcome::Dialled`](crate::Outcome::Dialled) or [`Outcome::NotDialled`](crate::Outcome::NotDialled) tells how
-    /// it came out.
+    /// Initiates an IKE SA of a connection to the peer at `address`. Does nothing if one is already
+    /// being initiated. [`Outcome::Dialled`](crate::Outcome::Dialled) or
+    /// [`Outcome::NotDialled`](crate::Outcome::NotDialled) reports the result.
     ///
     /// # Errors
-    /// [`IkeError::CannotBegin`] says why: no such connection, or too many at a time.
+    /// [`IkeError::CannotBegin`] with the reason, such as an unknown connection or too many
+    /// concurrent attempts.
     pub fn dial(&mut self, now: Nanos, connection: &str, address: IpAddr) -> Result<(), IkeError> {
         let known = self.config.connections.iter().find(|known| known.name == connection);
         let known = known.ok_or(IkeError::CannotBegin("the connection is not configured"))?;
@@ -97,7 +99,7 @@ impl Ike {
         self.begin(now, dial)
     }
 
-    /// How a connection is at the moment.
+    /// Returns the current state of a connection.
     #[must_use]
     pub fn connection_state(&self, connection: &str) -> ConnectionState {
         let is_begun = self.initiations.values().any(|begun| begun.is_for(connection));
@@ -115,9 +117,12 @@ impl Ike {
         }
     }
 
-    /// Two IKE SAs of a connection with the same peer at the same place, if the connection is to have one. Both ends
-    /// dialled at one time, or the old one works again while another was begun for it; or else the peer authenticates
-    /// anew, and closes the old one itself within a moment.
+    /// Returns two IKE SAs of a connection that have the same peer identity and address, unless the
+    /// connection allows duplicates.
+    ///
+    /// Duplicates arise when both ends initiate at once, or when an old SA recovers while its
+    /// replacement is being initiated. They also arise when the peer reauthenticates, in which case
+    /// it soon closes the old SA itself.
     #[must_use]
     pub fn double(&self, connection: &str) -> Option<Double> {
         let known = self.config.connections.iter().find(|known| known.name == connection)?;
@@ -136,7 +141,7 @@ impl Ike {
         Some(Double { keep: keep.local_spi, close: close.local_spi, count })
     }
 
-    /// Whether the peer of an IKE SA has said anything there since a moment.
+    /// Returns whether the peer of an IKE SA has been heard from after `since`.
     #[must_use]
     pub fn has_heard_since(&self, ike: IkeSpi, since: Nanos) -> bool {
         self.sas.get(&ike).is_some_and(|sa| sa.heard_at > since)
@@ -148,7 +153,7 @@ impl Ike {
         sas.filter(|sa| sa.phase == Phase::Established)
     }
 
-    /// Every IKE SA of this peer and connection.
+    /// Returns all IKE SAs with this peer identity and connection.
     pub(crate) fn of_peer(&self, identity: &Identity, connection: &Connection) -> Vec<IkeSpi> {
         self.sas_of_peer(identity, connection).map(|sa| sa.local_spi).collect()
     }
@@ -164,7 +169,8 @@ impl Ike {
         sas.filter(move |sa| sa.belongs_to(identity, connection))
     }
 
-    /// A peer has proved itself on a new IKE SA of ours: others on which it does not answer it has forgotten.
+    /// Discards a peer's unresponsive IKE SAs after it has authenticated on a new IKE SA that we
+    /// initiated. The peer has evidently lost them.
     pub(crate) fn forget_unanswered(
         &mut self,
         now: Nanos,
@@ -181,7 +187,7 @@ impl Ike {
         }
     }
 
-    /// Notes an IKE SA under the name of its connection.
+    /// Adds an IKE SA to the indexes by connection and by peer.
     pub(crate) fn file(&mut self, sa: &mut IkeSa) {
         if std::mem::replace(&mut sa.is_filed, true) {
             return;
@@ -194,7 +200,8 @@ impl Ike {
         self.by_peer.insert((mark_of(sa.authenticated.identity(), name), sa.local_spi));
     }
 
-    /// Takes it out again, because it is gone or about to get another name.
+    /// Removes an IKE SA from the indexes by connection and by peer, because it was deleted or is
+    /// about to change its connection name.
     pub(crate) fn unfile(&mut self, sa: &mut IkeSa) {
         if !std::mem::take(&mut sa.is_filed) {
             return;
@@ -210,7 +217,8 @@ impl Ike {
     }
 }
 
-/// What a peer of a connection is found by: others have the same by chance alone.
+/// Returns the index key for a peer identity and a connection. The key is a hash, so collisions are
+/// possible.
 pub(crate) fn mark_of(identity: &Identity, connection: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (identity, connection).hash(&mut hasher);
@@ -218,7 +226,8 @@ pub(crate) fn mark_of(identity: &Identity, connection: &str) -> u64 {
 }
 
 impl IkeSa {
-    /// Whether the peer leaves a request unanswered that was repeated again and again.
+    /// Returns whether the outstanding request has been retransmitted at least `UNANSWERED_MAX`
+    /// times.
     pub(crate) fn is_unanswered(&self) -> bool {
         self.outstanding.as_ref().is_some_and(|asked| asked.attempt >= UNANSWERED_MAX)
     }
@@ -227,7 +236,7 @@ impl IkeSa {
         (self.spi_i(), self.spi_r())
     }
 
-    /// Whether another one has the same peer at the same address.
+    /// Returns whether `other` has the same peer identity and address.
     fn is_beside(&self, other: &Self) -> bool {
         self.authenticated.identity() == other.authenticated.identity()
             && self.path.remote.ip() == other.path.remote.ip()

@@ -1,17 +1,19 @@
-//! Telling a peer that an SPI it sends to names nothing here (RFC 7296 sections 1.5 and 2.21.4).
+//! Notifies a peer that it is sending ESP to an unknown SPI (RFC 7296 sections 1.5 and 2.21.4).
 //!
-//! ESP of an unknown SPI is not authenticated, and its source may be forged. So what follows from it
-//! goes only to a peer whose IKE SA we have, inside of that IKE SA, where it is protected and
-//! acknowledged; nobody else hears anything, and nothing is ever told in clear. How often is up to the
-//! caller, who also knows which SPIs had a Child SA.
+//! ESP with an unknown SPI is not authenticated, and its source may be spoofed. A notification is
+//! therefore sent only to a peer that has an IKE SA, and only inside that IKE SA, where it is
+//! protected and acknowledged. Nothing is ever sent in cleartext. The caller limits the rate, and
+//! knows which SPIs belonged to a Child SA.
 //!
-//! An answer that did not arrive is another way to such an SPI. It is repeated as it was, whatever became of the
-//! Child SA that it names; should that be gone, its deletion follows at once.
+//! A lost response can also lead to such an SPI. The response is retransmitted unchanged, whatever
+//! has happened to the Child SA that it created. If that Child SA no longer exists, a Delete
+//! follows at once.
 //!
 //! ```text
-//!   the SPI had a Child SA that is gone      INFORMATIONAL { D(ESP, SPI) }            the peer deletes its half
-//!   it was offered in what was given up      our IKE_AUTH once more                   it answers, and is told to close it
-//!   nobody here knows it                     INFORMATIONAL { N(INVALID_SPI, SPI) }    the peer may look into it
+//!   The SPI ...                     We send                        The peer ...
+//!   belonged to a deleted Child SA  INFORMATIONAL {D(ESP, SPI)}    deletes its half
+//!   is from an abandoned IKE_AUTH   that IKE_AUTH request again    responds, and gets a Delete
+//!   is entirely unknown             INFORMATIONAL {N(INVALID_SPI)} may investigate
 //! ```
 
 use std::net::IpAddr;
@@ -26,12 +28,13 @@ use crate::initiate::Stage;
 use crate::sa::{ChildPhase, IkeSa, Pending, Phase, Stray, Task};
 use crate::{Ike, IkeError, IkeSpi};
 
-/// IKE SAs of one address that are looked through: replaced ones stay for some seconds only.
+/// The maximum number of IKE SAs that are examined for one address. Replaced SAs stay for only a
+/// few seconds.
 const LOOKED_AT_MAX: usize = 8;
 
 impl Ike {
-    /// The IKE SA with the peer at `address`, if there is exactly one in use: behind a NAT there may
-    /// be several peers, and it is not known which of them is meant.
+    /// Returns the established IKE SA with the peer at `address`, if there is exactly one. Several
+    /// peers may share the address of a NAT, in which case the sender is ambiguous.
     #[must_use]
     pub fn only_peer_at(&self, address: IpAddr) -> Option<IkeSpi> {
         let mut there = self.peers_at(address);
@@ -39,7 +42,8 @@ impl Ike {
         there.next().is_none().then_some(only)
     }
 
-    /// The established IKE SAs with an address: several behind one NAT, of which few are looked at.
+    /// Returns the established IKE SAs with peers at `address`. There may be many behind one NAT,
+    /// but only the first few are examined.
     pub fn peers_at(&self, address: IpAddr) -> impl Iterator<Item = IkeSpi> {
         let there = self.places.range((address, IkeSpi(0))..=(address, IkeSpi(u64::MAX)));
         there
@@ -48,16 +52,16 @@ impl Ike {
             .filter(|spi| self.sas.get(spi).is_some_and(|sa| sa.phase == Phase::Established))
     }
 
-    /// Whether an inbound SPI is in use here, or offered in an exchange under way: the peer may send
-    /// to it before we have its answer.
+    /// Returns whether an inbound SPI is in use, or was offered in an exchange in progress. The
+    /// peer may send to an offered SPI before its response arrives.
     #[must_use]
     pub fn uses(&self, spi: Spi) -> bool {
         self.child_owners.contains_key(&spi)
     }
 
-    /// A peer sends to this inbound SPI, which no worker knows. If it was offered for an IKE SA that was given up, the
-    /// peer has made that one, and the answer that says so was lost: asks for it once more, to close it. The caller
-    /// limits how often.
+    /// Handles ESP for an inbound SPI that no worker knows. If the SPI was offered in an abandoned
+    /// IKE_AUTH, the peer has established that IKE SA and its response was lost. The request is
+    /// then retransmitted, so that the IKE SA can be deleted. The caller limits the rate.
     pub fn recall(&mut self, now: Nanos, spi: Spi) {
         let owner = self.child_owners.get(&spi);
         let begun = owner.and_then(|owner| self.initiations.get(owner));
@@ -69,12 +73,13 @@ impl Ike {
         }
     }
 
-    /// Tells the peer of an IKE SA, as soon as its window is free, that `spi` names nothing here;
-    /// `deleted` says that a Child SA with the peer had it. The caller limits how often.
+    /// Notifies the peer of an IKE SA that `spi` is unknown, as soon as no request is outstanding.
+    /// `deleted` means that the SPI belonged to a Child SA with this peer. The caller limits the
+    /// rate.
     ///
     /// # Errors
-    /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] when the IKE SA is being replaced or closed, or the
-    /// SPI is in use after all.
+    /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] if the IKE SA is being replaced or closed, or
+    /// if the SPI is in use after all.
     pub fn disown(
         &mut self,
         now: Nanos,
@@ -84,14 +89,15 @@ impl Ike {
         if self.uses(spi) {
             return Err(IkeError::Busy);
         }
-        // The cluster may have lost what it knew of a Child SA that the peer still has.
+        // The cluster may have lost the record of a Child SA that the peer still has.
         let forgotten = self.sas.get(&ike).is_some_and(|sa| sa.footing != Footing::Firm);
         let stray = if deleted || forgotten { Stray::Deleted(spi) } else { Stray::Unknown(spi) };
         self.ike_task(now, ike, Task::Disown(stray))
     }
 
-    /// An answer was given once more: deletes the Child SA that the peer has by it, if that is gone here or about to
-    /// go. Once for each answer, because whoever replays the request gets this far too.
+    /// Follows a retransmitted response with a Delete for the Child SA that the response created,
+    /// if that SA is gone or closing. This happens only once per response, because a replayed
+    /// request also gets here.
     pub(crate) fn disown_repeated(&mut self, now: Nanos, sa: &mut IkeSa) {
         if sa.told_late || !sa.made_sa_last() {
             return;
@@ -106,8 +112,8 @@ impl Ike {
         self.start_next(now, sa);
     }
 
-    /// The inbound SPI in the last answer, if that made a Child SA. It is read from there because a successor has
-    /// nothing else.
+    /// Returns the inbound SPI of the Child SA that the last response created, if any. The SPI is
+    /// parsed from the stored response because a new owner has no other source for it.
     fn last_answered(&mut self, now: Nanos, sa: &IkeSa) -> Option<Spi> {
         let mut fragments = None;
         let (first, content) = sa.last_response.iter().find_map(|message| {
@@ -117,15 +123,16 @@ impl Ike {
             Self::open_message(now, &mut self.counters, keys, (message, &header, &outer))
         })?;
         let proposals = Contents::parse(first, &content, 0).ok()?.proposals().ok()?;
-        // That of an IKE SA is longer.
+        // This fails for the SPI of an IKE SA, which is longer.
         let spi = proposals.first()?.spi.as_slice().try_into().map(u32::from_be_bytes).ok()?;
         Spi::new(spi).ok()
     }
 
-    /// Sends it. Nothing depends on the answer, so it is kept as a sign of life.
+    /// Sends the Delete or INVALID_SPI. Nothing depends on the response, so the request is tracked
+    /// as a DPD check.
     pub(crate) fn send_disowning(&mut self, now: Nanos, sa: &mut IkeSa, stray: Stray) {
         let (Stray::Deleted(spi) | Stray::Unknown(spi)) = stray;
-        // The window was not free until now, and what was under way may have taken the SPI.
+        // The exchange that this request had to wait for may have allocated the SPI.
         if self.uses(spi) {
             return;
         }

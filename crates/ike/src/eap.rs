@@ -1,14 +1,16 @@
-//! IKE_AUTH in several rounds, of peers that prove themselves by EAP (RFC 7296 section 2.16).
+//! Multi-round IKE_AUTH for peers that authenticate with EAP (RFC 7296 section 2.16).
 //!
 //! ```text
-//!   Message ID 1   IDi, SA, TSi, TSr, ... but no AUTH      IDr, AUTH, EAP request
-//!              2   EAP response                            EAP request, at last EAP-Success
-//!              n   AUTH under the MSK                      AUTH under the MSK, SA, TSi, TSr: the IKE SA stands
+//!                  Request                            Response
+//!   Message ID 1   IDi, SA, TSi, TSr, ... (no AUTH)   IDr, AUTH, EAP request
+//!              2   EAP response                       EAP request, finally EAP-Success
+//!              n   AUTH keyed with the MSK            AUTH keyed with the MSK, SA, TSi, TSr
 //! ```
 //!
-//! With every answer all of it is recorded, so that a successor goes on in the middle; the record becomes that of the
-//! IKE SA, or goes. Nobody has proven anything when the first is written but that it can be reached, so there are
-//! limits: conversations beyond them are held like any other half-open IKE SA, and end with this member.
+//! The login's state is replicated with every response, so that a new owner can continue it. In the
+//! end, the record becomes the record of the IKE SA or is deleted. When the first record is
+//! written, the peer has proven only that it is reachable, so replication is limited. Logins beyond
+//! the limits are kept locally like any other half-open IKE SA, and do not survive a failover.
 
 use holdfast_eap::radius::{Answer, TIMEOUT_S_MAX};
 use holdfast_eap::{Authenticator, Failure, Offer, PasswordHash, Reply, Success, User, UserNames};
@@ -28,70 +30,78 @@ use crate::sa::Path;
 use crate::state::RecordFormat;
 use crate::{Datagram, Ike, IkeSpi, Outcome, Refusal};
 
-/// Milliseconds a peer has for its next request, anew in each round.
+/// The timeout for the peer's next request, in milliseconds. It restarts in each round.
 const ROUND_MS: u64 = 30_000;
-/// The same while somebody types a password once more.
+/// The timeout for the next request, in milliseconds, while the user retypes a password.
 const TYPING_MS: u64 = 180_000;
-/// The milliseconds that a question to a server may take, including its time in a queue. The caller answers every question
-/// sooner, so this limit applies only if an answer is lost.
+/// The timeout for a query to an external server, in milliseconds, including its time in a queue.
+/// The caller answers every query sooner, so this limit applies only if an answer is lost.
 const QUESTION_MS: u64 = 45_000;
-/// The same for a RADIUS server that may be waiting for a second factor.
+/// The query timeout for a RADIUS server that may be waiting for a second factor.
 const SECOND_FACTOR_MS: u64 = QUESTION_MS + 1_000 * TIMEOUT_S_MAX as u64;
 /// The number of logins that are replicated at a time.
 pub(crate) const RECORDED_MAX: usize = 500;
-/// The share of one IPv4 address or IPv6 /48, which is enough for an office behind a NAT that connects in the morning.
+/// The share of one IPv4 address or IPv6 /48, which is enough for an office behind a NAT that
+/// connects in the morning.
 const RECORDED_OF_ONE_MAX: usize = 50;
-/// Octets of a first request that is recorded; the longest we know of names forty authorities.
+/// The maximum size, in bytes, of a first request that is replicated. The longest known request
+/// lists 40 CAs.
 const FIRST_LEN_MAX: usize = 4_096;
 
 pub(crate) const SYNTAX: Refused = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
 
-/// Returns an unspent budget for writing the records of logins: 1000 writes a second, and always two logins' worth for each
-/// source. The further logins of a source that has spent its share are served, but not replicated.
+/// Returns an unspent budget for writing the records of logins: 1000 writes a second, and always
+/// two logins' worth for each source. The further logins of a source that has spent its share are
+/// served, but not replicated.
 pub(crate) const fn login_writes() -> FairRate {
     FairRate::new(1_000, 10)
 }
 
-/// The rounds of one half-open IKE SA.
+/// The state of the EAP login of one half-open IKE SA.
 #[derive(Debug)]
 pub(crate) struct Rounds {
     pub(crate) stage: Stage,
-    /// The connection that it is recorded for; which one the peer gets depends on the name it proves.
+    /// The connection that the login is recorded under. The peer's final connection depends on the
+    /// name that it authenticates as.
     pub(crate) connection: String,
-    /// The payloads of the first request, and the type of the first one: what the peer wants when it is let in.
+    /// The first payload type and the payloads of the first request, which say what the peer
+    /// requests once it is authenticated.
     pub(crate) first: (PayloadType, Vec<u8>),
     /// The body of our IDr.
     pub(crate) id_r: Vec<u8>,
     /// Message ID of the next request.
     pub(crate) next: u32,
-    /// The datagram whose repetition asks for the last answer again.
+    /// The fingerprint of the last answered request, for recognising its retransmissions.
     pub(crate) asked_by: Option<Fingerprint>,
-    /// That answer.
+    /// The last response.
     pub(crate) answer: Vec<Vec<u8>>,
-    /// Where it goes when its time has come, if it waits. Not part of the record: a successor answers at once.
+    /// The destination of the response while the response is delayed. Not replicated: a new owner
+    /// responds at once.
     pub(crate) withheld: Option<Path>,
-    /// The request that a RADIUS server must answer first. Not part of the record: the peer repeats it.
+    /// The request that is waiting for a RADIUS server. Not replicated: the peer retransmits it.
     pub(crate) waiting: Option<(Path, Header)>,
-    /// The operator knows that the peer does not get in. Not part of the record: a successor says it once more.
+    /// Whether the failure of this login was already reported. Not replicated: a new owner reports
+    /// it again.
     pub(crate) is_refused: bool,
     pub(crate) is_recorded: bool,
 }
 
 #[derive(Debug)]
 pub(crate) enum Stage {
-    /// EAP is under way.
+    /// EAP is in progress.
     Talking(Authenticator),
-    /// It has succeeded, and the peer is to show that it has the key too.
+    /// EAP has succeeded, and the peer must now prove that it has the MSK.
     Proven(Box<Success>),
 }
 
 impl HalfOpen {
-    /// Message ID of the next request of IKE_AUTH; none before the key exchanges are complete.
+    /// Returns the Message ID of the next IKE_AUTH request, or `None` until all key exchanges are
+    /// complete.
     pub(crate) fn next_request(&self) -> Option<u32> {
         self.rounds.as_ref().map_or_else(|| self.auth_id(), |rounds| Some(rounds.next))
     }
 
-    /// Whether a request still waits for an answer that is made here.
+    /// Returns whether a request is still unanswered and is not waiting for an external server.
     pub(crate) fn awaits(&self, header: &Header) -> bool {
         let asks_elsewhere = self.rounds.as_ref().is_some_and(|rounds| rounds.waiting.is_some());
         !asks_elsewhere && self.next_request() == Some(header.message_id)
@@ -103,7 +113,7 @@ impl HalfOpen {
 }
 
 impl Rounds {
-    /// What EAP came to, once it has.
+    /// Returns the result of EAP, once it has succeeded.
     pub(crate) fn success(&self) -> Option<&Success> {
         match &self.stage {
             Stage::Proven(success) => Some(success),
@@ -111,7 +121,8 @@ impl Rounds {
         }
     }
 
-    /// Our last AUTH, under the MSK; nothing before the peer has one.
+    /// Returns our final AUTH payload, keyed with the MSK. The chain is empty until EAP has
+    /// succeeded.
     pub(crate) fn last_proof(&self, half_open: &HalfOpen) -> Chain {
         let mut chain = Chain::new();
         if let Stage::Proven(success) = &self.stage {
@@ -123,14 +134,15 @@ impl Rounds {
 }
 
 impl Ike {
-    /// Lets in these users from now on, by name and password. Those who are in stay.
+    /// Replaces the users and their password hashes. Users who are already connected stay
+    /// connected.
     pub fn set_users(&mut self, users: impl IntoIterator<Item = (String, PasswordHash)>) {
         let previous = std::mem::replace(&mut self.config.users, users.into_iter().collect());
         self.end_logins_with_old_passwords(&previous);
         self.user_names = UserNames::new(self.config.users.keys());
     }
 
-    /// Takes what came of [`Outcome::AskServer`].
+    /// Passes in the answer to an [`Outcome::AskServer`].
     pub fn server_answered(&mut self, now: Nanos, ike: IkeSpi, answer: Answer) {
         let rounds = self.half_open.get_mut(ike).and_then(|half_open| half_open.rounds.as_mut());
         if let Some(rounds) = rounds
@@ -143,14 +155,14 @@ impl Ike {
         }
     }
 
-    /// Whether a request belongs to such rounds, or begins them.
+    /// Returns whether a request starts or continues an EAP login.
     pub(crate) fn is_round(&self, spi: IkeSpi, contents: &Contents<'_>) -> bool {
         let has_eap = || self.config.connections.iter().any(|it| it.offer().is_some());
         let begun = self.half_open.get(spi).is_some_and(|half_open| half_open.rounds.is_some());
         begun || (contents.auth() == Ok(None) && has_eap())
     }
 
-    /// Answers one request of them.
+    /// Answers one request of an EAP login.
     pub(crate) fn round(
         &mut self,
         now: Nanos,
@@ -165,7 +177,7 @@ impl Ike {
         let Some(rounds) = &mut half_open.rounds else {
             return self.first_round(now, (datagram, header), (first, content, contents));
         };
-        // The request came again while a server is being asked.
+        // This is a retransmission that arrived while a server is being queried.
         if rounds.waiting.is_some() {
             return Ok(());
         }
@@ -180,7 +192,8 @@ impl Ike {
             (has_normal_names || spelling == name).then_some(user)
         };
         let (wrong, was_proven) = (talk.wrong_passwords(), talk.is_proven());
-        // This is made first, because it must carry the identifier of the response whatever the password is.
+        // This is made first, because it must carry the identifier of the response whatever the
+        // password is.
         let unchecked = talk.fail(Failure::Guesses);
         let mut reply = talk.handle(contents.eap().ok_or(SYNTAX)?, known, random);
         if talk.wrong_passwords() > wrong || talk.is_proven() && !was_proven {
@@ -195,7 +208,7 @@ impl Ike {
         Ok(())
     }
 
-    /// Proves who we are, and asks who the peer is.
+    /// Answers the first request: authenticates the gateway and starts EAP.
     fn first_round(
         &mut self,
         now: Nanos,
@@ -212,7 +225,8 @@ impl Ike {
         let offers = Offers::to(&self.config.connections, half_open, &identity, self.record_format);
         let Offers { connection, offer, other, routing, is_tls_only } =
             offers.ok_or((NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden))?;
-        // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3 lets us ignore it.
+        // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3
+        // lets us ignore it.
         let is_eap_only = is_tls_only
             && contents.notify(NotifyType::EAP_ONLY_AUTHENTICATION).is_some()
             && !contents.asks_for_certificate;
@@ -246,8 +260,8 @@ impl Ike {
         Ok(())
     }
 
-    /// Deletes the record of a login, which continues on this member alone. The deletion is committed before the login's
-    /// next answer is sent, so no successor can reuse an IV.
+    /// Deletes the record of a login, which continues on this member alone. The deletion is
+    /// committed before the login's next answer is sent, so no successor can reuse an IV.
     fn stop_recording(&mut self, spi: IkeSpi) {
         if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.rounds.as_mut()) {
             rounds.is_recorded = false;
@@ -268,7 +282,7 @@ impl Ike {
             && self.login_writes.allows(now, source)
     }
 
-    /// Does what EAP wants next.
+    /// Carries out the next action of the EAP authenticator.
     fn reply(&mut self, now: Nanos, way: (Path, &Header), reply: Reply) {
         let (path, header) = way;
         let spi = IkeSpi(header.spi_r);
@@ -304,14 +318,14 @@ impl Ike {
                 let question = Box::new(question);
                 self.outcomes.push_back(Outcome::AskServer { ike: spi, peer, question });
             }
-            // EAP-Failure alone says it all (section 2.21.2).
+            // EAP-Failure needs no error notification (section 2.21.2).
             Reply::Failure { packet, reason } => {
                 self.end_auth(now, way, &carrying(packet), Ending::Eap(reason));
             }
         }
     }
 
-    /// Answers a request after a pause, and waits for the next one.
+    /// Sends a response after a delay of `wait_ms`, and restarts the timeout for the next request.
     fn answer_round(
         &mut self,
         now: Nanos,
@@ -345,7 +359,8 @@ impl Ike {
         self.half_open.extend(now, spi, if patient { TYPING_MS } else { ROUND_MS });
     }
 
-    /// Answers a request that was answered before. False when it is another one.
+    /// Retransmits the response to the previous request of an EAP login. Returns `false` if the
+    /// message does not have that request's Message ID.
     pub(crate) fn repeat_round(&mut self, datagram: &Datagram, header: &Header) -> bool {
         let half_open = self.half_open.get(IkeSpi(header.spi_r));
         let Some(rounds) = half_open.and_then(|half_open| half_open.rounds.as_ref()) else {
@@ -362,7 +377,7 @@ impl Ike {
         true
     }
 
-    /// Sends the withheld answers whose time has come.
+    /// Sends the delayed responses that are due.
     pub(crate) fn rounds_timeout(&mut self, now: Nanos) {
         while let Some((at, spi)) = self.withheld.first().copied()
             && at <= now
@@ -381,14 +396,15 @@ impl Ike {
 }
 
 impl Connection {
-    /// Whether its peers prove themselves by EAP, with the algorithms that this one has and where it has arrived.
+    /// Returns whether the connection uses EAP and allows the algorithms and the local address of
+    /// this half-open IKE SA.
     pub(crate) fn takes_eap(&self, half_open: &HalfOpen) -> bool {
         self.offer().is_some()
             && self.is_at(half_open.own)
             && self.ike_proposals.iter().any(|it| it.allows(&half_open.suite))
     }
 
-    /// By which methods of EAP its peers prove themselves, if they do.
+    /// Returns the EAP methods for the connection's peers, or `None` if they do not use EAP.
     pub(crate) const fn offer(&self) -> Option<Offer> {
         match self.remote_auth {
             RemoteAuth::Eap(offer) => Some(offer),
@@ -399,7 +415,7 @@ impl Connection {
 }
 
 impl Identity {
-    /// As a user would write it.
+    /// Returns the identity as a user would type it.
     pub(crate) fn plain(&self) -> String {
         match self {
             Self::Fqdn(name) | Self::Email(name) => name.clone(),

@@ -1,4 +1,5 @@
-//! The machine: inputs in, steps out.
+//! The IKE state machine, which turns inputs into steps ([`Ready`]) for the caller to commit and
+//! send.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
@@ -37,18 +38,20 @@ use crate::suites::Suites;
 use crate::sync::SyncSupport;
 use crate::{Change, Datagram, IkeCounters, IkeError, IkeSpi, Outcome, Ready, Refusal, state};
 
-/// Milliseconds a closed IKE SA repeats its last answer for peers that did not get it.
+/// The time, in milliseconds, for which a closed IKE SA still retransmits its last response.
 const DEPARTED_MS: u64 = 30_000;
-/// Closed IKE SAs that are kept for that.
+/// The maximum number of closed IKE SAs that are kept for retransmissions.
 const DEPARTED_MAX: usize = 1024;
-/// Octets of an answer to IKE_AUTH that is kept until the peer asks for something else; a longer one has certificates.
+/// The size, in bytes, up to which an IKE_AUTH response is kept until the peer's next request. A
+/// longer response contains certificates and is dropped as soon as ESP arrives.
 const ANSWER_KEPT: usize = 512;
-/// The highest major version we speak.
+/// The highest supported major version of IKE.
 const MAJOR_VERSION: u8 = 2;
-/// Milliseconds between two complaints about a higher major version (section 2.21.4).
+/// The minimum interval between two INVALID_MAJOR_VERSION notifications, in milliseconds (section
+/// 2.21.4).
 const COMPLAINT_MS: u64 = 1000;
 
-/// Whether an IKE SA lives on after an input.
+/// Whether an IKE SA is kept after an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(crate) enum Fate {
@@ -56,21 +59,21 @@ pub(crate) enum Fate {
     Discard,
 }
 
-/// An IKEv2 responder that also rekeys, deletes and checks what it established, and begins IKE SAs when it is told
-/// to, also in place of those it took over.
+/// An IKEv2 endpoint. It acts as responder, rekeys and deletes SAs, runs DPD, and initiates IKE SAs
+/// on request, including replacements for SAs inherited in a failover.
 ///
-/// Inputs are the `handle_…` methods and the requests of our own side; after each of them, call
-/// [`poll_ready`](Self::poll_ready) until it is empty and ask [`poll_timeout`](Self::poll_timeout) when
-/// to come back. `now` must not run backwards.
+/// The inputs are the `handle_…` methods and the local commands. After each input, call
+/// [`poll_ready`](Self::poll_ready) until it returns `None`, and get the next deadline from
+/// [`poll_timeout`](Self::poll_timeout). `now` must never decrease.
 #[derive(Debug)]
 pub struct Ike {
     pub(crate) config: IkeConfig,
     pub(crate) connection_index: ConnectionIndex,
-    /// What it says of certificates.
+    /// The CAs and signature hash algorithms to announce in IKE_SA_INIT.
     pub(crate) announcement: Announcement,
-    /// A moment, and how many seconds after 1970 it was.
+    /// A monotonic timestamp and the corresponding Unix time in seconds.
     pub(crate) clock: (Nanos, u64),
-    /// What its connections allow.
+    /// The algorithms that the connections allow.
     pub(crate) suites: Suites,
     /// See [`set_record_format`](Self::set_record_format).
     pub(crate) record_format: RecordFormat,
@@ -79,16 +82,16 @@ pub struct Ike {
     pub(crate) random: ChaCha20Rng,
     pub(crate) sas: BTreeMap<IkeSpi, Box<IkeSa>>,
     pub(crate) half_open: HalfOpenTable,
-    /// Half-open IKE SAs whose answer is to be sent later, and when.
+    /// Half-open IKE SAs with a delayed response, by the time at which it is sent.
     pub(crate) withheld: BTreeSet<(Nanos, IkeSpi)>,
-    /// Wrong passwords of late. A successor begins anew.
+    /// Recent wrong passwords. They are not replicated, so a new owner starts from zero.
     pub(crate) guesses: Guesses,
     /// The index of the names in [`IkeConfig::users`].
     pub(crate) user_names: UserNames,
-    /// IKE SAs we have begun, by our SPI, and when each is due.
+    /// The IKE SAs that we are initiating, by local SPI, and their deadlines.
     pub(crate) initiations: BTreeMap<IkeSpi, Initiation>,
     pub(crate) initiation_timers: BTreeSet<(Nanos, IkeSpi)>,
-    /// Closed IKE SAs, which only repeat their last answer.
+    /// Closed IKE SAs, which only retransmit their last response.
     pub(crate) departed: BTreeMap<IkeSpi, Box<IkeSa>>,
     departed_until: VecDeque<(Nanos, IkeSpi)>,
     departed_sources: FairTable<IkeSpi>,
@@ -100,64 +103,66 @@ pub struct Ike {
     pub(crate) offloads_jobs: bool,
     /// The number of jobs that were handed out and whose results have not come back.
     pub(crate) running_jobs: usize,
-    /// The queued jobs of [`initiations`](Self::initiations), at most one for each, with their tickets.
+    /// The queued jobs of [`initiations`](Self::initiations), at most one for each, with their
+    /// tickets.
     pub(crate) initiator_jobs: VecDeque<(IkeSpi, u64, Box<Work>)>,
     pub(crate) last_ticket: u64,
-    /// The IKE SA of every Child SA; SPIs reserved for exchanges under way included.
+    /// The IKE SA of each Child SA, including SPIs that are reserved for exchanges in progress.
     pub(crate) child_owners: BTreeMap<Spi, IkeSpi>,
-    /// The inner addresses that peers have for themselves.
+    /// The inner addresses that peers hold exclusively.
     pub(crate) holdings: Holdings,
-    /// Who has which address of a pool.
+    /// The assignments of pool addresses.
     pub(crate) leases: Leases,
-    /// More IKE SAs are to be restored, and with them what their peers hold.
+    /// Whether more IKE SAs remain to be restored, so that not all held addresses are known yet.
     pub(crate) is_partial: bool,
     pub(crate) cookies: CookieJar,
     pub(crate) counters: IkeCounters,
     pub(crate) step: Step,
     timers: BTreeSet<(Nanos, IkeSpi)>,
-    /// IKE SAs by where their peers are.
+    /// IKE SAs by the peer's outer address.
     pub(crate) places: BTreeSet<(IpAddr, IkeSpi)>,
-    /// IKE SAs by the names of their connections.
+    /// IKE SAs by connection name.
     pub(crate) by_connection: BTreeMap<String, BTreeSet<IkeSpi>>,
-    /// And by the [`marks`](crate::dial::mark_of) of their peers.
+    /// IKE SAs by the [hash](crate::dial::mark_of) of peer identity and connection name.
     pub(crate) by_peer: BTreeSet<(u64, IkeSpi)>,
     ready: VecDeque<Ready>,
     pub(crate) outcomes: VecDeque<Outcome>,
-    /// Readings of connections' keys that were told already; no more than are configured.
+    /// The interpretations of pre-shared keys that were already reported, by connection name. The
+    /// configuration bounds the size of this set.
     pub(crate) told_readings: BTreeSet<(String, &'static str)>,
     pub(crate) remarks: VecDeque<Remark>,
     readies: u64,
     complained: Option<Nanos>,
 }
 
-/// What an operator may see of an IKE SA.
+/// The information about an IKE SA that is shown to an operator.
 #[derive(Clone, Debug)]
 pub struct IkeSaSummary {
-    /// Our SPI, its name here.
+    /// The local SPI, which identifies the IKE SA in this API.
     pub spi: IkeSpi,
     /// SPI of the original initiator.
     pub spi_i: u64,
     /// SPI of the original responder.
     pub spi_r: u64,
-    /// The connection it was made for.
+    /// The name of the IKE SA's connection.
     pub connection: String,
     /// The peer's address and port.
     pub peer: std::net::SocketAddr,
-    /// Who the peer proved to be.
+    /// The peer's authenticated identity.
     pub identity: crate::Identity,
     /// `established`, `replaced` or `closing`.
     pub state: &'static str,
-    /// Addresses that the peer has from a pool.
+    /// The pool addresses assigned to the peer.
     pub lease: Vec<IpAddr>,
-    /// Inbound SPIs of its Child SAs.
+    /// The inbound SPIs of the Child SAs.
     pub children: Vec<Spi>,
-    /// What both ends can synchronise after a failover.
+    /// The counters that both ends can synchronise after a failover.
     pub sync: SyncSupport,
 }
 
 impl Ike {
-    /// A machine that knows no SAs yet. `seed` must come from a good source of randomness and never be
-    /// used twice: nonces, SPIs and private values are drawn from it.
+    /// Creates an endpoint without SAs. `seed` must come from a secure random source and must never
+    /// be reused, because nonces, SPIs and private keys are derived from it.
     #[must_use]
     pub fn new(config: IkeConfig, seed: [u8; 32]) -> Self {
         let mut random = ChaCha20Rng::from_seed(seed);
@@ -207,12 +212,12 @@ impl Ike {
         }
     }
 
-    /// From now on these connections count, also for SAs there are when they are rekeyed.
+    /// Replaces the connections. Existing SAs use the new settings when they are rekeyed.
     pub fn set_connections(&mut self, connections: Vec<Connection>) {
         self.suites = Suites::of(&connections);
         self.connection_index = ConnectionIndex::of(&connections);
         self.announcement = Announcement::of(&connections);
-        // Which of other keys a peer has is news again.
+        // If a connection's keys have changed, report again which of them a peer uses.
         let present = &self.config.connections;
         self.told_readings.retain(|(name, _)| {
             let has_same = |old: &Connection| {
@@ -223,19 +228,20 @@ impl Ike {
         self.config.connections = connections;
     }
 
-    /// What every member of the cluster reads of the records made here: all of it, unless told otherwise.
+    /// Sets the newest record format that every cluster member can read. The default is the newest
+    /// format.
     pub const fn set_record_format(&mut self, known: RecordFormat) {
         self.record_format = known;
     }
 
-    /// Takes in one datagram from the network.
+    /// Handles one datagram from the network.
     pub fn handle_datagram(&mut self, now: Nanos, datagram: &Datagram) {
         self.dispatch(now, datagram);
         self.flush(now);
         self.run_jobs(now);
     }
 
-    /// Whether there is this IKE SA, or was a short while ago, or is about to be at our own wish.
+    /// Returns whether this IKE SA exists, was closed recently, or is being initiated by us.
     #[must_use]
     pub fn has(&self, spi: IkeSpi) -> bool {
         self.sas.contains_key(&spi)
@@ -243,8 +249,8 @@ impl Ike {
             || self.initiations.contains_key(&spi)
     }
 
-    /// Whether a message belongs to an IKE SA there is: to be asked while not all are
-    /// [restored](Self::restore), when a message of another one says nothing.
+    /// Returns whether a message belongs to a known IKE SA. Use this while IKE SAs are still being
+    /// [restored](Self::restore), when an unknown SPI may belong to an SA that is not restored yet.
     #[must_use]
     pub fn knows(&self, datagram: &Datagram) -> bool {
         let is_recorded = |spi| self.half_open.get(spi).is_some_and(HalfOpen::is_recorded);
@@ -252,7 +258,8 @@ impl Ike {
             .is_ok_and(|(header, _)| self.has(header.own_spi()) || is_recorded(header.own_spi()))
     }
 
-    /// Does what has become due; call it at [`poll_timeout`](Self::poll_timeout) or any other time.
+    /// Handles all expired timers. Call this at the time that [`poll_timeout`](Self::poll_timeout)
+    /// returns; calls at other times are harmless.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.rounds_timeout(now);
         self.expire_half_open(now);
@@ -281,7 +288,7 @@ impl Ike {
         }
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) has something to do.
+    /// Returns the time at which [`handle_timeout`](Self::handle_timeout) must be called next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
         let sas = self.timers.first().map(|(at, _)| *at);
@@ -291,26 +298,28 @@ impl Ike {
         [sas, departed, begun, withheld, self.half_open.deadline()].into_iter().flatten().min()
     }
 
-    /// The next step, if there is one.
+    /// Returns the next step to commit and send, if there is one.
     pub fn poll_ready(&mut self) -> Option<Ready> {
         self.ready.pop_front()
     }
 
-    /// How the next of the things our own side asked for came out; ask after every input.
+    /// Returns the next event, such as the result of a local command. Call this after every input.
     pub fn poll_outcome(&mut self) -> Option<Outcome> {
         self.outcomes.pop_front()
     }
 
-    /// Rekeys a Child SA as soon as the window of its IKE SA is free (RFC 7296 section 1.3.3). Changes
-    /// nothing while the peer is being asked to already.
+    /// Rekeys a Child SA as soon as its IKE SA has no outstanding request (RFC 7296 section 1.3.3).
+    /// Does nothing if our rekey request for it is already outstanding.
     ///
     /// # Errors
-    /// [`IkeError::NoChildSa`], or [`IkeError::Busy`] when it is being replaced or closed already.
+    /// [`IkeError::NoChildSa`], or [`IkeError::Busy`] if the SA is already being replaced or
+    /// closed.
     pub fn rekey_child(&mut self, now: Nanos, spi: Spi) -> Result<(), IkeError> {
         self.child_task(now, spi, Task::RekeyChild(spi))
     }
 
-    /// Returns whether this side is deleting a Child SA, as it does with the old SA after a rekey that it initiated.
+    /// Returns whether this side is deleting a Child SA, as it does with the old SA after a rekey
+    /// that it initiated.
     #[must_use]
     pub fn is_closing_child(&self, spi: Spi) -> bool {
         let owner = self.child_owners.get(&spi).and_then(|owner| self.sas.get(owner));
@@ -320,16 +329,16 @@ impl Ike {
     /// Closes a Child SA.
     ///
     /// # Errors
-    /// [`IkeError::NoChildSa`], or [`IkeError::Busy`] when it is being closed already.
+    /// [`IkeError::NoChildSa`], or [`IkeError::Busy`] if the SA is already being closed.
     pub fn delete_child(&mut self, now: Nanos, spi: Spi) -> Result<(), IkeError> {
         self.child_task(now, spi, Task::CloseChild(spi))
     }
 
-    /// Closes a Child SA that may not be used any more and could not be replaced. With the last one its IKE SA
-    /// is closed too (RFC 7296 section 2.8), so that the peer begins anew.
+    /// Closes a Child SA that has expired and could not be rekeyed. If it is the last Child SA, the
+    /// IKE SA is closed too (RFC 7296 section 2.8), so that the peer reconnects.
     ///
     /// # Errors
-    /// [`IkeError::NoChildSa`], or [`IkeError::Busy`] when what is to be closed is being closed already.
+    /// [`IkeError::NoChildSa`], or [`IkeError::Busy`] if the SA is already being closed.
     pub fn expire_child(&mut self, now: Nanos, spi: Spi) -> Result<(), IkeError> {
         let owner = self.child_owners.get(&spi).and_then(|owner| self.sas.get(owner));
         match owner.filter(|sa| sa.children.len() == 1).map(|sa| sa.local_spi) {
@@ -338,16 +347,16 @@ impl Ike {
         }
     }
 
-    /// Rekeys an IKE SA as soon as its window is free (RFC 7296 section 1.3.2).
+    /// Rekeys an IKE SA as soon as it has no outstanding request (RFC 7296 section 1.3.2).
     ///
     /// # Errors
-    /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] when it is being replaced or closed already.
+    /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] if the SA is already being replaced or closed.
     pub fn rekey_ike(&mut self, now: Nanos, spi: IkeSpi) -> Result<(), IkeError> {
         self.ike_task(now, spi, Task::RekeyIke)
     }
 
-    /// Asks the peer to delete an IKE SA. The Child SAs carry traffic until the peer answers; [`enforce`](Self::enforce)
-    /// removes them at once.
+    /// Asks the peer to delete an IKE SA. The Child SAs carry traffic until the peer answers;
+    /// [`enforce`](Self::enforce) removes them at once.
     ///
     /// # Errors
     /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] when it is being closed already.
@@ -355,24 +364,25 @@ impl Ike {
         self.ike_task(now, spi, Task::CloseIke)
     }
 
-    /// Asks the peer whether it lives (RFC 7296 section 2.4). No answer closes the IKE SA.
+    /// Sends a DPD check (RFC 7296 section 2.4). The IKE SA is closed if the peer does not respond.
     ///
     /// # Errors
-    /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] when it is being replaced or closed already.
+    /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] if the SA is already being replaced or closed.
     pub fn check_liveness(&mut self, now: Nanos, spi: IkeSpi) -> Result<(), IkeError> {
         self.ike_task(now, spi, Task::Liveness)
     }
 
-    /// An authentic packet of this Child SA came that is newer than all before: its peer lives (RFC 7296
-    /// section 2.4).
+    /// Reports that an authenticated packet with a new highest sequence number arrived on this
+    /// Child SA, which proves that the peer is alive (RFC 7296 section 2.4).
     pub fn alive(&mut self, now: Nanos, inbound: Spi) {
         let owner = self.child_owners.get(&inbound);
         if let Some(mut sa) = owner.and_then(|owner| self.sas.remove(owner)) {
-            // One that is replaced is not asked any more.
+            // A replaced IKE SA needs no further DPD.
             if sa.phase == Phase::Established {
                 self.heard(now, &mut sa);
             }
-            // The peer has the answer that made its first Child SA, certificates and all: nobody need keep it.
+            // ESP proves that the peer received the IKE_AUTH response, so a long response with
+            // certificates can be dropped.
             let is_long = |answer: &Vec<u8>| answer.len() > ANSWER_KEPT;
             if sa.answered_last(ExchangeType::IkeAuth) && sa.last_response.iter().any(is_long) {
                 sa.last_response.clear();
@@ -383,9 +393,9 @@ impl Ike {
         }
     }
 
-    /// Takes up IKE SAs that were exported by [`Change::PutIkeSa`]: here, or by a predecessor whose
-    /// place we take. Requests under way are due at once. Returns what could not be read; the
-    /// rest is restored all the same.
+    /// Restores IKE SAs that this instance or a previous owner exported with [`Change::PutIkeSa`].
+    /// Outstanding requests are due for retransmission at once. Returns an error for each record
+    /// that cannot be decoded, and restores the others.
     pub fn restore<'a>(
         &mut self,
         now: Nanos,
@@ -394,10 +404,13 @@ impl Ike {
         self.take_up(now, ike_sas, false)
     }
 
-    /// Takes up exported IKE SAs whose peers may have gone on since, for the records went back or may have: no IV and
-    /// no answer of before is used again, and where a peer stands is found out before anything is asked of it.
-    /// [`Outcome::OutOfStep`] tells when it cannot be. IKE SAs that were only begun are given up: one that its peer
-    /// makes all the same is closed there. Returns what could not be read.
+    /// Restores exported IKE SAs from records that may be stale, for example after a restore from
+    /// backup.
+    ///
+    /// No earlier IV or response is reused, and the Message ID that a peer expects is found by
+    /// probing before any request is sent. [`Outcome::OutOfStep`] reports that probing failed. IKE
+    /// SAs that were still being initiated are abandoned, and deleted at the peer if the peer
+    /// establishes them anyway. Returns an error for each record that cannot be decoded.
     pub fn restore_behind<'a>(
         &mut self,
         now: Nanos,
@@ -424,7 +437,8 @@ impl Ike {
                     }
                     self.put_initiation(spi, *begun);
                 }
-                // Nobody knows which IVs were used since, and the peer begins again soon.
+                // Drop the login: the IVs used since this record are unknown, and the peer will
+                // soon reconnect.
                 Ok(Record::Rounds(half_open)) if behind => {
                     self.report_stale_login(&half_open);
                     self.step.gone.insert(spi);
@@ -450,7 +464,7 @@ impl Ike {
                     self.child_owners.extend(sa.children.keys().map(|child| (*child, spi)));
                     self.child_owners.extend(sa.reserved_spi().map(|child| (child, spi)));
                     self.heard(now, &mut sa);
-                    // Spread out, or all peers of a predecessor would be asked at one moment.
+                    // Add jitter, or all inherited peers would get a DPD check at the same time.
                     if let Some(at) = sa.liveness_at {
                         let wait_ms = self.random.next_u64() % at.ms_since(now).max(1);
                         sa.expect_within(now, Some(wait_ms.saturating_add(1)));
@@ -465,15 +479,16 @@ impl Ike {
         errors
     }
 
-    /// Says whether more IKE SAs are to be [restored](Self::restore): until then no peer is given addresses that
-    /// may be those of another one.
+    /// Sets whether more IKE SAs remain to be [restored](Self::restore). While that is the case, no
+    /// peer gets addresses that could belong to another peer.
     pub fn set_partial(&mut self, is_partial: bool) {
         self.is_partial = is_partial;
     }
 
-    /// Says that the peer made the Child SA `new` in place of `old`, which is still there, as
-    /// [`Change::PutChildSa`] told when it was made: for a successor, after [`restore`](Self::restore).
-    /// Should the peer rekey `old` once more, it does not know `new`, and that one is withdrawn.
+    /// Records that the peer created the Child SA `new` to replace `old`, which still exists, as
+    /// [`Change::PutChildSa`] reported at the time. A new owner calls this after
+    /// [`restore`](Self::restore). If the peer rekeys `old` again, it evidently does not know
+    /// `new`, which is then deleted.
     pub fn note_replacement(&mut self, new: Spi, old: Spi) {
         let sa = self.child_owners.get(&new).and_then(|owner| self.sas.get_mut(owner));
         if let Some(child) = sa.and_then(|sa| sa.children.get_mut(&new)) {
@@ -481,10 +496,11 @@ impl Ike {
         }
     }
 
-    /// Forgets everything, steps not yet polled included: for a member that is not the owner any more.
+    /// Removes all state, including steps that were not polled yet. Call this when the member stops
+    /// being the owner.
     ///
-    /// Returns it all, to be dropped where there is time: to wipe and free a hundred thousand IKE SAs takes
-    /// longer than a lease lasts.
+    /// Returns the removed state, so that the caller can drop it off the critical path: zeroing and
+    /// freeing 100,000 IKE SAs takes longer than the ownership lease lasts.
     #[must_use = "to be dropped where there is time"]
     pub fn clear(&mut self) -> impl Send + use<> {
         self.report_unreplicated_logins();
@@ -503,30 +519,31 @@ impl Ike {
         (take(&mut self.sas), half_open, departed, (holdings, index), steps)
     }
 
-    /// What happened so far.
+    /// Returns the event counters.
     #[must_use]
     pub const fn counters(&self) -> &IkeCounters {
         &self.counters
     }
 
-    /// Half-open IKE SAs at the moment.
+    /// Returns the current number of half-open IKE SAs.
     #[must_use]
     pub fn half_open(&self) -> usize {
         self.half_open.open()
     }
 
-    /// IKE SAs being begun by us.
+    /// Returns the number of IKE SAs that we are initiating.
     #[must_use]
     pub fn begun(&self) -> usize {
         self.initiations.values().filter(|begun| !begun.given_up).count()
     }
 
-    /// Every IKE SA, in the order of SPIs.
+    /// Returns all IKE SAs, ordered by local SPI.
     pub fn sas(&self) -> impl Iterator<Item = IkeSaSummary> + '_ {
         self.sas_after(None)
     }
 
-    /// The IKE SAs behind an SPI, whether that one is there or not; all of them for `None`.
+    /// Returns the IKE SAs whose local SPI is greater than `spi`, which need not exist. Returns all
+    /// IKE SAs for `None`.
     pub fn sas_after(&self, spi: Option<IkeSpi>) -> impl Iterator<Item = IkeSaSummary> + '_ {
         let first = spi.map_or(Bound::Unbounded, Bound::Excluded);
         self.sas.range((first, Bound::Unbounded)).map(|(_, sa)| IkeSaSummary {
@@ -563,7 +580,8 @@ impl Ike {
             return Err(IkeError::Busy);
         }
         let pending = sa.outstanding.as_ref().map(|outstanding| &outstanding.pending);
-        // Asked again behind a refusal, the peer would refuse again.
+        // Do not queue a second rekey: if the peer refuses the first, it would refuse the second
+        // too.
         let under_way = match pending {
             Some(Pending::RekeyChild { old, .. }) => Some(*old),
             Some(Pending::FollowUpChild(it)) => Some(it.asked.old),
@@ -601,7 +619,7 @@ impl Ike {
         }
     }
 
-    /// The connection an IKE SA was made for, unless the operator took it away.
+    /// Returns the connection of an IKE SA, or `None` if it was removed from the configuration.
     pub(crate) fn connection_of(&self, sa: &IkeSa) -> Option<Connection> {
         let name = sa.authenticated.connection();
         let connection = self.config.connections.iter().find(|connection| connection.name == name);
@@ -633,7 +651,8 @@ impl Ike {
                 self.handle_response(now, &mut sa, datagram, (&header, &outer))
             } else if self.requests.allows(now, sa.source()) {
                 let fate = self.handle_request(now, &mut sa, datagram, (&header, &outer));
-                // Only a fresh, authentic request changes the SA, so a replay is not charged to the peer.
+                // Only a fresh, authentic request changes the SA, so a replay is not charged to the
+                // peer.
                 if self.step.dirty.contains(&own) {
                     self.requests.charge(now, sa.source(), 1);
                 }
@@ -646,7 +665,8 @@ impl Ike {
         }
         if let Some(mut sa) = self.departed.remove(&own) {
             if sa.fits(&header) && !header.response {
-                // It can only be a repetition: nothing was expected after the last answer.
+                // Only a retransmission is valid here, because no request can follow the last
+                // response.
                 self.handle_departed(now, &mut sa, datagram, (&header, &outer));
             } else {
                 self.counters.count(Refusal::UnknownSpi);
@@ -666,14 +686,16 @@ impl Ike {
         self.counters.count(Refusal::UnknownSpi);
     }
 
-    /// A higher major version is told about ours, rarely (sections 2.5 and 2.21.4).
+    /// Answers a request that has a higher major version with INVALID_MAJOR_VERSION, subject to a
+    /// rate limit (sections 2.5 and 2.21.4).
     fn other_version(&mut self, now: Nanos, version: u8, datagram: &Datagram) {
         self.counters.count(Refusal::Version);
         let recently = self.complained.is_some_and(|at| now.ms_since(at) < COMPLAINT_MS);
         if version <= MAJOR_VERSION || recently {
             return;
         }
-        // The header's first 18 octets and the Message ID are where they are in version 2.
+        // The first 18 bytes of the header and the Message ID have the same offsets as in
+        // version 2.
         let mut as_ours = datagram.payload.clone();
         if let Some(octet) = as_ours.get_mut(17) {
             *octet = MAJOR_VERSION << 4;
@@ -689,9 +711,9 @@ impl Ike {
         self.step.datagrams.extend(Path::of(datagram).carry(&[response]));
     }
 
-    /// Authenticates a protected message and returns what is inside once it is complete. `repeated`
-    /// says that the request was answered before: then only its first fragment counts, so that one
-    /// repetition makes one answer (RFC 7383 section 2.6.1).
+    /// Verifies and decrypts a protected message, and returns its payloads once all fragments have
+    /// arrived. `repeated` means that the request was already answered. In that case only the first
+    /// fragment counts, so that one retransmission causes one response (RFC 7383 section 2.6.1).
     pub(crate) fn open_message(
         now: Nanos,
         counters: &mut IkeCounters,
@@ -724,7 +746,7 @@ impl Ike {
         })
     }
 
-    /// Puts an IKE SA back, or lets it go.
+    /// Returns an IKE SA to the table or discards it, according to `fate`.
     fn settle(&mut self, now: Nanos, sa: Box<IkeSa>, fate: Fate) {
         match fate {
             Fate::Keep => self.put_back(sa),
@@ -732,14 +754,14 @@ impl Ike {
         }
     }
 
-    /// Puts an IKE SA into the table that changed.
+    /// Inserts an IKE SA into the table and marks it for export.
     pub(crate) fn keep(&mut self, sa: impl Into<Box<IkeSa>>) {
         let sa = sa.into();
         self.step.dirty.insert(sa.local_spi);
         self.put_back(sa);
     }
 
-    /// Puts an IKE SA into the table and its next deadline into the index.
+    /// Inserts an IKE SA into the table, and updates its timer and the indexes.
     pub(crate) fn put_back(&mut self, mut sa: Box<IkeSa>) {
         let deadline = sa.deadline();
         if sa.indexed != deadline {
@@ -798,10 +820,11 @@ impl Ike {
         }
     }
 
-    /// Turns what the input changed into one step.
+    /// Collects the changes and datagrams of the current input into one [`Ready`].
     pub(crate) fn flush(&mut self, now: Nanos) {
         let step = take(&mut self.step);
-        // Before another IKE SA inherits them as they are then.
+        // Redirects come first, so that another IKE SA inherits the Child SAs with their new
+        // addresses.
         let redirected = step.redirected.into_iter();
         let mut changes: Vec<_> = redirected
             .map(|(inbound_spi, (remote, encapsulation))| Change::RedirectChildSa {
@@ -812,7 +835,8 @@ impl Ike {
             .collect();
         for spi in step.dirty {
             if let Some(sa) = self.sas.get(&spi) {
-                // Older records do not tell that the place of the peer is unknown: they stand until it is found.
+                // Older formats cannot express that the peer's Message ID is unknown, so keep the
+                // stored record until it is found.
                 if sa.footing == Footing::Lost && self.record_format < RecordFormat::Seventh {
                     continue;
                 }

@@ -1,35 +1,36 @@
-//! What can go wrong, and who is at fault.
+//! Error types.
 
 use crate::IkeSpi;
 
-/// Why a request of our own side was refused. What peers do wrong is counted, never returned: see
-/// [`crate::IkeCounters`].
+/// The reason why a call from the local side failed. Errors of peers are counted and never
+/// returned: see [`crate::IkeCounters`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IkeError {
-    /// The caller named a Child SA that is not here (any more).
+    /// The Child SA does not exist, or no longer exists.
     #[error("there is no Child SA with inbound SPI {0:#010x}")]
     NoChildSa(u32),
-    /// The caller named an IKE SA that is not here (any more).
+    /// The IKE SA does not exist, or no longer exists.
     #[error("there is no established IKE SA with SPI {0}")]
     NoIkeSa(IkeSpi),
-    /// The SA is being replaced or closed already.
+    /// The SA is already being rekeyed or closed.
     #[error("the SA is already being rekeyed or closed")]
     Busy,
-    /// The peer did not negotiate what a synchronisation of the counters needs (RFC 6311).
+    /// The peer did not negotiate counter synchronisation (RFC 6311).
     #[error(
         "the message IDs and sequence numbers of IKE SA {0} cannot be synchronised with the peer, because the peer did not negotiate RFC 6311 support"
     )]
     CannotSync(IkeSpi),
-    /// No new IKE SA can be begun in place of an old one.
+    /// An IKE SA cannot be initiated, for the given reason.
     #[error("cannot initiate an IKE SA: {0}")]
     CannotBegin(&'static str),
-    /// An exported IKE SA cannot be read: written by a newer version, or damaged.
+    /// An exported IKE SA cannot be decoded, because it is corrupt or was written by a newer
+    /// version.
     #[error("IKE SA {0} cannot be restored from its replicated record, which is {1}")]
     Restore(IkeSpi, &'static str),
 }
 
-/// Why a proposal in an operator's notation cannot be used.
+/// The reason why a proposal string, such as `aes256gcm16-prfsha384-ecp384`, is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposalError {
@@ -44,7 +45,7 @@ pub enum ProposalError {
         "AEAD ciphers such as AES-GCM and non-AEAD ciphers such as AES-CBC need separate proposals"
     )]
     Mixed,
-    /// Something mandatory is not there.
+    /// A mandatory kind of algorithm is missing.
     #[error("the proposal has no {0}")]
     Without(&'static str),
 }

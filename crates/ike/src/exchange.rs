@@ -1,5 +1,5 @@
-//! Requests and responses on established IKE SAs: window, repetition, tasks (RFC 7296 sections 2.1 to
-//! 2.4).
+//! Requests and responses on established IKE SAs: the message window, retransmission and queued
+//! tasks (RFC 7296 sections 2.1 to 2.4).
 
 use std::net::IpAddr;
 
@@ -34,7 +34,7 @@ impl Ike {
         }
         let repeated = header.message_id.checked_add(1) == Some(sa.expected_request)
             && !sa.last_response.is_empty();
-        // It may have asked a cluster that went further than our record.
+        // Our record may be stale, so the peer's Message IDs may be ahead of it.
         let ahead = sa.footing != Footing::Firm && header.message_id > sa.expected_request;
         if !repeated && !ahead && header.message_id != sa.expected_request {
             self.counters.count(Refusal::MessageId);
@@ -55,8 +55,9 @@ impl Ike {
             return Fate::Keep;
         }
         if sa.synchronising() && header.exchange == ExchangeType::CreateChildSa {
-            // The peer gives up what it waits for when it is synchronised, also an SA it would then not
-            // know of. It asks anew (RFC 6311 sections 8.1 and 9). Where it asks from, it can be reached.
+            // Synchronisation makes the peer abandon its outstanding request, so it would never
+            // learn of an SA created now. It sends a new request afterwards (RFC 6311 sections 8.1
+            // and 9). The source of this request does show where the peer is reachable.
             self.counters.count(Refusal::TemporaryFailure);
             if sa.path != Path::of(datagram) {
                 self.moved(now, sa, Path::of(datagram));
@@ -65,8 +66,8 @@ impl Ike {
             return Fate::Keep;
         }
         if sa.footing == Footing::Lost {
-            // Answered once we can ask it something too: it repeats the request, or ends an IKE SA that does not
-            // work any more.
+            // Respond only once we can send requests too. The peer either retransmits, or closes an
+            // IKE SA that no longer works.
             self.moved(now, sa, Path::of(datagram));
             self.search_soon(now, sa);
             return Fate::Keep;
@@ -75,7 +76,8 @@ impl Ike {
         self.moved(now, sa, Path::of(datagram));
         sa.answers_arrived(now);
         if header.exchange == ExchangeType::CreateChildSa && sa.is_unanswered() {
-            // Who asks for a rekey and has had ours so often does not want that one. It would be in the way.
+            // A peer that requests a rekey after ignoring ours many times is refusing ours, which
+            // would otherwise block its request.
             self.take_silence_for_refusal(now, sa);
         }
         self.half_open.forget(sa.local_spi);
@@ -87,7 +89,7 @@ impl Ike {
         fate
     }
 
-    /// Answers a fresh, authentic request.
+    /// Answers a new, authenticated request.
     fn answer(
         &mut self,
         now: Nanos,
@@ -121,7 +123,8 @@ impl Ike {
         }
     }
 
-    /// A message for an IKE SA that was closed: repeats the last answer if it asks for that.
+    /// Handles a request for a closed IKE SA. If it is a retransmission of the last request, the
+    /// response is sent again.
     pub(crate) fn handle_departed(
         &mut self,
         now: Nanos,
@@ -144,7 +147,8 @@ impl Ike {
         self.step.datagrams.extend(Path::of(datagram).carry(&sa.last_response));
     }
 
-    /// An authentic request that makes no sense closes the IKE SA on both sides (section 2.21.3).
+    /// Answers a malformed but authenticated request with INVALID_SYNTAX, which closes the IKE SA
+    /// on both sides (section 2.21.3).
     pub(crate) fn refuse_syntax(
         &mut self,
         sa: &mut IkeSa,
@@ -171,7 +175,7 @@ impl Ike {
         Fate::Keep
     }
 
-    /// Answers a fresh request; the answer is kept for repetition.
+    /// Sends the response to a new request, and keeps it for retransmission.
     pub(crate) fn respond(
         &mut self,
         sa: &mut IkeSa,
@@ -204,14 +208,14 @@ impl Ike {
         messages
     }
 
-    /// Octets an unfragmented message to a peer may have.
+    /// Returns the maximum size of an unfragmented message to a peer, in bytes.
     pub(crate) fn room(&self, local_port: u16, peer: IpAddr) -> usize {
         let marker = if local_port == 500 { 0 } else { NON_ESP_MARKER_LEN };
         let headers = if peer.is_ipv4() { IP_AND_UDP_LEN } else { IPV6_AND_UDP_LEN };
         usize::from(self.config.fragment_size).saturating_sub(headers + marker)
     }
 
-    /// Sends a request of our own; the window must be free.
+    /// Sends a request. No other request may be outstanding.
     pub(crate) fn request(
         &mut self,
         now: Nanos,
@@ -277,7 +281,8 @@ impl Ike {
         self.heard(now, sa);
         self.moved(now, sa, Path::of(datagram));
         self.step.dirty.insert(sa.local_spi);
-        // Nor is one used that asks for more understanding than there is here (section 2.5).
+        // A response with an unknown critical payload is treated like a malformed one (section
+        // 2.5).
         let contents = Contents::parse(first, &content, 0).ok();
         let contents = contents.filter(|contents| contents.unknown_critical.is_none());
         let contents = contents.unwrap_or_else(|| {
@@ -295,7 +300,7 @@ impl Ike {
         fate
     }
 
-    /// Draws the consequences of an answer.
+    /// Processes the response to our outstanding request.
     fn answered(
         &mut self,
         now: Nanos,
@@ -341,7 +346,7 @@ impl Ike {
         }
     }
 
-    /// Sends the most urgent request if the window is free.
+    /// Sends the most urgent queued request, unless a request is outstanding.
     pub(crate) fn start_next(&mut self, now: Nanos, sa: &mut IkeSa) {
         sa.close_if_used_up();
         while sa.outstanding.is_none() {
@@ -371,7 +376,7 @@ impl Ike {
         }
     }
 
-    /// Deletes a Child SA and all others that wait for it, in one exchange.
+    /// Deletes a Child SA, and all others that are queued for deletion, in one exchange.
     fn close_children(&mut self, now: Nanos, sa: &mut IkeSa, spi: Spi) {
         let mut spis = vec![spi];
         while let Some(Task::CloseChild(spi)) = sa.tasks.first().copied() {
@@ -383,7 +388,8 @@ impl Ike {
         self.request(now, sa, (INFORMATIONAL, &chain), Pending::CloseChildren(spis));
     }
 
-    /// An authentic, fresh message came: the peer lives (section 2.4).
+    /// Records that the peer is alive after a new, authenticated message, and restarts the DPD
+    /// timer (section 2.4).
     pub(crate) fn heard(&self, now: Nanos, sa: &mut IkeSa) {
         sa.heard_at = now;
         sa.is_unconfirmed = false;
@@ -396,14 +402,14 @@ impl Ike {
         }
     }
 
-    /// When a new IKE SA is rekeyed, expires, and is asked whether its peer lives.
+    /// Sets the rekey, expiry and DPD timers of a new IKE SA.
     pub(crate) fn schedule(&mut self, now: Nanos, sa: &mut IkeSa) {
         let life_s = self.connection_of(sa).map_or(0, |connection| connection.ike_lifetime_s);
         (sa.rekey_at, sa.expire_at) = self.lifetime(now, life_s);
         self.heard(now, sa);
     }
 
-    /// Sends an unanswered request again, unless its peer is given up.
+    /// Retransmits the outstanding request, or gives up on the peer.
     fn repeat_request(&mut self, now: Nanos, sa: &mut IkeSa) -> Fate {
         let Some(outstanding) = &mut sa.outstanding else { return Fate::Keep };
         outstanding.attempt = outstanding.attempt.saturating_add(1);
@@ -419,7 +425,8 @@ impl Ike {
             return Fate::Discard;
         }
         if self.config.retransmit.wait_ms(attempt.saturating_add(1)).is_none() {
-            // The last time: whoever sees ESP of the peer may know that it lives.
+            // This is the last retransmission. The caller sees the peer's ESP and may know that the
+            // peer is alive.
             self.outcomes.push_back(Outcome::Silent(sa.local_spi));
         }
         let Some(outstanding) = &mut sa.outstanding else { return Fate::Keep };
@@ -433,7 +440,7 @@ impl Ike {
         Fate::Keep
     }
 
-    /// Does what has become due for one IKE SA.
+    /// Handles the expired timers of one IKE SA.
     pub(crate) fn sa_timeout(&mut self, now: Nanos, sa: &mut IkeSa) -> Fate {
         let due = |at: &mut Option<Nanos>| at.take_if(|at| *at <= now).is_some();
         let is_due = sa.outstanding.as_ref().is_some_and(|asked| asked.deadline <= now);
@@ -492,11 +499,11 @@ impl Ike {
     }
 }
 
-/// Seconds of silence after which a peer is asked whether it lives, when its connection is gone.
+/// The DPD interval, in seconds, for an IKE SA whose connection was removed.
 const LIVENESS_S: u32 = 30;
 
-/// Seconds between two keepalives to one peer, the default of RFC 3948 section 4. Whether ESP went
-/// there meanwhile is not known here, and one datagram more does no harm.
+/// The NAT keepalive interval in seconds, which is the default of RFC 3948 section 4. This crate
+/// does not know whether ESP was sent in the meantime, and an extra datagram is harmless.
 const KEEPALIVE_S: u64 = 20;
 
 pub(crate) const INFORMATIONAL: ExchangeType = ExchangeType::Informational;
@@ -508,7 +515,7 @@ fn delete_chain(delete: &Delete) -> Chain {
 }
 
 impl Pending {
-    /// The exchange type of the request.
+    /// Returns the exchange type of the request.
     pub(crate) const fn exchange(&self) -> ExchangeType {
         match self {
             Self::Liveness
@@ -524,7 +531,7 @@ impl Pending {
 }
 
 impl IkeSa {
-    /// The inbound SPI reserved for a Child SA whose exchange is under way.
+    /// Returns the inbound SPI that is reserved for a Child SA whose exchange is in progress.
     pub(crate) fn reserved_spi(&self) -> Option<Spi> {
         match &self.outstanding.as_ref()?.pending {
             Pending::RekeyChild { inbound, .. } => Some(*inbound),

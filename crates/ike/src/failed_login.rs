@@ -1,8 +1,9 @@
 //! The end of every half-open IKE SA that is not established, and its row for `holdfast refusals`.
 //!
-//! A half-open IKE SA leaves its table through [`Ike::admit`], [`Ike::end_auth`] or [`Ike::drop_half_open`]. The last
-//! two need an [`Ending`], so no failure goes unreported. A wrong password is not reported by itself: the user may still
-//! correct it, and it becomes the cause if the login ends in any other way.
+//! A half-open IKE SA leaves its table through [`Ike::admit`], [`Ike::end_auth`] or
+//! [`Ike::drop_half_open`]. The last two need an [`Ending`], so no failure goes unreported. A wrong
+//! password is not reported by itself: the user may still correct it, and it becomes the cause if
+//! the login ends in any other way.
 
 use std::net::SocketAddr;
 
@@ -25,7 +26,7 @@ pub(crate) enum Ending<'a> {
     Refused(Refusal, Option<&'a Contents<'a>>),
     /// EAP has failed.
     Eap(Failure),
-    /// The client says in an INFORMATIONAL request that it leaves, with or without AUTHENTICATION_FAILED.
+    /// The client gives up with an INFORMATIONAL request, with or without AUTHENTICATION_FAILED.
     Left {
         rejects_us: bool,
     },
@@ -34,7 +35,8 @@ pub(crate) enum Ending<'a> {
     OwnerChanged,
 }
 
-/// The reason of a row, what the client offered, and what would be accepted.
+/// The columns of a `holdfast refusals` row: the reason, what the client offered, and what would be
+/// accepted.
 type Cause = (Refusal, &'static str, &'static str);
 
 const DISTRUST: Cause = (
@@ -51,7 +53,7 @@ const SILENCE: Cause = (
 );
 
 impl Ike {
-    /// Ends a login with a last answer, which is kept for retransmissions.
+    /// Ends a login with a final response, which is kept for retransmissions.
     pub(crate) fn end_auth(
         &mut self,
         now: Nanos,
@@ -72,7 +74,7 @@ impl Ike {
         self.half_open.answer(now, spi, answer);
     }
 
-    /// Ends a half-open IKE SA without an answer.
+    /// Ends a half-open IKE SA without a response.
     pub(crate) fn drop_half_open(&mut self, spi: IkeSpi, ending: Ending<'_>) {
         self.report_failed_login(spi, None, ending);
         if self.half_open.abandon(spi) {
@@ -80,7 +82,7 @@ impl Ike {
         }
     }
 
-    /// Ends the half-open IKE SAs whose time is over.
+    /// Ends the half-open IKE SAs that have timed out.
     pub(crate) fn expire_half_open(&mut self, now: Nanos) {
         for spi in self.half_open.expire(now) {
             self.counters.count(Refusal::HalfOpenTimeout);
@@ -91,7 +93,7 @@ impl Ike {
         self.flush(now);
     }
 
-    /// Reports the logins that no successor can continue, before this member forgets them.
+    /// Reports the logins that no new owner can continue, before this member discards them.
     pub(crate) fn report_unreplicated_logins(&mut self) {
         let lost = self.half_open.iter().filter(|it| it.claimed.is_some() && !it.is_recorded());
         for spi in lost.map(|half_open| half_open.spi_r).collect::<Vec<_>>() {
@@ -105,17 +107,18 @@ impl Ike {
         self.count_and_remark(row);
     }
 
-    /// Reports a client that rejects our proof after its IKE SA was established.
+    /// Reports a client that rejects our AUTH after its IKE SA was established.
     pub(crate) fn report_distrust(&mut self, sa: &IkeSa) {
         self.report_established(sa, DISTRUST);
     }
 
-    /// Reports a client whose last request from us has timed out, if it seems to have discarded our IKE_AUTH response.
+    /// Reports a client that did not answer our DPD check, if it seems to have discarded our
+    /// IKE_AUTH response.
     pub(crate) fn report_unconfirmed(&mut self, sa: &IkeSa) {
         let is_dpd =
             sa.outstanding.as_ref().is_some_and(|it| matches!(it.pending, Pending::Liveness));
-        // The workers were asked for the ESP counters before the last retransmission. A Child SA that has ended took
-        // its counters with it, so nothing is known about its packets.
+        // The workers were asked for the ESP counters before the last retransmission. A Child SA
+        // that has ended took its counters with it, so nothing is known about its packets.
         let is_esp_known = sa.phase == Phase::Established && !sa.children.is_empty();
         if sa.is_unconfirmed && is_dpd && is_esp_known {
             self.report_established(sa, SILENCE);
@@ -133,7 +136,8 @@ impl Ike {
         });
     }
 
-    /// Reports a failed login, unless it has been reported already. `sender` is the source of its last request.
+    /// Reports a failed login, unless it has been reported already. `sender` is the source of its
+    /// last request.
     pub(crate) fn report_failed_login(
         &mut self,
         spi: IkeSpi,

@@ -1,12 +1,12 @@
-//! Following a peer to another address or port, which a NAT may give it at any time (RFC 7296 section
-//! 2.23).
+//! Updates a peer's address and port, which a NAT may change at any time (RFC 7296 section 2.23).
 //!
 //! ```text
-//!   a fresh message of IKE ----------------------> moved: the IKE SA, and each Child SA: RedirectChildSa
-//!   fresh ESP, as the caller says --> follow --------^    committed, then the workers send there
+//!   new IKE message --------------------> moved: updates the IKE SA and emits RedirectChildSa
+//!   new ESP packet --> Ike::follow -------^      once committed, the workers use the new address
 //! ```
 //!
-//! Only what is authentic and newer than all before moves a peer: who sends on what he recorded moves nobody.
+//! Only an authenticated packet that is newer than all earlier ones can change the address, so a
+//! replayed packet has no effect.
 
 use std::net::SocketAddr;
 
@@ -17,16 +17,20 @@ use crate::Ike;
 use crate::sa::{ChildPhase, IkeSa, Path, Phase, Task};
 use crate::state::RecordFormat;
 
-/// Milliseconds between two times that a peer is followed to where its ESP comes from, but for the way back.
-/// So who holds a packet back and sends it on from elsewhere has the answers until the peer's next one, and
-/// not again in that time.
+/// The minimum interval, in milliseconds, between two address updates that ESP triggers. A return
+/// to the previous address is exempt. An attacker who intercepts a packet and resends it from
+/// another address therefore receives the traffic only until the peer's next packet, and cannot
+/// repeat this within the interval.
 const PAUSE_MS: u64 = 10_000;
 
 impl Ike {
-    /// Follows the peer of the Child SA `inbound`, of which an authentic packet with a higher number than all
-    /// before came in UDP from `remote`. Returns whether it does: not when the peer is there already, or was
-    /// followed a moment ago; not when no NAT is in front of it; and not when there is one in front of us,
-    /// because then a single packet sent on from elsewhere could break the connection.
+    /// Updates the peer's address to `remote`, the source of an authenticated, UDP-encapsulated
+    /// packet on the Child SA `inbound` with the highest sequence number so far.
+    ///
+    /// Returns whether the address was updated. It is not updated if it is already `remote`, if it
+    /// changed only recently, or if the peer is not behind a NAT. It is also not updated if the
+    /// gateway is behind a NAT, because a single packet resent from another address could then
+    /// break the connection.
     pub fn follow(&mut self, now: Nanos, inbound: Spi, remote: SocketAddr) -> bool {
         let Some(owner) = self.child_owners.get(&inbound).copied() else { return false };
         let Some(sa) = self.sas.get(&owner) else { return false };
@@ -54,15 +58,16 @@ impl Ike {
         true
     }
 
-    /// An authentic, fresh message came this way: the IKE SA and its Child SAs go on there, unless the peer said that
-    /// it would tell (RFC 4555 section 3.8).
+    /// Moves the IKE SA and its Child SAs to the path of an authenticated, non-replayed message.
+    /// Does nothing if the gateway is behind a NAT, or if the peer uses MOBIKE and so announces
+    /// address changes itself (RFC 4555 section 3.8).
     pub(crate) fn moved(&mut self, now: Nanos, sa: &mut IkeSa, path: Path) {
         if !sa.nat.local && !sa.mobike && sa.path != path {
             self.relocate(now, sa, path);
         }
     }
 
-    /// The IKE SA and its Child SAs go on this way.
+    /// Moves the IKE SA and its Child SAs to `path`.
     pub(crate) fn relocate(&mut self, now: Nanos, sa: &mut IkeSa, path: Path) {
         if sa.left.as_deref().is_none_or(|(_, from)| *from != path) {
             sa.left = Some(Box::new((now, sa.path)));
@@ -76,7 +81,8 @@ impl Ike {
             if same_own && same_host && parameters.encapsulation == encapsulation {
                 continue;
             }
-            // The selectors of transport mode are the peer's address.
+            // In transport mode, the selectors contain the peer's address, so a new address needs a
+            // rekey.
             if self.record_format >= RecordFormat::Sixth
                 && same_own
                 && (same_host || !parameters.mode.is_transport())
@@ -91,8 +97,9 @@ impl Ike {
 }
 
 impl IkeSa {
-    /// What we ask went where the peer is no more: it goes once more at once, and as patiently as the first time.
-    /// A peer cannot prolong an SA that is being closed in this way.
+    /// Retransmits the outstanding request at once, because it was sent to the peer's old address.
+    /// Also restarts the retransmission schedule, unless the SA is closing: a peer must not be able
+    /// to prolong a closing SA by moving.
     pub(crate) fn ask_again_at(&mut self, now: Nanos) {
         if let Some(outstanding) = &mut self.outstanding {
             if self.phase != Phase::Closing {

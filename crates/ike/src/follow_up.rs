@@ -1,14 +1,15 @@
-//! Rekeying an IKE SA with an additional key exchange (RFC 9370 section 2.2.4): what CREATE_CHILD_SA agreed on becomes an
-//! IKE SA only with the IKE_FOLLOWUP_KE exchange behind it.
+//! Rekeying an IKE SA with an additional key exchange (RFC 9370 section 2.2.4). The IKE SA that
+//! CREATE_CHILD_SA negotiated is created only after the IKE_FOLLOWUP_KE exchange.
 //!
 //! ```text
-//!   we ask:     CREATE_CHILD_SA --> Pending::FollowUp --IKE_FOLLOWUP_KE--> IkeSa
-//!                                   in the record: a successor goes on
-//!   peer asks:  CREATE_CHILD_SA --> Awaited --IKE_FOLLOWUP_KE--> IkeSa
-//!                                   not in the record: a successor answers STATE_NOT_FOUND, and the peer begins anew
+//!   we initiate:     CREATE_CHILD_SA --> Pending::FollowUp --IKE_FOLLOWUP_KE--> IkeSa
+//!                                        replicated: a new owner continues
+//!   peer initiates:  CREATE_CHILD_SA --> Awaited --IKE_FOLLOWUP_KE--> IkeSa
+//!                                        not replicated: a new owner responds with
+//!                                        STATE_NOT_FOUND, and the peer starts over
 //! ```
 //!
-//! Two such rekeys do not cross: while ours is under way the peer's is put off.
+//! Two such rekeys never collide: while ours is in progress, the peer's is refused temporarily.
 
 use holdfast_crypto::{KemKey, PrivateKey, SecretBytes};
 use holdfast_packet::Nanos;
@@ -28,17 +29,19 @@ use crate::sa::{IkeSa, Pending, Phase, Task};
 use crate::state::{In, Out, Read};
 use crate::{Datagram, Ike, IkeSpi, Refusal};
 
-/// Milliseconds the peer has for its IKE_FOLLOWUP_KE request: 5 to 20 seconds, says RFC 9370 section 2.2.4.
+/// The timeout for the peer's IKE_FOLLOWUP_KE request, in milliseconds. RFC 9370 section 2.2.4
+/// suggests 5 to 20 seconds.
 pub(crate) const AWAITED_MS: u64 = 20_000;
 
-/// What the peer's CREATE_CHILD_SA agreed on.
+/// An SA that the peer's CREATE_CHILD_SA negotiated and that still needs its additional key
+/// exchange.
 #[derive(Debug)]
 pub(crate) enum Halfway {
     Ike(HalfIke),
     Child(Box<HalfChild>),
 }
 
-/// An IKE SA that CREATE_CHILD_SA agreed on.
+/// An IKE SA that CREATE_CHILD_SA negotiated and that still needs its additional key exchange.
 #[derive(Debug)]
 pub(crate) struct HalfIke {
     pub(crate) local: IkeSpi,
@@ -50,24 +53,25 @@ pub(crate) struct HalfIke {
     pub(crate) shared: SecretBytes,
 }
 
-/// Our request under way, with the private value that its answer is for.
+/// Our outstanding IKE_FOLLOWUP_KE request, with the private key for decapsulating the response.
 #[derive(Debug)]
 pub(crate) struct FollowUp {
     halfway: HalfIke,
     key: KemKey,
 }
 
-/// A request of the peer's that is to come.
+/// The state kept while we wait for the peer's IKE_FOLLOWUP_KE request.
 #[derive(Debug)]
 pub(crate) struct Awaited {
     pub(crate) halfway: Halfway,
-    /// What it names us the exchange by.
+    /// The ADDITIONAL_KEY_EXCHANGE data that the peer must echo to identify the exchange.
     link: [u8; 8],
     pub(crate) until: Nanos,
 }
 
 impl IkeSa {
-    /// Whether we are rekeying it with an additional key exchange: then no rekey of the peer's can be taken.
+    /// Returns whether we are rekeying this IKE SA with an additional key exchange. The peer's
+    /// rekeys are refused meanwhile.
     pub(crate) fn rekeying_in_two_steps(&self) -> bool {
         match self.outstanding.as_ref().map(|outstanding| &outstanding.pending) {
             Some(Pending::RekeyIke { suite, .. }) => suite.additional.is_some(),
@@ -78,7 +82,8 @@ impl IkeSa {
 }
 
 impl Ike {
-    /// Remembers what the peer's CREATE_CHILD_SA agreed on, and says that more is to come.
+    /// Stores what the peer's CREATE_CHILD_SA negotiated, and appends the ADDITIONAL_KEY_EXCHANGE
+    /// notification.
     pub(crate) fn await_follow_up(
         &mut self,
         now: Nanos,
@@ -95,7 +100,7 @@ impl Ike {
         Ok(())
     }
 
-    /// Answers IKE_FOLLOWUP_KE: what it completes stands with it.
+    /// Answers IKE_FOLLOWUP_KE, and creates the IKE SA or Child SA that it completes.
     pub(crate) fn answer_follow_up(
         &mut self,
         now: Nanos,
@@ -165,7 +170,7 @@ impl Ike {
         self.heir(now, sa, halfway.suite, spis, secrets).map_err(|_| Malformed::Value)
     }
 
-    /// The peer answered the CREATE_CHILD_SA of our rekey: the additional key exchange follows.
+    /// Handles the CREATE_CHILD_SA response to our rekey, and starts the additional key exchange.
     pub(crate) fn follow_up(
         &mut self,
         now: Nanos,
@@ -190,7 +195,7 @@ impl Ike {
         self.request(now, sa, (ExchangeType::FollowUpKe, &chain), pending);
     }
 
-    /// The peer answered the additional key exchange of our rekey: the new IKE SA stands.
+    /// Handles the IKE_FOLLOWUP_KE response to our rekey, and creates the new IKE SA.
     pub(crate) fn followed_up(
         &mut self,
         now: Nanos,
@@ -213,7 +218,8 @@ impl Ike {
     }
 }
 
-/// What the peer's answer makes of our CREATE_CHILD_SA request, and how it wants the next exchange to name it.
+/// Validates the response to our CREATE_CHILD_SA request. Returns the negotiated IKE SA, and the
+/// ADDITIONAL_KEY_EXCHANGE data to echo in the next request.
 fn halfway<'a>(
     local: IkeSpi,
     nonce_i: Vec<u8>,
@@ -259,7 +265,8 @@ impl In<'_> {
     }
 }
 
-/// Whether this is what an IKE SA waits for; for tests that stop there.
+/// Returns whether an IKE SA waits for the IKE_FOLLOWUP_KE response of its own rekey. Tests use
+/// this to stop at that point.
 #[cfg(test)]
 pub(crate) fn is_under_way(sa: &IkeSa) -> bool {
     matches!(sa.outstanding.as_ref().map(|it| &it.pending), Some(Pending::FollowUp(_)))

@@ -1,14 +1,17 @@
-//! Child SAs with an additional key exchange of their own (RFC 9370 section 2.2.4): what CREATE_CHILD_SA agreed on becomes
-//! a Child SA only with the IKE_FOLLOWUP_KE exchange behind it, as [`follow_up`](crate::follow_up) has it for IKE SAs.
+//! Child SAs with an additional key exchange (RFC 9370 section 2.2.4). The Child SA that
+//! CREATE_CHILD_SA negotiated is created only after the IKE_FOLLOWUP_KE exchange.
+//! [`follow_up`](crate::follow_up) does the same for IKE SAs.
 //!
 //! ```text
-//!   we ask:     Pending::RekeyChild --> Pending::FollowUpChild --IKE_FOLLOWUP_KE--> Child
-//!                                       in the record: a successor goes on
-//!   peer asks:  CREATE_CHILD_SA --> Awaited --IKE_FOLLOWUP_KE--> Child
-//!                                   not in the record: a successor answers STATE_NOT_FOUND, and the peer begins anew
+//!   we initiate:     Pending::RekeyChild --> Pending::FollowUpChild --IKE_FOLLOWUP_KE--> Child
+//!                                            replicated: a new owner continues
+//!   peer initiates:  CREATE_CHILD_SA --> Awaited --IKE_FOLLOWUP_KE--> Child
+//!                                        not replicated: a new owner responds with
+//!                                        STATE_NOT_FOUND, and the peer starts over
 //! ```
 //!
-//! Where both sides rekey one Child SA at a time, nonces decide after CREATE_CHILD_SA who goes on, and the other stops.
+//! If both sides rekey the same Child SA at once, the nonces of CREATE_CHILD_SA decide which side
+//! continues.
 
 use holdfast_crypto::{Kem, KemKey};
 use holdfast_ipsec::Spi;
@@ -30,42 +33,46 @@ use crate::state::{In, Out, Read};
 use crate::transport::{asks_for_transport, use_transport};
 use crate::{Datagram, Ike, Refusal};
 
-/// What the peer's CREATE_CHILD_SA agreed on.
+/// A Child SA that the peer's CREATE_CHILD_SA negotiated and that still needs its additional key
+/// exchange.
 #[derive(Debug)]
 pub(crate) struct HalfChild {
     inbound: Spi,
     agreed: Agreed,
     nonce_i: Vec<u8>,
     nonce_r: Vec<u8>,
-    /// The Child SA whose place it is to take.
+    /// The Child SA that is being rekeyed, if any.
     replaces: Option<Spi>,
 }
 
-/// Our request under way.
+/// Our outstanding IKE_FOLLOWUP_KE request for a Child SA.
 #[derive(Debug)]
 pub(crate) struct ChildFollowUp {
-    /// What our CREATE_CHILD_SA has asked for.
+    /// The parameters of our CREATE_CHILD_SA request.
     pub(crate) asked: Answered,
-    /// What the peer chose of that.
+    /// The relevant payloads of the CREATE_CHILD_SA response, with the type of the first one.
     answer: (PayloadType, Vec<u8>),
-    /// The private value that the next answer is for.
+    /// The private key for decapsulating the IKE_FOLLOWUP_KE response.
     key: KemKey,
 }
 
 impl IkeSa {
-    /// Whether we are completing our rekey of a Child SA: then none of the peer's can be taken.
+    /// Returns whether our rekey of this Child SA is in its additional key exchange. The peer's
+    /// rekey is refused meanwhile.
     pub(crate) fn is_completing(&self, child: Spi) -> bool {
         let pending = self.outstanding.as_ref().map(|outstanding| &outstanding.pending);
         matches!(pending, Some(Pending::FollowUpChild(under_way)) if under_way.asked.old == child)
     }
 
-    /// Whether a Child SA was promised to the peer under this SPI, which an additional key exchange is to complete.
+    /// Returns whether this inbound SPI was sent to the peer for a Child SA that still needs its
+    /// additional key exchange.
     pub(crate) fn is_half_made(&self, inbound: Spi) -> bool {
         let halfway = self.awaited.as_ref().map(|awaited| &awaited.halfway);
         matches!(halfway, Some(Halfway::Child(half)) if half.inbound == inbound)
     }
 
-    /// Until when the peer is to complete its rekey of a Child SA.
+    /// Returns the deadline for the peer's IKE_FOLLOWUP_KE request, if the peer is in the middle of
+    /// rekeying this Child SA.
     pub(crate) fn is_being_replaced(&self, now: Nanos, child: Spi) -> Option<Nanos> {
         let awaited = self.awaited.as_ref().filter(|awaited| now <= awaited.until)?;
         let Halfway::Child(half) = &awaited.halfway else { return None };
@@ -74,7 +81,7 @@ impl IkeSa {
 }
 
 impl Ike {
-    /// Answers a request for a Child SA that an additional key exchange is to complete.
+    /// Answers a request for a Child SA that needs an additional key exchange.
     pub(crate) fn await_child(
         &mut self,
         now: Nanos,
@@ -96,7 +103,7 @@ impl Ike {
         self.await_follow_up(now, sa, Halfway::Child(Box::new(half)), chain)
     }
 
-    /// Answers IKE_FOLLOWUP_KE: the Child SA stands with it.
+    /// Answers IKE_FOLLOWUP_KE and installs the Child SA.
     pub(crate) fn answer_child_follow_up(
         &mut self,
         now: Nanos,
@@ -138,7 +145,8 @@ impl Ike {
         Fate::Keep
     }
 
-    /// Whether what was agreed on can still be had: somebody else may have come meanwhile.
+    /// Returns whether the negotiated Child SA can still be created. For example, another peer may
+    /// have taken its addresses in the meantime.
     fn may_complete(&self, sa: &IkeSa, connection: &Connection, half: &HalfChild) -> bool {
         let old = half.replaces.map(|old| sa.children.get(&old));
         let has_place = match &old {
@@ -153,7 +161,7 @@ impl Ike {
             && self.left_for(sa, connection, remote.clone(), known) == *remote
     }
 
-    /// The peer answered our CREATE_CHILD_SA request: the additional key exchange follows.
+    /// Handles the response to our CREATE_CHILD_SA request, and starts the additional key exchange.
     pub(crate) fn follow_up_child(
         &mut self,
         now: Nanos,
@@ -183,7 +191,7 @@ impl Ike {
         self.request(now, sa, (ExchangeType::FollowUpKe, &chain), pending);
     }
 
-    /// The peer answered the additional key exchange of our rekey: the new Child SA stands.
+    /// Handles the IKE_FOLLOWUP_KE response to our rekey, and installs the new Child SA.
     pub(crate) fn child_followed_up(
         &mut self,
         now: Nanos,
@@ -204,7 +212,8 @@ impl Ike {
     }
 }
 
-/// The peer goes on with its own rekey, or has done so. If it does not come to the end, the Child SA is ours to rekey.
+/// Yields to the peer's simultaneous rekey, which may already be complete. If the peer does not
+/// complete it in time, we rekey the Child SA again.
 pub(crate) fn leave_to_rival(now: Nanos, sa: &mut IkeSa, old: Spi, made: Spi) {
     if sa.children.contains_key(&made) {
         mark_replaced(now, sa, old);
@@ -213,7 +222,8 @@ pub(crate) fn leave_to_rival(now: Nanos, sa: &mut IkeSa, old: Spi, made: Spi) {
     }
 }
 
-/// What matters of the answer to CREATE_CHILD_SA once the additional key exchange is complete.
+/// Returns the payloads of a CREATE_CHILD_SA response that are still needed after the additional
+/// key exchange.
 fn choice(contents: &Contents<'_>) -> Result<Chain, Malformed> {
     let mut chain = Chain::new();
     if asks_for_transport(contents) {
@@ -249,7 +259,8 @@ impl In<'_> {
     }
 }
 
-/// Whether this is what an IKE SA waits for; for tests that stop there.
+/// Returns whether an IKE SA waits for the IKE_FOLLOWUP_KE response of a Child SA. Tests use this
+/// to stop at that point.
 #[cfg(test)]
 pub(crate) fn is_child_under_way(sa: &IkeSa) -> bool {
     matches!(sa.outstanding.as_ref().map(|it| &it.pending), Some(Pending::FollowUpChild(_)))

@@ -1,4 +1,4 @@
-//! Putting fragmented messages together (RFC 7383 section 2.6).
+//! Reassembly of fragmented IKE messages (RFC 7383 section 2.6).
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,15 @@ use holdfast_packet::Nanos;
 use crate::codec::PayloadType;
 use crate::protect::FragmentNumber;
 
-/// Fragments of one message: 64 of 576 octets carry more than any message we have a use for.
+/// The maximum number of fragments per message. 64 fragments of 576 bytes hold more than any useful
+/// message.
 const FRAGMENTS_MAX: u16 = 64;
-/// Octets of one message's content.
+/// The maximum size of a reassembled message's content, in bytes.
 const CONTENT_MAX: usize = 32 * 1024;
-/// Milliseconds after which an incomplete message is forgotten.
+/// The time after which an incomplete message is discarded, in milliseconds.
 const INCOMPLETE_MS: u64 = 30_000;
 
-/// The authentic fragments of one message so far.
+/// The authenticated fragments of one message that have arrived so far.
 #[derive(Debug)]
 pub(crate) struct Reassembly {
     message_id: u32,
@@ -24,26 +25,26 @@ pub(crate) struct Reassembly {
     chunks: BTreeMap<u16, Vec<u8>>,
 }
 
-/// A fragment that does not fit the rules.
+/// The error for an invalid fragment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Unfit;
 
-/// One authentic fragment.
+/// One authenticated fragment.
 #[derive(Debug)]
 pub(crate) struct Fragment {
     pub(crate) message_id: u32,
     pub(crate) place: FragmentNumber,
-    /// Type of the first payload inside, in fragment 1.
+    /// The type of the first inner payload. Only fragment 1 carries it.
     pub(crate) first: PayloadType,
     pub(crate) content: Vec<u8>,
 }
 
 impl Reassembly {
-    /// Adds a fragment to the message in `slot`. Returns the whole message with its last fragment.
+    /// Adds a fragment to the message in `slot`. Returns the whole message once it is complete.
     ///
     /// # Errors
-    /// [`Unfit`] when the fragment's numbers are illegal, it came before, it belongs to a coarser
-    /// fragmentation than the ones before it, or the message exceeds the bounds.
+    /// [`Unfit`] if the fragment's numbers are invalid, it is a duplicate, its fragment total is
+    /// lower than that of earlier fragments, or the message exceeds the limits.
     pub(crate) fn accept(
         slot: &mut Option<Self>,
         now: Nanos,
@@ -53,7 +54,8 @@ impl Reassembly {
         if number == 0 || number > total || total > FRAGMENTS_MAX {
             return Err(Unfit);
         }
-        // A finer fragmentation of the same message replaces the one before (section 2.5.2).
+        // If the same message arrives split into more fragments, reassembly starts over (section
+        // 2.5.2).
         let outdated = |known: &Self| {
             known.message_id != fragment.message_id
                 || total > known.total
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn any_order_makes_the_message() {
+    fn fragments_are_reassembled_in_any_order() {
         let mut slot = None;
         let now = Nanos::ZERO;
         assert_eq!(Reassembly::accept(&mut slot, now, fragment(3, 3, b"c")), Ok(None));
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finer_fragmentation_replaces_a_coarser() {
+    fn higher_fragment_total_restarts_reassembly() {
         let mut slot = None;
         let now = Nanos::ZERO;
         assert_eq!(Reassembly::accept(&mut slot, now, fragment(1, 2, b"a")), Ok(None));
@@ -122,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_hold() {
+    fn invalid_fragment_numbers_and_oversized_messages_are_rejected() {
         let now = Nanos::ZERO;
         for (number, total) in [(0, 1), (2, 1), (1, 0), (1, FRAGMENTS_MAX + 1)] {
             let refused = Reassembly::accept(&mut None, now, fragment(number, total, b"a"));
@@ -135,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_beginning_is_forgotten() {
+    fn incomplete_fragmented_message_is_discarded_after_the_timeout() {
         let mut slot = None;
         assert_eq!(Reassembly::accept(&mut slot, Nanos::ZERO, fragment(1, 2, b"a")), Ok(None));
         let late = Nanos::from_ms(INCOMPLETE_MS + 1);

@@ -1,13 +1,16 @@
-//! IKE SAs between IKE_SA_INIT and the end of IKE_AUTH, and what is left of them for peers that repeat either. Only
-//! those in the middle of [`eap`](crate::eap) are replicated: of others nothing is authenticated yet, and after a
-//! takeover the peer begins again.
+//! Half-open IKE SAs, from IKE_SA_INIT to the end of IKE_AUTH, and the state that is kept
+//! afterwards for retransmissions of either request.
+//!
+//! Only SAs in the middle of an [`eap`](crate::eap) login are replicated. For the others nothing is
+//! authenticated yet, and the peer starts over after a failover.
 //!
 //! ```text
-//!   IKE_SA_INIT --> PendingInit --key exchange done--> HalfOpen --IKE_AUTH answered--> Answered --> gone
+//!   IKE_SA_INIT --> PendingInit --key exchange done--> HalfOpen --IKE_AUTH answered--> Answered
 //! ```
 //!
-//! An answered entry goes at the peer's next request, after 30 s, or when memory is short. All other entries are charged to
-//! a [`Source`], which is unverified until the peer returns a cookie or sends a message under the new keys.
+//! An answered entry is removed at the peer's next request, after 30 s, or when memory is short.
+//! All other entries are charged to a [`Source`], which is unverified until the peer returns a
+//! cookie or sends a message under the new keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -28,16 +31,18 @@ use crate::keys::IkeKeys;
 use crate::nat::Nat;
 use crate::{Datagram, IkeSpi};
 
-/// Milliseconds an initiator has for IKE_AUTH, and then for repeating what it was not answered.
+/// The timeout for IKE_AUTH, in milliseconds. An answered entry is kept for the same time, for
+/// retransmissions.
 const COMPLETE_MS: u64 = 30_000;
-/// Milliseconds after which a request that could not be answered is looked at again.
+/// The interval, in milliseconds, at which a request that cannot be answered yet is retried.
 const HELD_MS: u64 = 50;
-/// Octets of all entries: a hundred thousand peers that were answered, or as many begun as may be.
+/// The memory limit for all entries, in bytes. It is enough for 100,000 answered entries, or for a
+/// full table of half-open ones.
 const OCTETS_MAX: usize = 32 << 20;
-/// Octets of an entry beside its messages, roughly: keys, nonces and its places in the indices.
+/// The approximate size of an entry without its messages, in bytes: keys, nonces and index entries.
 const OPEN_OCTETS: usize = 1_024;
 const ANSWERED_OCTETS: usize = 256;
-/// Octets more for the answer to an additional key exchange.
+/// The extra bytes for the response to an additional key exchange.
 const INTERMEDIATE_OCTETS: usize = 1_400;
 
 /// One half-open IKE SA, in which we are the responder.
@@ -45,13 +50,13 @@ const INTERMEDIATE_OCTETS: usize = 1_400;
 pub(crate) struct HalfOpen {
     pub(crate) spi_i: u64,
     pub(crate) spi_r: IkeSpi,
-    /// The address of ours that IKE_SA_INIT came to.
+    /// The local address at which IKE_SA_INIT arrived.
     pub(crate) own: IpAddr,
-    /// Where it came from.
+    /// The source of IKE_SA_INIT.
     pub(crate) remote: SocketAddr,
-    /// The IKE_SA_INIT request, which IDi's AUTH covers.
+    /// The IKE_SA_INIT request, which the initiator's AUTH covers.
     pub(crate) request: Vec<u8>,
-    /// The IKE_SA_INIT response, which ours covers.
+    /// The IKE_SA_INIT response, which our AUTH covers.
     pub(crate) response: Vec<u8>,
     pub(crate) nonce_i: Vec<u8>,
     pub(crate) nonce_r: Vec<u8>,
@@ -59,27 +64,27 @@ pub(crate) struct HalfOpen {
     pub(crate) keys: IkeKeys,
     pub(crate) nat: Nat,
     pub(crate) fragmentation: bool,
-    /// The hashes that the peer takes in signatures.
+    /// The hash algorithms that the peer accepts in signatures.
     pub(crate) hashes: Hashes,
     pub(crate) fragments: Option<Reassembly>,
-    /// Messages sealed so far.
+    /// The number of messages encrypted so far, which is the IV counter.
     pub(crate) sealed: u64,
-    /// The datagram whose repetition asks for the answer to IKE_AUTH again: its only one, or the first
-    /// fragment (RFC 7383 section 2.6.1).
+    /// The fingerprint of the IKE_AUTH request or of its first fragment, for recognising
+    /// retransmissions (RFC 7383 section 2.6.1).
     pub(crate) asked_by: Option<Fingerprint>,
-    /// Since when IKE_AUTH waits for those who have what it asks for.
+    /// The time at which IKE_AUTH started to wait for the peers that hold the requested addresses.
     pub(crate) contested: Option<Nanos>,
-    /// The request that waits so.
+    /// The IKE_AUTH request that cannot be answered yet.
     pub(crate) held: Option<Request>,
-    /// How we prove ourselves in the answer to it, made once: a signature takes its time.
+    /// Our authentication payloads for the held request, which are cached because signing is slow.
     pub(crate) proof: Option<(Option<Fingerprint>, Chain)>,
-    /// Its additional key exchange.
+    /// The state of the additional key exchange.
     pub(crate) intermediate: Intermediate,
-    /// When its time is over; the table sets it.
+    /// The time at which the entry expires, which the table sets.
     pub(crate) until: Nanos,
     /// The unverified identity in the peer's first IKE_AUTH request.
     pub(crate) claimed: Option<Identity>,
-    /// Where it is with a peer that proves itself by EAP.
+    /// The state of the EAP login, if the peer uses EAP.
     pub(crate) rounds: Option<Box<Rounds>>,
     /// The request that waits for a job, and the results of jobs.
     pub(crate) computed: Computed,
@@ -98,7 +103,7 @@ pub(crate) struct PendingInit {
     pub(crate) until: Nanos,
 }
 
-/// An IKE_AUTH or IKE_INTERMEDIATE request, opened and complete.
+/// A decrypted and reassembled IKE_AUTH or IKE_INTERMEDIATE request.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) datagram: Datagram,
@@ -107,7 +112,8 @@ pub(crate) struct Request {
     pub(crate) content: Vec<u8>,
 }
 
-/// A message, to be known again octet for octet. Only its sender could make another one with the same.
+/// The hash of a message, for recognising an exact retransmission. Only the message's sender could
+/// craft a collision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint(pub(crate) [u8; 20]);
 
@@ -117,25 +123,26 @@ impl Fingerprint {
     }
 }
 
-/// What is left when IKE_AUTH was answered.
+/// The state that remains after IKE_AUTH was answered.
 #[derive(Debug)]
 struct Answered {
     remote: SocketAddr,
     spi_i: u64,
     init: Fingerprint,
     asked_by: Option<Fingerprint>,
-    /// The refusal; nothing when the IKE SA was established, which answers for itself.
+    /// The error response. Empty if the IKE SA was established, because that SA retransmits its own
+    /// response.
     answer: Vec<Vec<u8>>,
     until: Nanos,
 }
 
-/// What an IKE_SA_INIT request that was seen before is due.
+/// The state of an IKE_SA_INIT request that was received before.
 pub(crate) enum Seen<'a> {
-    /// The answer it had before, once more: the peer did not get it.
+    /// The peer did not receive the response, which must be retransmitted.
     Open(&'a HalfOpen),
-    /// Nothing: it has had IKE_AUTH answered since (RFC 7296 section 2.1).
+    /// IKE_AUTH has been answered since, so the request is ignored (RFC 7296 section 2.1).
     Answered,
-    /// Nothing yet: the response follows when the key exchange is done.
+    /// The response will be sent when the key exchange is done.
     Pending,
 }
 
@@ -147,7 +154,7 @@ pub(crate) enum Admission {
     Refuse,
 }
 
-/// Every half-open IKE SA, until its time is over.
+/// The table of all half-open IKE SAs, with their timeouts.
 #[derive(Debug)]
 pub(crate) struct HalfOpenTable {
     pending: BTreeMap<IkeSpi, PendingInit>,
@@ -185,7 +192,7 @@ impl HalfOpenTable {
         }
     }
 
-    /// IKE SAs that are really half-open.
+    /// Returns the number of half-open IKE SAs, not counting answered entries.
     pub(crate) fn open(&self) -> usize {
         self.sources.len()
     }
@@ -236,8 +243,8 @@ impl HalfOpenTable {
         self.jobs.pop()
     }
 
-    /// Notes that the peer sent an authentic message. That verifies its address, and makes the entry the last of its
-    /// source to be evicted.
+    /// Notes that the peer sent an authentic message. That verifies its address, and makes the
+    /// entry the last of its source to be evicted.
     pub(crate) fn note_progress(&mut self, spi: IkeSpi) {
         if let Some(open) = self.open.get(&spi) {
             self.sources.force(spi, open.source());
@@ -246,13 +253,14 @@ impl HalfOpenTable {
 
     /// Returns the source that is charged for an entry.
     pub(crate) fn source_of(&self, spi: IkeSpi) -> Option<Source> {
-        // Only a peer that received the response to IKE_SA_INIT knows the SPI, so its address is verified.
+        // Only a peer that received the response to IKE_SA_INIT knows the SPI, so its address is
+        // verified.
         let answered = || self.answered.get(&spi).map(|it| Source::verified(it.remote.ip()));
         self.open.get(&spi).map(HalfOpen::source).or_else(answered)
     }
 
-    /// Whether there is room for one more whose messages have so many octets. Those that are answered make room:
-    /// they only spare peers a round trip.
+    /// Returns whether there is memory for an entry with `octets` bytes of messages. Evicts
+    /// answered entries if necessary, since they only save peers a round trip.
     pub(crate) fn make_room(&mut self, octets: usize) -> bool {
         let limit = OCTETS_MAX.saturating_sub(octets.saturating_add(OPEN_OCTETS));
         while self.octets > limit
@@ -268,7 +276,7 @@ impl HalfOpenTable {
         self.add(half_open, source);
     }
 
-    /// Takes one as it is, with the time that it has left.
+    /// Inserts an entry that was restored from a record, keeping its expiry time.
     pub(crate) fn restore(&mut self, half_open: HalfOpen) {
         let source = half_open.source();
         self.records.force(half_open.spi_r, source);
@@ -284,7 +292,7 @@ impl HalfOpenTable {
         self.open.insert(spi, half_open);
     }
 
-    /// What became of the same IKE_SA_INIT request, octet for octet.
+    /// Returns the state of a byte-identical IKE_SA_INIT request, if one was received before.
     pub(crate) fn seen(&self, remote: SocketAddr, spi_i: u64, request: &[u8]) -> Option<Seen<'_>> {
         let spi = self.by_request.get(&(remote, spi_i))?;
         if let Some(open) = self.open.get(spi) {
@@ -297,7 +305,7 @@ impl HalfOpenTable {
         (answered.init == Fingerprint::of(request)).then_some(Seen::Answered)
     }
 
-    /// Whether a peer at this address has begun one and not authenticated yet.
+    /// Returns whether a peer at this address has a half-open IKE SA.
     pub(crate) fn is_opened_from(&self, peer: IpAddr) -> bool {
         let (first, last) = (SocketAddr::new(peer, 0), SocketAddr::new(peer, u16::MAX));
         let there = self.by_request.range((first, 0)..=(last, u64::MAX));
@@ -316,7 +324,7 @@ impl HalfOpenTable {
         self.open.get_mut(&spi)
     }
 
-    /// Gives one so many milliseconds from now on.
+    /// Sets an entry to expire `ms` milliseconds from now.
     pub(crate) fn extend(&mut self, now: Nanos, spi: IkeSpi, ms: u64) {
         let Some(open) = self.open.get_mut(&spi) else { return };
         self.open_until.remove(&(open.until, spi));
@@ -324,12 +332,12 @@ impl HalfOpenTable {
         self.open_until.insert((open.until, spi));
     }
 
-    /// Counts so many octets more for one that grew.
+    /// Adds `octets` bytes to the memory usage, for an entry that has grown.
     pub(crate) fn grow(&mut self, octets: usize) {
         self.octets = self.octets.saturating_add(octets);
     }
 
-    /// Forgets one without an answer. Tells whether it was recorded.
+    /// Removes an entry without responding. Returns whether the entry was replicated.
     pub(crate) fn abandon(&mut self, spi: IkeSpi) -> bool {
         self.take_pending(spi);
         let Some(open) = self.open.remove(&spi) else { return false };
@@ -342,14 +350,15 @@ impl HalfOpenTable {
         self.sources.source_of(spi).is_some() || self.answered.contains_key(&spi)
     }
 
-    /// The refusal that a datagram asks for again.
+    /// Returns the stored error response if `datagram` is a retransmission of the answered IKE_AUTH
+    /// request.
     pub(crate) fn refusal(&self, spi: IkeSpi, datagram: &[u8]) -> Option<&[Vec<u8>]> {
         let answered = self.answered.get(&spi)?;
         let same = answered.asked_by == Some(Fingerprint::of(datagram));
         same.then_some(answered.answer.as_slice())
     }
 
-    /// Notes the answer to IKE_AUTH; see [`Answered::answer`].
+    /// Marks an entry as answered. See [`Answered::answer`] for the meaning of `answer`.
     pub(crate) fn answer(&mut self, now: Nanos, spi: IkeSpi, answer: Vec<Vec<u8>>) {
         let Some(open) = self.open.remove(&spi) else { return };
         self.release(spi, open.until, open.octets());
@@ -366,7 +375,7 @@ impl HalfOpenTable {
         self.answered.insert(spi, entry);
     }
 
-    /// Forgets one that was answered: its peer has gone on.
+    /// Removes an answered entry, for example because the peer has sent its next request.
     pub(crate) fn forget(&mut self, spi: IkeSpi) {
         let Some(entry) = self.answered.remove(&spi) else { return };
         self.answered_until.remove(&(entry.until, spi));
@@ -380,7 +389,7 @@ impl HalfOpenTable {
         }
     }
 
-    /// Keeps a request that could not be answered, to be looked at again in a moment.
+    /// Holds a request that cannot be answered yet, to be retried shortly.
     pub(crate) fn hold(&mut self, now: Nanos, request: Request) {
         let spi = IkeSpi(request.header.spi_r);
         if let Some(open) = self.open.get_mut(&spi)
@@ -390,7 +399,7 @@ impl HalfOpenTable {
         }
     }
 
-    /// The next request that is to be looked at again.
+    /// Returns the next held request that is due for a retry.
     pub(crate) fn next_held(&mut self, now: Nanos) -> Option<Request> {
         while let Some((at, spi)) = self.held_until.first().copied()
             && at <= now
@@ -403,14 +412,15 @@ impl HalfOpenTable {
         None
     }
 
-    /// When the first entry's time is over.
+    /// Returns the earliest expiry or retry time.
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         let first = |entries: &BTreeSet<(Nanos, IkeSpi)>| entries.first().map(|(at, _)| *at);
         let all = [&self.open_until, &self.answered_until, &self.held_until];
         all.into_iter().filter_map(first).min()
     }
 
-    /// Forgets the answered entries whose time is over, and returns the other overdue entries, which the caller ends.
+    /// Removes the answered entries that have expired. Returns the other expired entries, which the
+    /// caller must end.
     pub(crate) fn expire(&mut self, now: Nanos) -> Vec<IkeSpi> {
         while let Some((at, spi)) = self.answered_until.first().copied()
             && at <= now
@@ -422,13 +432,14 @@ impl HalfOpenTable {
 }
 
 impl HalfOpen {
-    /// Returns the source of a peer that has answered. The address of IKE_SA_INIT counts, because the peer could spoof the
-    /// address of any later message.
+    /// Returns the source of a peer that has answered. The address of IKE_SA_INIT counts, because
+    /// the peer could spoof the address of any later message.
     pub(crate) const fn source(&self) -> Source {
         Source::verified(self.remote.ip())
     }
 
-    /// Returns the sender of a later message if it has the verified address, and otherwise the verified endpoint.
+    /// Returns the sender of a later message if it has the verified address, and otherwise the
+    /// verified endpoint.
     pub(crate) fn verified(&self, sender: SocketAddr) -> SocketAddr {
         if sender.ip() == self.remote.ip() { sender } else { self.remote }
     }
@@ -496,9 +507,9 @@ mod tests {
         }
     }
 
-    /// Ten thousand peers a second, none of which says anything more.
+    /// Simulates 10,000 logins per second by peers that send nothing after IKE_AUTH.
     #[test]
-    fn who_was_answered_keeps_nobody_out() {
+    fn answered_entries_never_block_new_half_open_sas() {
         let mut table = HalfOpenTable::new(2_000);
         for number in 1..=200_000 {
             let now = Nanos::from_us(100 * number);
@@ -517,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn long_messages_fill_it_sooner() {
+    fn large_requests_reach_the_half_open_memory_limit_sooner() {
         let mut table = HalfOpenTable::new(2_000);
         let long = 60_000;
         let mut number = 0;

@@ -9,8 +9,8 @@ use holdfast_pki::DistinguishedName;
 
 use crate::codec::{Cursor, Malformed, Writer};
 
-/// A name one end authenticates under (RFC 7296 section 3.5). Two domain names or e-mail addresses that differ
-/// in case alone are equal.
+/// An IKE identity (RFC 7296 section 3.5). Domain names and e-mail addresses are compared
+/// case-insensitively.
 #[derive(Clone, Debug)]
 pub enum Identity {
     /// ID_IPV4_ADDR.
@@ -25,9 +25,10 @@ pub enum Identity {
     Distinguished(DistinguishedName),
     /// ID_KEY_ID.
     KeyId(Vec<u8>),
-    /// Any other type, compared octet by octet.
+    /// Any other ID type, compared byte by byte.
     Other(u8, Vec<u8>),
-    /// A set of identities, as `remote_id` may name one. No peer has a pattern as its identity.
+    /// A wildcard pattern in `remote_id`, which matches a set of identities. A peer's identity is
+    /// never a pattern.
     Pattern(Pattern),
 }
 
@@ -63,11 +64,11 @@ impl Hash for Identity {
     }
 }
 
-/// Octets of an identity we are willing to keep; a longer one cannot be configured either.
+/// The maximum length of an identity, in bytes. A longer identity cannot be configured either.
 const IDENTITY_LEN_MAX: usize = 1024;
 
 impl Identity {
-    /// Reads the body of an Identification payload.
+    /// Parses the body of an Identification payload.
     pub(crate) fn parse(body: &[u8]) -> Result<Self, Malformed> {
         let mut cursor = Cursor::new(body);
         let kind = cursor.u8()?;
@@ -93,12 +94,14 @@ impl Identity {
         })
     }
 
-    /// Whether this is an address that hosts of many networks have, as peers behind NATs name themselves.
+    /// Returns whether this identity is a private IP address, which is not globally unique. Peers
+    /// behind a NAT often use one as their identity.
     #[must_use]
     pub fn is_private_address(&self) -> bool {
         match self {
             Self::Ipv4(address) => {
-                // Private use, link-local, and what providers use for their own NATs (RFC 6598).
+                // Private use, link-local, and the shared address space for carrier-grade NAT (RFC
+                // 6598).
                 let [a, b, ..] = address.octets();
                 address.is_private() || address.is_link_local() || (a, b & 0xc0) == (100, 64)
             }
@@ -107,7 +110,7 @@ impl Identity {
         }
     }
 
-    /// The body of an Identification payload.
+    /// Returns the body of an Identification payload for this identity.
     pub(crate) fn emit(&self) -> Vec<u8> {
         let (address, address_v6);
         let (kind, data): (u8, &[u8]) = match self {
@@ -146,8 +149,9 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Parses an IP address, an e-mail address (with `@` inside), the subject of a certificate (`O=Example, CN=alice`) or
-/// else a domain name. strongSwan's type prefixes (`fqdn:`, `email:`, `keyid:`, `@`, `@@`, `@#`, ...) override the guess.
+/// Parses an IP address, an e-mail address (with `@` inside), the subject of a certificate
+/// (`O=Example, CN=alice`) or else a domain name. strongSwan's type prefixes (`fqdn:`, `email:`,
+/// `keyid:`, `@`, `@@`, `@#`, ...) override the guess.
 impl FromStr for Identity {
     type Err = std::convert::Infallible;
 
@@ -157,7 +161,8 @@ impl FromStr for Identity {
 }
 
 impl Identity {
-    /// Parses the value of `remote_id`, which may also be a pattern. Returns `None` for a value that admits every peer.
+    /// Parses the value of `remote_id`, which may also be a pattern. Returns `None` for a value
+    /// that admits every peer.
     #[must_use]
     pub fn parse_remote(text: &str) -> Option<Self> {
         // Spaces are part of a key ID. Around any other identity they were pasted by accident.
@@ -176,8 +181,8 @@ impl Identity {
         Some(if is_pattern { Self::Pattern(Pattern(Box::new(identity))) } else { identity })
     }
 
-    /// Parses `remote_id` as releases below feature level 15 do, without wildcards, trimming or most prefixes. Returns
-    /// `None` if the result is that of [`parse_remote`](Self::parse_remote).
+    /// Parses `remote_id` as releases below feature level 15 do, without wildcards, trimming or
+    /// most prefixes. Returns `None` if the result is that of [`parse_remote`](Self::parse_remote).
     #[must_use]
     pub fn parse_previous_remote(text: &str) -> Option<Self> {
         let previous = match text.strip_prefix("keyid:") {
@@ -187,7 +192,7 @@ impl Identity {
         Some(previous).filter(|previous| Self::parse_remote(text).as_ref() != Some(previous))
     }
 
-    /// Returns whether `peer` is this identity, or fits this pattern.
+    /// Returns whether `peer` equals this identity or matches this pattern.
     #[must_use]
     pub fn matches(&self, peer: &Self) -> bool {
         match self {
@@ -196,7 +201,8 @@ impl Identity {
         }
     }
 
-    /// Returns the identity of a user or host with this name, which is never read as any other type of identity.
+    /// Returns the identity of a user or host with this name, which is never read as any other type
+    /// of identity.
     pub(crate) fn named(name: &str) -> Self {
         if name.contains('@') { Self::Email(name.to_owned()) } else { Self::Fqdn(name.to_owned()) }
     }
@@ -246,8 +252,8 @@ fn from_hex(digits: &str) -> Option<Vec<u8>> {
     bytes.collect::<Option<Vec<u8>>>().filter(|bytes| !bytes.is_empty())
 }
 
-/// An identity with wildcards: a domain name or e-mail address that starts with `*`, or a subject in which the value of
-/// an attribute is `*`.
+/// An identity with wildcards: a domain name or e-mail address that starts with `*`, or a subject
+/// in which the value of an attribute is `*`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Pattern(Box<Identity>);
 
@@ -269,12 +275,14 @@ impl Pattern {
         }
     }
 
-    /// Returns whether some identity may fit both patterns, judging by whether one of them covers the other.
+    /// Returns whether some identity may match both patterns, judging by whether one pattern covers
+    /// the other.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         self == other || self.matches(&other.0) || other.matches(&self.0)
     }
 
-    /// Returns a measure of how many identities fit. It is comparable between patterns that fit the same identity.
+    /// Returns a measure of how many identities match. It is comparable between patterns that match
+    /// the same identity.
     pub(crate) fn breadth(&self) -> usize {
         match &*self.0 {
             Identity::Fqdn(name) | Identity::Email(name) => {

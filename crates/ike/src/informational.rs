@@ -1,4 +1,4 @@
-//! Answering INFORMATIONAL requests: deletion and signs of life (RFC 7296 section 1.4).
+//! The responder side of INFORMATIONAL exchanges: Delete payloads and DPD (RFC 7296 section 1.4).
 
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -16,7 +16,7 @@ impl Ike {
         datagram: &Datagram,
         (header, contents): (&Header, &Contents<'_>),
     ) -> Fate {
-        // A peer that does not like our AUTH says so here, and has forgotten the IKE SA already
+        // A peer that rejects our AUTH reports that here, and has already deleted the IKE SA
         // (section 2.21.2).
         let rejected = contents.notify(NotifyType::AUTHENTICATION_FAILED).is_some();
         if rejected {
@@ -44,8 +44,9 @@ impl Ike {
         Fate::Keep
     }
 
-    /// Removes the Child SA the peer deletes. Returns the SPI to name in the answer, unless our own
-    /// deletion of the same SA is under way: then it must not be named twice (section 1.4.1).
+    /// Removes a Child SA that the peer deletes, and returns the SPI to list in the response.
+    /// Returns `None` if our own Delete for the same SA is outstanding, because the SA must not be
+    /// deleted twice (section 1.4.1).
     fn peer_deletes(&mut self, sa: &mut IkeSa, spi: u32) -> Option<Spi> {
         let inbound = sa.child_by_outbound(spi)?;
         self.remove_child(sa, inbound);

@@ -1,5 +1,7 @@
-//! Answering IKE_SA_INIT (RFC 7296 sections 1.2 and 2.6). Nothing in it is authenticated, so it costs
-//! as little as possible, and no state at all before the peer was seen to receive our answers.
+//! The responder side of IKE_SA_INIT (RFC 7296 sections 1.2 and 2.6).
+//!
+//! The request is not authenticated, so it is handled as cheaply as possible. Under load, no state
+//! is kept until the peer has shown with a cookie that it receives our responses.
 
 use std::net::SocketAddr;
 
@@ -24,10 +26,10 @@ use crate::nat::{Nat, nat_hash};
 use crate::sa::Path;
 use crate::{Datagram, Ike, IkeSpi, Refusal};
 
-/// Octets of our nonces: half of the longest PRF key there is (RFC 7296 section 2.10).
+/// The length of our nonces in bytes, which is half the longest PRF key (RFC 7296 section 2.10).
 pub(crate) const NONCE_LEN: usize = 32;
 
-/// What an IKE_SA_INIT request must bring.
+/// A parsed IKE_SA_INIT request with its mandatory payloads.
 struct InitRequest<'a> {
     contents: Contents<'a>,
     proposals: Vec<Proposal>,
@@ -87,8 +89,8 @@ impl Ike {
         }
     }
 
-    /// Returns the source to charge for a request, or `None` if the request is refused. Under load only a request with a
-    /// valid cookie gets further.
+    /// Returns the source to charge for a request, or `None` if the request is refused. Under load
+    /// only a request with a valid cookie gets further.
     fn source_of_init(
         &mut self,
         now: Nanos,
@@ -116,7 +118,8 @@ impl Ike {
         None
     }
 
-    /// Makes room for a half-open IKE SA at the expense of larger sources. Returns false if `source` has to wait.
+    /// Makes room for a half-open IKE SA by evicting entries of sources that have more. Returns
+    /// `false` if `source` has to wait.
     fn make_room_for(&mut self, source: Source, datagram: &Datagram) -> bool {
         loop {
             match self.half_open.admission(source, datagram.payload.len()) {
@@ -134,7 +137,7 @@ impl Ike {
         }
     }
 
-    /// Chooses algorithms and goes on, or refuses.
+    /// Chooses the algorithms and queues the key exchange, or refuses the request.
     fn choose(
         &mut self,
         now: Nanos,
@@ -166,7 +169,7 @@ impl Ike {
         self.half_open.begin(now, spi_r, init, work);
     }
 
-    /// Answers IKE_SA_INIT once the key exchange is done; the IKE SA is half-open then.
+    /// Answers IKE_SA_INIT once the key exchange is done, and creates the half-open IKE SA.
     pub(crate) fn finish_init(&mut self, now: Nanos, spi_r: IkeSpi, exchanged: Exchanged) {
         let Some(init) = self.half_open.take_pending(spi_r) else { return };
         let PendingInit { ref datagram, suite, number, source, .. } = init;
@@ -185,7 +188,7 @@ impl Ike {
         let local = self.config.local_end(Path::of(datagram));
         let fragmentation = request.contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some();
         let hashes = request.contents.hashes();
-        // Only in answer to the peer's own (RFC 7427 section 4).
+        // Announce our hash algorithms only if the peer announced its own (RFC 7427 section 4).
         let taken = if hashes == Hashes::NONE { hashes } else { self.announcement.hashes };
         let response = init_response(
             &Header { spi_r: spi_r.0, ..header.reply() },
@@ -235,7 +238,7 @@ impl Ike {
         );
     }
 
-    /// Refuses without making state; the responder's SPI stays zero (section 2.6).
+    /// Sends a stateless error response, in which the responder's SPI is zero (section 2.6).
     fn refuse_init(&mut self, datagram: &Datagram, header: &Header, notify: &Notify<'_>) {
         let mut chain = Chain::new();
         chain.notify(notify);
@@ -243,7 +246,7 @@ impl Ike {
         self.step.datagrams.extend(Path::of(datagram).carry(&[response]));
     }
 
-    /// A fresh SPI for an IKE SA: not zero and not in use.
+    /// Returns a random IKE SPI that is not zero and not in use.
     pub(crate) fn draw_ike_spi(&mut self) -> IkeSpi {
         loop {
             let spi = IkeSpi(self.random.next_u64());
@@ -256,7 +259,7 @@ impl Ike {
         }
     }
 
-    /// A fresh nonce.
+    /// Returns a random nonce.
     pub(crate) fn draw_nonce(&mut self) -> Vec<u8> {
         let mut nonce = vec![0; NONCE_LEN];
         self.random.fill_bytes(&mut nonce);
@@ -264,17 +267,17 @@ impl Ike {
     }
 }
 
-/// What an IKE_SA_INIT message says besides the negotiation.
+/// The inputs for the notifications in an IKE_SA_INIT message.
 pub(crate) struct InitExtras {
-    /// Where it is sent from.
+    /// The source address and port.
     pub(crate) local: SocketAddr,
-    /// Where it is sent to.
+    /// The destination address and port.
     pub(crate) remote: SocketAddr,
-    /// Whether it announces fragmentation.
+    /// Whether to announce IKE fragmentation.
     pub(crate) fragmentation: bool,
-    /// Whether it announces IKE_INTERMEDIATE exchanges.
+    /// Whether to announce IKE_INTERMEDIATE exchanges.
     pub(crate) intermediate: bool,
-    /// The hashes that it says are taken in signatures.
+    /// The signature hash algorithms to announce.
     pub(crate) hashes: Hashes,
 }
 
@@ -291,7 +294,7 @@ fn init_response(
     chain.push(PayloadType::KE, ke.emit());
     chain.push(PayloadType::NONCE, nonce.to_vec());
     extras.append(header, &mut chain);
-    // Behind the NAT detection (section 2.23).
+    // CERTREQ follows the NAT detection payloads (section 2.23).
     if let Some(authorities) = authorities {
         chain.push(PayloadType::CERTREQ, authorities.clone());
     }
@@ -299,7 +302,8 @@ fn init_response(
 }
 
 impl InitExtras {
-    /// Appends NAT detection and what we support (RFC 7296 section 2.23, RFC 7383 section 2.3).
+    /// Appends the notifications for NAT detection and for the supported extensions (RFC 7296
+    /// section 2.23, RFC 7383 section 2.3).
     pub(crate) fn append(&self, header: &Header, chain: &mut Chain) {
         let (spi_i, spi_r) = (header.spi_i, header.spi_r);
         let source = nat_hash(spi_i, spi_r, self.local.ip(), self.local.port());
@@ -316,7 +320,7 @@ impl InitExtras {
     }
 }
 
-/// A message that nothing protects.
+/// Builds an unencrypted message.
 pub(crate) fn plain_message(header: &Header, chain: &Chain) -> Vec<u8> {
     let body = chain.emit();
     let mut message = header.emit(chain.first().0, HEADER_LEN + body.len());
@@ -325,7 +329,8 @@ pub(crate) fn plain_message(header: &Header, chain: &Chain) -> Vec<u8> {
 }
 
 impl crate::IkeProposal {
-    /// Whether this allows a suite, such as one that was chosen before the peer's connection was known.
+    /// Returns whether this proposal allows a suite, such as one that was chosen before the peer's
+    /// connection was known.
     #[must_use]
     pub fn allows(&self, suite: &IkeSuite) -> bool {
         self.encryption.contains(&suite.encryption)

@@ -1,14 +1,17 @@
-//! Beginning an IKE SA: IKE_SA_INIT and IKE_AUTH as initiator (RFC 7296 sections
-//! 1.2, 2.1, 2.4, 2.6, 2.7, 2.15 and 2.23), in place of one that a predecessor had or for a connection that has none.
+//! The initiator side of IKE_SA_INIT and IKE_AUTH (RFC 7296 sections 1.2, 2.1, 2.4, 2.6, 2.7, 2.15
+//! and 2.23). The new IKE SA either replaces one inherited in a failover, or serves a connection
+//! that has none.
 //!
 //! ```text
-//!   dial, reestablish, begin --> Init --cookie, other group--> Init --response--> Auth --response--> IkeSa
-//!                                not replicated                                  committed before    an old one
-//!                                                                                its request leaves  is deleted
+//!   dial, reestablish, begin
+//!     --> Init    not replicated; repeated if the peer demands a cookie or another group
+//!     --> Auth    committed before the IKE_AUTH request is sent
+//!     --> IkeSa   the IKE SA that it replaces is deleted
 //! ```
 //!
-//! The IKE_AUTH request makes the peer establish SAs, so what is needed to understand the answer is
-//! committed before it leaves: a successor repeats the identical request and carries on.
+//! The IKE_AUTH request makes the peer establish SAs, so everything needed to process the response
+//! is committed before the request is sent. A new owner then retransmits the identical request and
+//! continues.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -39,76 +42,84 @@ use crate::sa::{IkeSa, Path, Phase};
 use crate::transport::use_transport;
 use crate::{Datagram, Ike, IkeError, IkeSpi, Outcome};
 
-/// IKE SAs being begun at a time; the caller paces far below.
+/// The maximum number of concurrent initiations. The caller's pacing stays far below it.
 const INITIATIONS_MAX: usize = 1_024;
-/// Repetitions of one request before the peer is taken to be out of reach: about half a minute with
-/// the default schedule.
+/// The number of retransmissions of one request before the peer is considered unreachable, about 30
+/// seconds with the default schedule.
 pub(crate) const INITIATION_ATTEMPTS: u32 = 5;
-/// Milliseconds in which a peer may still make an IKE SA that was given up: it forgets a handshake that is half done
-/// after half a minute.
+/// The time, in milliseconds, during which a peer may still establish an IKE SA that we abandoned.
+/// Peers discard an incomplete handshake after 30 seconds.
 pub(crate) const LATE_MS: u64 = 30_000;
-/// Times a peer may answer IKE_SA_INIT with a cookie or another group: one each, and once more.
+/// The maximum number of times that IKE_SA_INIT is resent with a cookie or another group: once for
+/// each, plus one.
 const DETOURS_MAX: u8 = 3;
 
-/// What an IKE SA is begun with, as the configuration or the records of an old one tell.
+/// The parameters for initiating an IKE SA, taken from the configuration or from the records of an
+/// old IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dial {
-    /// The connection it is for: keys, proposals, what may be protected.
+    /// The name of the connection, which provides the keys, proposals and allowed selectors.
     pub connection: String,
-    /// The address of ours that it is begun from, where that is not the first common one of its version of IP.
+    /// The source address, or `None` for the primary common address (cluster VIP) of the peer's IP
+    /// version.
     pub local: Option<IpAddr>,
-    /// Our port, and where the peer was last.
+    /// The local UDP port.
     pub local_port: u16,
-    /// The peer's address and port; behind a NAT what that gave it.
+    /// The peer's address and port, as translated by a NAT if there is one.
     pub peer: SocketAddr,
-    /// Who it must prove to be; `None` leaves it to the connection.
+    /// The identity that the peer must authenticate as. With `None`, only the connection's
+    /// `remote_id` applies.
     pub identity: Option<Identity>,
-    /// What the Child SA is to protect.
+    /// The traffic selectors of the first Child SA.
     pub selectors: Selectors,
-    /// The IKE SA whose place it takes, if there is one.
+    /// The IKE SA to replace, if there is one.
     pub replaces: Option<IkeSpi>,
 }
 
-/// An IKE SA that we have begun and that is not established yet.
+/// An IKE SA that we are initiating and that is not established yet.
 #[derive(Debug)]
 pub(crate) struct Initiation {
     pub(crate) dial: Dial,
-    /// What the old IKE SA was called when this one was asked for, if that was rekeyed since.
+    /// The SPI that the old IKE SA had when the caller requested its replacement, if it has been
+    /// rekeyed since.
     pub(crate) asked_for: Option<IkeSpi>,
-    /// Which of the connection's keys we prove ourselves with.
+    /// The index of the connection's pre-shared key that we authenticate with.
     pub(crate) key: usize,
     pub(crate) path: Path,
     pub(crate) stage: Stage,
     pub(crate) attempt: u32,
     pub(crate) at: Nanos,
-    /// It is not to be. Should the peer make it yet, it is closed there.
+    /// Whether the attempt was abandoned. If the peer establishes the IKE SA anyway, it is sent a
+    /// Delete.
     pub(crate) given_up: bool,
     pub(crate) waiting: Option<Box<Waiting>>,
 }
 
 impl Initiation {
-    /// Whether it is to stand in the place of this IKE SA.
+    /// Returns whether this is an active attempt to replace the IKE SA `old`.
     pub(crate) fn replaces(&self, old: IkeSpi) -> bool {
         !self.given_up && self.dial.replaces == Some(old)
     }
 
-    /// Whether it is to be one of this connection, and takes the place of none.
+    /// Returns whether this is an active attempt for `connection` that replaces no IKE SA.
     pub(crate) fn is_for(&self, connection: &str) -> bool {
         !self.given_up && self.dial.replaces.is_none() && self.dial.connection == connection
     }
 
-    /// Whether it is to bring what is asked for.
+    /// Returns whether this attempt already does what `dial` requests.
     pub(crate) fn serves(&self, dial: &Dial) -> bool {
         dial.replaces.map_or_else(|| self.is_for(&dial.connection), |old| self.replaces(old))
     }
 
-    /// The old IKE SA, as whoever asked for a new one knows it.
+    /// Returns the SPI of the IKE SA to replace, as the caller knew it when it requested the
+    /// replacement.
     fn old(&self) -> Option<IkeSpi> {
         self.asked_for.or(self.dial.replaces)
     }
 
-    /// Why the peer did not want it, as somebody said who may have been the peer. An IKE SA that stands is not given
-    /// up for that.
+    /// Returns the reason in an unauthenticated refusal of IKE_SA_INIT. It is ignored for a
+    /// replacement, because an established IKE SA must not be given up on an error that may be
+    /// forged.
     fn refusal(&self) -> Option<Refusal> {
         match &self.stage {
             Stage::Init(init) => init.refused.filter(|_| self.dial.replaces.is_none()),
@@ -116,7 +127,7 @@ impl Initiation {
         }
     }
 
-    /// For who asked for it: it stands.
+    /// Returns the outcome that reports success to the caller.
     pub(crate) fn stands(&self, new: IkeSpi) -> Outcome {
         match self.old() {
             Some(old) => Outcome::Reestablished { old, new },
@@ -124,7 +135,7 @@ impl Initiation {
         }
     }
 
-    /// For who asked for it: it is not to be.
+    /// Returns the outcome that reports failure to the caller.
     pub(crate) fn fails(&self, reason: Refusal) -> Outcome {
         match self.old() {
             Some(old) => Outcome::NotReestablished { old, reason },
@@ -139,7 +150,7 @@ pub(crate) enum Stage {
     Auth(Box<Auth>),
 }
 
-/// IKE_SA_INIT is under way.
+/// The state of an initiation during IKE_SA_INIT.
 #[derive(Debug)]
 pub(crate) struct Init {
     nonce: Vec<u8>,
@@ -147,11 +158,12 @@ pub(crate) struct Init {
     cookie: Option<Vec<u8>>,
     request: Vec<u8>,
     detours: u8,
-    /// Why the peer does not want it, if it says so: anybody could.
+    /// The reason why a response was a refusal or unusable. The response is unauthenticated and may
+    /// be forged.
     refused: Option<Refusal>,
 }
 
-/// IKE_AUTH is under way.
+/// The state of an initiation during IKE_AUTH.
 #[derive(Debug)]
 pub(crate) struct Auth {
     pub(crate) spi_r: u64,
@@ -159,7 +171,7 @@ pub(crate) struct Auth {
     pub(crate) keys: IkeKeys,
     pub(crate) nonce_i: Vec<u8>,
     pub(crate) nonce_r: Vec<u8>,
-    /// The IKE_SA_INIT response, which IDr's AUTH covers.
+    /// The IKE_SA_INIT response, which the responder's AUTH covers.
     pub(crate) response: Vec<u8>,
     /// The inbound SPI offered for the Child SA.
     pub(crate) inbound: Spi,
@@ -167,20 +179,21 @@ pub(crate) struct Auth {
     pub(crate) fragmentation: bool,
     pub(crate) fragments: Option<Reassembly>,
     pub(crate) sealed: u64,
-    /// The request is known to carry INITIAL_CONTACT. This is not recorded, so a successor assumes that it does not.
+    /// Whether the request is known to carry INITIAL_CONTACT. This is not replicated, so a new
+    /// owner assumes that it does not.
     pub(crate) has_initial_contact: bool,
-    /// The very octets, for repetition.
+    /// The exact bytes of the request, for retransmission.
     pub(crate) messages: Vec<Vec<u8>>,
 }
 
 impl Ike {
-    /// Begins a new IKE SA in place of one that was taken over, with what its record tells. When it
-    /// stands, the old one is deleted at the peer, with its own keys. [`Outcome::Reestablished`] or
-    /// [`Outcome::NotReestablished`] tells how it came out.
+    /// Initiates a new IKE SA to replace one that was inherited in a failover, using the parameters
+    /// in its record. Once the new SA is established, a Delete for the old SA is sent under the old
+    /// keys. [`Outcome::Reestablished`] or [`Outcome::NotReestablished`] reports the result.
     ///
     /// # Errors
-    /// [`IkeError::NoIkeSa`], [`IkeError::Busy`] when the old one is being replaced or closed or has
-    /// nothing to protect, or as [`begin`](Self::begin).
+    /// [`IkeError::NoIkeSa`], [`IkeError::Busy`] if the old SA is being replaced or closed, or any
+    /// error of [`begin`](Self::begin), for example if there are no traffic selectors.
     pub fn reestablish(&mut self, now: Nanos, old: IkeSpi) -> Result<(), IkeError> {
         let sa = self.sas.get(&old).ok_or(IkeError::NoIkeSa(old))?;
         if sa.phase != Phase::Established {
@@ -206,17 +219,18 @@ impl Ike {
         self.begin(now, dial)
     }
 
-    /// Begins a new IKE SA, for example in place of one whose record cannot be read: see
-    /// [`reestablish`](Self::reestablish). That one cannot be deleted at the peer then; if it was
-    /// the only one with it, INITIAL_CONTACT says that it is gone.
+    /// Initiates a new IKE SA, for example to replace one whose record cannot be decoded (compare
+    /// [`reestablish`](Self::reestablish)). No Delete can be sent for such an SA. If it was the
+    /// only IKE SA with the peer, INITIAL_CONTACT tells the peer that it is gone.
     ///
     /// # Errors
-    /// [`IkeError::CannotBegin`] says why: nothing to protect, no such connection, too many at a time.
+    /// [`IkeError::CannotBegin`] with the reason, such as missing traffic selectors, an unknown
+    /// connection or too many concurrent attempts.
     pub fn begin(&mut self, now: Nanos, dial: Dial) -> Result<(), IkeError> {
         self.begin_with(now, dial, 0)
     }
 
-    /// Begins a new IKE SA, with key number `key` of the connection; see [`begin`](Self::begin).
+    /// Initiates a new IKE SA with key number `key` of the connection. See [`begin`](Self::begin).
     pub(crate) fn begin_with(
         &mut self,
         now: Nanos,
@@ -274,7 +288,7 @@ impl Ike {
         self.initiations.insert(spi, initiation);
     }
 
-    /// The IKE SA `old` was rekeyed: whatever was to stand in its place stands in that of `new`.
+    /// Makes the attempts to replace `old` replace `new` instead, after `old` was rekeyed to `new`.
     pub(crate) fn replace_heir(&mut self, old: IkeSpi, new: IkeSpi) {
         for (spi, begun) in &mut self.initiations {
             if begun.replaces(old) {
@@ -302,7 +316,7 @@ impl Ike {
             message_id: 0,
         };
         let mut chain = Chain::new();
-        // First of all payloads (section 2.6).
+        // The cookie must be the first payload (section 2.6).
         if let Some(cookie) = &init.cookie {
             chain.notify(&Notify::new(NotifyType::COOKIE, cookie));
         }
@@ -331,8 +345,8 @@ impl Ike {
         self.config.connections.iter().find(|connection| connection.name == name).cloned()
     }
 
-    /// A response to IKE_SA_INIT. Nothing in it is authenticated: an error may be forged, so it ends
-    /// nothing before the time is over (section 2.21.1).
+    /// Handles a response to our IKE_SA_INIT. The response is not authenticated and an error in it
+    /// may be forged, so the attempt continues until it times out (section 2.21.1).
     pub(crate) fn handle_init_response(
         &mut self,
         now: Nanos,
@@ -375,13 +389,13 @@ impl Ike {
                 self.counters.count(Refusal::BadResponse);
             }
         } else {
-            // An earlier response is being used, so this is a repetition.
+            // An earlier response is already being used, so this is a duplicate.
             self.counters.count(Refusal::UnexpectedResponse);
         }
         self.put_initiation(spi, begun);
     }
 
-    /// The peer wants a cookie or another group before it makes state.
+    /// Resends IKE_SA_INIT with the cookie or the group that the peer demands.
     fn take_detour(
         &mut self,
         spi: IkeSpi,
@@ -416,7 +430,8 @@ impl Ike {
         proposals.is_some_and(|all| all.iter().any(|proposal| proposal.groups.contains(&group)))
     }
 
-    /// Derives the keys and prepares IKE_AUTH, or returns the job that must run first. Returns `None` for a bad response.
+    /// Derives the keys and prepares IKE_AUTH, or returns the job that must run first. Returns
+    /// `None` for a bad response.
     fn agree_init(
         &mut self,
         now: Nanos,
@@ -436,7 +451,8 @@ impl Ike {
         let (suite, number, _) = choose_ike(&connection.ike_proposals, &chosen, ke.group)?;
         let [chosen] = chosen.as_slice() else { return None };
         let group = init.private.group();
-        // One of each and nothing else (section 3.3.6), in the group of the exchange.
+        // The response must have exactly one transform of each type (section 3.3.6), and the group
+        // of our KE payload.
         let exact = chosen.has_exactly(&suite.proposal(number, Vec::new()));
         if !exact || suite.group != group || ke.group != group.transform_id() {
             return None;
@@ -502,7 +518,7 @@ impl Ike {
         (header, proof): (&Header, &AuthData),
     ) -> Option<Vec<Vec<u8>>> {
         let mut chain = Chain::new();
-        // In the order of section 1.2 and appendix C.2.
+        // The payloads are in the order of section 1.2 and appendix C.2.
         chain.push(PayloadType::ID_I, own.identity.emit());
         own.append_certificates(&mut chain);
         if auth.has_initial_contact {
@@ -539,8 +555,8 @@ impl Ike {
         DirectionKeys::new(&auth.suite, &auth.keys, true).seal(&header, &chain, limit, &mut iv).ok()
     }
 
-    /// Whether this is the only IKE SA with the peer, for INITIAL_CONTACT says just that
-    /// (section 2.4). While the old one is known it is not: that one is deleted by name.
+    /// Returns whether this is the only IKE SA with the peer, as INITIAL_CONTACT asserts (section
+    /// 2.4). It is not while the old IKE SA is usable, which gets an explicit Delete instead.
     pub(crate) fn is_first_contact(&self, peer: IpAddr) -> bool {
         let elsewhere = |begun: &Initiation| !begun.given_up && begun.dial.peer.ip() == peer;
         let there = |sa: &IkeSa| sa.footing != Footing::Lost && !sa.is_unanswered();
@@ -550,7 +566,7 @@ impl Ike {
             && self.initiations.values().filter(|begun| elsewhere(begun)).count() == 0
     }
 
-    /// Does what has become due for the IKE SAs being begun.
+    /// Handles the expired timers of the IKE SAs that we are initiating.
     pub(crate) fn initiations_timeout(&mut self, now: Nanos) {
         while let Some((at, spi)) = self.initiation_timers.first().copied()
             && at <= now
@@ -586,8 +602,9 @@ impl Ike {
         }
     }
 
-    /// Gives up what was begun in the place of an IKE SA: its peer has come back by itself. Made all the same, it
-    /// would tell the peer that it is the only one, and is closed there. A successor does not go on with it.
+    /// Abandons the attempt to replace the IKE SA `old`, because its peer has reconnected by
+    /// itself. If the attempt completed, it would tell the peer that it is the only IKE SA, so a
+    /// late success is answered with a Delete. A new owner does not continue the attempt.
     pub(crate) fn call_off(&mut self, now: Nanos, old: IkeSpi) {
         let begun = self.initiations.iter().find(|(_, begun)| begun.replaces(old));
         if let Some(spi) = begun.map(|(spi, _)| *spi)
@@ -599,7 +616,7 @@ impl Ike {
         }
     }
 
-    /// Removes what an IKE SA that was being begun had reserved, and its record.
+    /// Releases the inbound SPI that an initiation reserved, and deletes its record.
     pub(crate) fn forget_begun(&mut self, spi: IkeSpi, begun: &Initiation) {
         if let Stage::Auth(auth) = &begun.stage {
             self.child_owners.remove(&auth.inbound);
@@ -607,7 +624,7 @@ impl Ike {
         }
     }
 
-    /// Lets an IKE SA that was being begun go, and says why.
+    /// Ends an initiation and reports the reason to the caller.
     pub(crate) fn give_up(&mut self, spi: IkeSpi, begun: Initiation, reason: Refusal) {
         self.counters.count(reason);
         self.forget_begun(spi, &begun);
@@ -615,7 +632,7 @@ impl Ike {
     }
 }
 
-/// Adds what is not there yet.
+/// Adds the selectors of `more` that `all` does not contain yet.
 fn join(all: &mut Vec<TrafficSelector>, more: &[TrafficSelector]) {
     for selector in more {
         if !all.contains(selector) {
@@ -624,7 +641,8 @@ fn join(all: &mut Vec<TrafficSelector>, more: &[TrafficSelector]) {
     }
 }
 
-/// With a NAT on the way both sides go on with port 4500 (section 2.23), we with `local_port` in its place.
+/// Returns the path to use after NAT detection. With a NAT, both sides switch to port 4500 (section
+/// 2.23), except that the gateway uses `local_port`.
 fn after_nat_detection(path: Path, nat: Nat, local_port: u16) -> Path {
     if nat.any() && path.local_port == 500 {
         Path { local_port, remote: SocketAddr::new(path.remote.ip(), 4500), ..path }

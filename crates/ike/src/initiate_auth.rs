@@ -1,4 +1,5 @@
-//! The answer to our IKE_AUTH: the peer proves who it is, and the IKE SA stands (RFC 7296 section 1.2).
+//! Handles the response to our IKE_AUTH request: authenticates the peer and establishes the IKE SA
+//! (RFC 7296 section 1.2).
 
 use holdfast_ipsec::{ChildSaParameters, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
@@ -21,7 +22,7 @@ use crate::{Datagram, Ike, IkeSpi, Refusal, pairs};
 const AUTH_ID: u32 = 1;
 
 impl Ike {
-    /// A protected message for an IKE SA that we have begun.
+    /// Handles a protected message for an IKE SA that we are initiating.
     pub(crate) fn handle_auth_response(
         &mut self,
         now: Nanos,
@@ -86,7 +87,8 @@ impl Ike {
         }
     }
 
-    /// The peer has made an IKE SA that was given up: it would send into it, and nobody here knows the Child SA.
+    /// Deletes an IKE SA that the peer established after we abandoned it. Otherwise the peer would
+    /// send traffic on a Child SA that the gateway does not have.
     fn close_late(
         &mut self,
         now: Nanos,
@@ -105,13 +107,14 @@ impl Ike {
         sa.phase = Phase::Closing;
         sa.tasks.insert(Task::CloseIke);
         self.unsettle(&mut sa);
-        // Only the last request is answered again (section 2.1), so the peer has had none after it.
+        // A peer retransmits only its last response (section 2.1), so it has received no request
+        // after IKE_AUTH.
         self.regain(&mut sa, AUTH_ID);
         self.start_next(now, &mut sa);
         self.keep(sa);
     }
 
-    /// Establishes the IKE SA and its Child SA, or says why not.
+    /// Establishes the IKE SA and its Child SA, or reports the failure.
     fn conclude(
         &mut self,
         now: Nanos,
@@ -146,7 +149,7 @@ impl Ike {
         self.tell_reading(&connection, key);
         self.schedule(now, &mut sa);
         let asked = &begun.dial.selectors.remote;
-        // The peer goes on with the addresses it has.
+        // The peer keeps its current pool addresses.
         let lease = connection.leased_among(asked);
         let connection = connection.for_lease(&lease);
         self.take_lease(&mut sa, lease);
@@ -160,7 +163,7 @@ impl Ike {
                 self.outcomes.push_back(begun.stands(spi));
             }
             Err(_) => {
-                // An IKE SA without what it was begun for serves nobody.
+                // The IKE SA is useless without the Child SA that it was initiated for.
                 let reason = refusal_of(contents);
                 self.counters.count(reason);
                 sa.phase = Phase::Closing;
@@ -172,8 +175,9 @@ impl Ike {
         self.keep(sa);
     }
 
-    /// Tells a peer that could not prove itself so (section 2.21.2): it has an IKE SA since its answer, unless that
-    /// was a refusal, and would send into its Child SA.
+    /// Sends AUTHENTICATION_FAILED to a peer that failed to authenticate (section 2.21.2). Unless
+    /// its response was an error, the peer has established the IKE SA and would send traffic on its
+    /// Child SA.
     fn tell_unproven(
         &mut self,
         spi: IkeSpi,
@@ -196,14 +200,14 @@ impl Ike {
         let mut sealed = auth.sealed;
         let mut iv = IvSource { counter: &mut sealed, random: &mut self.random };
         let keys = DirectionKeys::new(&auth.suite, &auth.keys, true);
-        // Once: who does not hear it finds nobody alive behind the IKE SA.
+        // This is not retransmitted. If it is lost, the peer's DPD closes the IKE SA.
         if let Ok(messages) = keys.seal(&header, &chain, None, &mut iv) {
             self.step.datagrams.extend(Path::of(datagram).carry(&messages));
         }
     }
 
-    /// Begins anew with the next reading of the connection's key, if there is one: the peer knows another
-    /// than the one we proved ourselves with.
+    /// Starts over with the next interpretation of the connection's pre-shared key, after the peer
+    /// rejected the current one. Returns whether a new attempt was started.
     fn try_next_key(
         &mut self,
         now: Nanos,
@@ -224,15 +228,16 @@ impl Ike {
         is_begun
     }
 
-    /// The old IKE SA is deleted at the peer with its own keys, or its record when those are not there.
+    /// Deletes a replaced IKE SA at the peer, under its old keys. If the SA is not loaded, only its
+    /// record is deleted.
     fn replace(&mut self, now: Nanos, old: IkeSpi, had_initial_contact: bool) {
         let Some(mut sa) = self.sas.remove(&old) else {
             self.step.gone.insert(old);
             return;
         };
         if sa.footing == Footing::Lost && had_initial_contact {
-            // INITIAL_CONTACT has deleted it at the peer. Otherwise its Message ID is searched for, so that a Delete
-            // can be sent.
+            // INITIAL_CONTACT has deleted it at the peer. Otherwise its Message ID is searched for,
+            // so that a Delete can be sent.
             return self.discard(now, sa);
         }
         sa.phase = Phase::Closing;
@@ -241,7 +246,7 @@ impl Ike {
         self.keep(sa);
     }
 
-    /// Checks what the peer accepted of the Child SA and derives its keys.
+    /// Validates the Child SA that the peer accepted, and derives its keys.
     fn begun_child(
         &self,
         sa: &IkeSa,
@@ -249,7 +254,8 @@ impl Ike {
         connection: &Connection,
         (contents, asked): (&Contents<'_>, &[TrafficSelector]),
     ) -> Result<(ChildSaParameters, ChildSuite), Malformed> {
-        // Whatever else there is, and whether the error is known or not (section 3.10.1).
+        // Any error notification, known or not, fails the request regardless of the other payloads
+        // (section 3.10.1).
         if contents.error().is_some() {
             return Err(Malformed::Value);
         }
@@ -273,7 +279,7 @@ impl Ike {
 }
 
 impl Auth {
-    /// The IKE SA, once `answer` has brought the peer's proof.
+    /// Creates the IKE SA, after the response `answer` has authenticated the peer.
     fn established(&self, spi: IkeSpi, proof: Authenticated, answer: &Datagram) -> IkeSa {
         let seed = Seed {
             local_spi: spi,
@@ -292,7 +298,8 @@ impl Auth {
     }
 }
 
-/// The peer's proof: its identity is the one wanted, and it has shown that it is (section 2.15).
+/// Verifies that the peer has the expected identity and that its AUTH payload proves it (section
+/// 2.15).
 fn verify(
     auth: &Auth,
     connection: &Connection,

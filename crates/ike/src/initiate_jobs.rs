@@ -1,8 +1,9 @@
 //! Responses to our own IKE_SA_INIT and IKE_AUTH requests that wait for a [job](crate::job).
 //!
-//! The responder is unauthenticated until its IKE_AUTH response is verified, so the work that its responses cause is
-//! offloaded like that of a client. The response is kept, and handled again with the results that it has so far. Other
-//! responses are ignored meanwhile, while the request is retransmitted as usual.
+//! The responder is unauthenticated until its IKE_AUTH response is verified, so the work that its
+//! responses cause is offloaded like that of a client. The response is kept, and handled again with
+//! the results that it has so far. Other responses are ignored meanwhile, while the request is
+//! retransmitted as usual.
 
 use std::sync::Arc;
 
@@ -42,8 +43,8 @@ pub(crate) struct AuthResponse {
 /// A response whose job is queued or running.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    /// Identifies the job. An initiation can be dropped and restored from its record while a job runs, and the result
-    /// must then not count for another response.
+    /// Identifies the job. An initiation can be dropped and restored from its record while a job
+    /// runs, and the result must then not count for another response.
     ticket: u64,
     response: Response,
 }

@@ -1,11 +1,12 @@
-//! An additional key exchange while an IKE SA is made (RFC 9370 sections 2.2.1 and 2.2.2), in an IKE_INTERMEDIATE
-//! exchange (RFC 9242), which AUTH covers.
+//! The additional key exchange during IKE SA setup (RFC 9370 sections 2.2.1 and 2.2.2). It runs in
+//! an IKE_INTERMEDIATE exchange (RFC 9242), which the AUTH payloads cover.
 //!
 //! ```text
 //!   IKE_SA_INIT --> HalfOpen --IKE_INTERMEDIATE--> HalfOpen with new keys --IKE_AUTH--> IkeSa
 //! ```
 //!
-//! It is not replicated: after a takeover the peer begins anew, unless it has come to the rounds of [`eap`](crate::eap).
+//! This state is not replicated. After a failover the peer starts over, unless it has already
+//! reached the [`eap`](crate::eap) login.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +27,8 @@ use crate::protect::{DirectionKeys, IvSource};
 use crate::sa::Path;
 use crate::{Datagram, Ike, IkeSpi, Refusal};
 
-/// How an offer's additional key exchanges are answered when `wanted` is to be the only one: one transform for each type
-/// that is offered. `None` when the offer does not allow that.
+/// Returns the transforms that select `wanted` as the only additional key exchange of an offer, one
+/// for each offered type. Returns `None` if the offer does not allow that.
 pub(crate) fn answer_to(offer: &Proposal, wanted: Option<Kem>) -> Option<Vec<Transform>> {
     let kinds = offer.transforms.iter().map(|transform| transform.kind);
     let kinds: BTreeSet<_> = kinds.filter(|kind| kind.is_additional()).collect();
@@ -46,12 +47,13 @@ pub(crate) fn answer_to(offer: &Proposal, wanted: Option<Kem>) -> Option<Vec<Tra
         .then(|| kinds.iter().map(|kind| Transform::new(*kind, id(*kind), None)).collect())
 }
 
-/// The proposal that accepts `suite` of the offer with this number.
+/// Returns the response proposal that accepts `suite` from the offer with this number.
 pub(crate) fn accept(suite: &IkeSuite, offers: &[Proposal], number: u8, spi: Vec<u8>) -> Proposal {
     accept_with(suite.proposal(number, spi), offers, suite.additional)
 }
 
-/// What a proposal that was chosen looks like in the answer to the offer of its number.
+/// Adapts a chosen proposal for the response, so that its transform types match the offer with the
+/// same number.
 pub(crate) fn accept_with(
     mut chosen: Proposal,
     offers: &[Proposal],
@@ -63,18 +65,20 @@ pub(crate) fn accept_with(
     chosen.answering(offer)
 }
 
-/// What AUTH covers of IKE_INTERMEDIATE exchanges (RFC 9242 section 3.3.2).
+/// The IntAuth value, through which AUTH covers the IKE_INTERMEDIATE exchanges (RFC 9242 section
+/// 3.3.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct IntAuth {
     requests: SecretBytes,
     responses: SecretBytes,
     exchanges: u32,
-    /// Both, and the Message ID of IKE_AUTH; nothing without an exchange.
+    /// `requests`, `responses` and the Message ID of IKE_AUTH, concatenated. Empty if there was no
+    /// exchange.
     octets: Vec<u8>,
 }
 
 impl IntAuth {
-    /// Takes in a message as it is before encryption; `keys` are those that protect it.
+    /// Adds the plaintext of a message. `keys` are the keys that protect the message.
     pub(crate) fn add(
         &mut self,
         (prf, keys): (PrfAlgorithm, &IkeKeys),
@@ -86,7 +90,8 @@ impl IntAuth {
         } else {
             (&mut self.requests, &keys.pi)
         };
-        // As if it were sent whole, and the Encrypted payload had nothing but its content.
+        // Hash the message as if it were unfragmented and the Encrypted payload held only the
+        // plaintext.
         let len = HEADER_LEN + PAYLOAD_HEADER_LEN + content.len();
         let front = header.emit(PayloadType::SK.0, len);
         let inner = payload_header(first, content.len());
@@ -98,24 +103,24 @@ impl IntAuth {
         }
     }
 
-    /// The Message ID of the first IKE_AUTH message.
+    /// Returns the Message ID of the first IKE_AUTH message.
     pub(crate) const fn auth_id(&self) -> u32 {
         1 + self.exchanges
     }
 
-    /// What a predecessor had when IKE_AUTH began.
+    /// Restores the value that the previous owner had when IKE_AUTH started.
     pub(crate) fn from_record(octets: &[u8]) -> Self {
         Self { octets: octets.to_vec(), ..Self::default() }
     }
 
-    /// What is appended to the octets that are signed.
+    /// Returns the bytes to append to the data that AUTH covers.
     pub(crate) fn octets(&self) -> &[u8] {
         &self.octets
     }
 }
 
-/// The keys after an additional key exchange: as those of a rekeyed IKE SA, with the nonces and SPIs there are (RFC 9370
-/// section 2.2.2).
+/// Derives the keys after an additional key exchange, as for a rekeyed IKE SA but with the existing
+/// nonces and SPIs (RFC 9370 section 2.2.2).
 pub(crate) fn updated_keys(
     suite: &IkeSuite,
     keys: &IkeKeys,
@@ -127,24 +132,24 @@ pub(crate) fn updated_keys(
     IkeKeys::derive(suite, &seed, nonces, spi_i, spi_r).ok()
 }
 
-/// Where a half-open IKE SA is with its additional key exchange.
+/// The state of a half-open IKE SA's additional key exchange.
 #[derive(Debug, Default)]
 pub(crate) struct Intermediate {
     pub(crate) covered: IntAuth,
-    /// The datagram whose repetition asks for the answer again.
+    /// The fingerprint of the request, for recognising its retransmissions.
     asked_by: Option<Fingerprint>,
     answer: Vec<Vec<u8>>,
 }
 
 impl Intermediate {
-    /// That of a predecessor, complete.
+    /// Restores the state of an exchange that the previous owner completed.
     pub(crate) fn from_record(octets: &[u8]) -> Self {
         Self { covered: IntAuth::from_record(octets), ..Self::default() }
     }
 }
 
 impl HalfOpen {
-    /// The Message ID that IKE_AUTH has; none before the key exchanges are complete.
+    /// Returns the Message ID of IKE_AUTH, or `None` until all key exchanges are complete.
     pub(crate) fn auth_id(&self) -> Option<u32> {
         let is_complete =
             self.suite.additional.is_none() || self.intermediate.covered.exchanges > 0;
@@ -153,7 +158,7 @@ impl HalfOpen {
 }
 
 impl Ike {
-    /// Answers IKE_INTERMEDIATE. Nothing in it is authenticated before IKE_AUTH is.
+    /// Answers IKE_INTERMEDIATE. The peer stays unauthenticated until IKE_AUTH.
     pub(crate) fn handle_intermediate(
         &mut self,
         now: Nanos,
@@ -223,7 +228,8 @@ impl Ike {
 }
 
 impl HalfOpen {
-    /// Returns the mechanism and the public key in a request, if the mechanism is the negotiated one.
+    /// Returns the mechanism and the public key in a request, if the mechanism is the negotiated
+    /// one.
     fn offered_key(&self, first: PayloadType, content: &[u8]) -> Result<(Kem, Vec<u8>), Malformed> {
         let contents = Contents::parse(first, content, 0)?;
         let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
@@ -232,7 +238,8 @@ impl HalfOpen {
         Ok((kem, ke.public.to_vec()))
     }
 
-    /// Completes the exchange: returns the answer, protected by the previous keys, and switches to the new keys.
+    /// Completes the exchange: returns the answer, protected by the previous keys, and switches to
+    /// the new keys.
     fn exchange_keys(
         &mut self,
         Request { header, first, content, .. }: &Request,
@@ -263,8 +270,8 @@ impl HalfOpen {
     }
 }
 
-/// Drops the offers with additional key exchanges, as the peer has not said that it can have them (RFC 9370 section
-/// 2.2.1).
+/// Drops the offers with additional key exchanges, for a peer that has not announced support for
+/// IKE_INTERMEDIATE (RFC 9370 section 2.2.1).
 pub(crate) fn without_additional(offers: &mut Vec<Proposal>) {
     let has_none = |offer: &Proposal| offer.transforms.iter().all(|it| !it.kind.is_additional());
     offers.retain(has_none);

@@ -1,13 +1,14 @@
 //! Public-key operations for unauthenticated peers, packaged as jobs that another thread can run.
 //!
 //! ```text
-//!   request --> needs a result --> FairQueue --poll_job--> Job::run --job_done--> the request is handled again
+//!   request --> needs a result --> FairQueue --poll_job--> Job::run --job_done--> handled again
 //! ```
 //!
-//! A job is a pure function of its inputs. A half-open IKE SA has at most one job at a time, and ignores retransmissions
-//! until the result arrives. Nothing is sent or recorded before that, so a job can be lost without harm. IKE_AUTH is
-//! handled again from its start, under the configuration that is then in force: a result counts only for the same request
-//! and the same CAs or certificate.
+//! A job is a pure function of its inputs. A half-open IKE SA has at most one job at a time, and
+//! ignores retransmissions until the result arrives. Nothing is sent or recorded before that, so a
+//! job can be lost without harm. IKE_AUTH is handled again from its start, under the configuration
+//! that is then in force: a result counts only for the same request and the same CAs or
+//! certificate.
 
 use std::sync::Arc;
 
@@ -21,8 +22,8 @@ use crate::codec::PayloadType;
 use crate::half_open::Request;
 use crate::{Ike, IkeSpi, Refusal};
 
-/// The number of jobs that are handed out at a time. It is enough to keep a thread busy while results travel back, and
-/// small enough that a newcomer's job waits behind few others.
+/// The number of jobs that are handed out at a time. It is enough to keep a thread busy while
+/// results travel back, and small enough that a newcomer's job waits behind few others.
 const RUNNING_MAX: usize = 16;
 /// The estimated cost of a signature, and of checking one certificate, in the unit of [`cost_of`].
 const SIGNATURE_COST: u32 = 10;
@@ -174,14 +175,15 @@ impl Job {
 }
 
 impl Ike {
-    /// Leaves the public-key operations for unauthenticated peers to the caller, who from now on calls
-    /// [`Self::poll_job`] after every input. By default they run within the call that needs them.
+    /// Leaves the public-key operations for unauthenticated peers to the caller, who from now on
+    /// calls [`Self::poll_job`] after every input. By default they run within the call that needs
+    /// them.
     pub const fn offload_jobs(&mut self) {
         self.offloads_jobs = true;
     }
 
-    /// Returns the next job to run. Sources take turns. The result of every job must be passed to [`Self::job_done`] or
-    /// [`Self::discard_result`], in any order.
+    /// Returns the next job to run. Sources take turns. The result of every job must be passed to
+    /// [`Self::job_done`] or [`Self::discard_result`], in any order.
     pub fn poll_job(&mut self) -> Option<Job> {
         if self.running_jobs >= RUNNING_MAX {
             return None;
@@ -222,7 +224,8 @@ impl Ike {
         self.flush(now);
     }
 
-    /// Drops a result that cannot be used now, for example without a lease. The peer's retransmission starts a new job.
+    /// Drops a result that cannot be used now, for example because this member lacks the ownership
+    /// lease. The peer's retransmission starts a new job.
     pub fn discard_result(&mut self, result: &JobResult) {
         self.running_jobs = self.running_jobs.saturating_sub(1);
         if let Some(ticket) = result.ticket {

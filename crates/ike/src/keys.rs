@@ -18,7 +18,7 @@ pub(crate) struct IkeKeys {
     pub(crate) pr: SecretBytes,
 }
 
-/// Both nonces of an exchange, the exchange initiator's first.
+/// The nonces of an exchange: `i` from the exchange's initiator and `r` from its responder.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Nonces<'a> {
     pub(crate) i: &'a [u8],
@@ -26,20 +26,22 @@ pub(crate) struct Nonces<'a> {
 }
 
 impl Nonces<'_> {
-    /// The lower of the two, compared octet by octet: it decides collisions (section 2.8.1).
+    /// Returns the lower nonce in byte-wise comparison, which resolves rekey collisions (section
+    /// 2.8.1).
     pub(crate) fn lowest(&self) -> &[u8] {
         self.i.min(self.r)
     }
 }
 
-/// SKEYSEED of a first IKE SA: `prf(Ni | Nr, g^ir)`.
+/// Computes SKEYSEED for an initial IKE SA: `prf(Ni | Nr, g^ir)`.
 pub(crate) fn skeyseed(prf: PrfAlgorithm, nonces: Nonces<'_>, shared: &SecretBytes) -> SecretBytes {
     let key = SecretBytes::concat(&[nonces.i, nonces.r]);
     prf.prf(key.as_bytes(), &[shared.as_bytes()])
 }
 
-/// SKEYSEED of a rekeyed IKE SA: `prf(SK_d (old), g^ir (new) | Ni | Nr)`, with the old SA's PRF; behind that the secret
-/// of an additional key exchange, if there was one (RFC 9370 section 2.2.4).
+/// Computes SKEYSEED for a rekeyed IKE SA with the old SA's PRF:
+/// `prf(SK_d (old), g^ir (new) | Ni | Nr)`. The secret of an additional key exchange, if any,
+/// follows the nonces (RFC 9370 section 2.2.4).
 pub(crate) fn skeyseed_of_rekey(
     old_prf: PrfAlgorithm,
     old_d: &SecretBytes,
@@ -51,7 +53,7 @@ pub(crate) fn skeyseed_of_rekey(
 }
 
 impl IkeKeys {
-    /// `prf+(SKEYSEED, Ni | Nr | SPIi | SPIr)`, cut into the seven secrets.
+    /// Computes `prf+(SKEYSEED, Ni | Nr | SPIi | SPIr)` and splits it into the seven secrets.
     pub(crate) fn derive(
         suite: &IkeSuite,
         skeyseed: &SecretBytes,
@@ -82,15 +84,15 @@ impl IkeKeys {
 /// The keys of a new pair of ESP SAs; the exchange initiator's outbound key comes first.
 #[derive(Clone, Debug)]
 pub(crate) struct ChildKeys {
-    /// Key of packets from the exchange's initiator to its responder.
+    /// The key for packets from the exchange's initiator to its responder.
     pub(crate) from_initiator: SaKey,
-    /// Key of packets from the exchange's responder to its initiator.
+    /// The key for packets from the exchange's responder to its initiator.
     pub(crate) from_responder: SaKey,
 }
 
 impl ChildKeys {
-    /// `KEYMAT = prf+(SK_d, [g^ir (new) |] Ni | Nr)`, cut into the two keys; behind the nonces the secret of an additional
-    /// key exchange, if there was one (RFC 9370 section 2.2.4).
+    /// Computes `KEYMAT = prf+(SK_d, [g^ir (new) |] Ni | Nr)` and splits it into the two keys. The
+    /// secret of an additional key exchange, if any, follows the nonces (RFC 9370 section 2.2.4).
     pub(crate) fn derive(
         prf: PrfAlgorithm,
         d: &SecretBytes,

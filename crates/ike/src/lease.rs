@@ -1,13 +1,16 @@
-//! Inner addresses that peers ask for (RFC 7296 sections 2.19 and 3.15).
+//! Assigns inner addresses (virtual IPs) from a pool to peers that request them (RFC 7296 sections
+//! 2.19 and 3.15).
 //!
 //! ```text
-//!   CP(CFG_REQUEST) --> the device limit --> an address of each IP version --> close the devices that are gone
-//!                   --> part of the IKE SA's record, committed before the answer leaves
+//!   CP(CFG_REQUEST) --> check the device limit --> choose an address per IP version
+//!                   --> close the IKE SAs of devices that are gone
+//!                   --> store the lease in the IKE SA's record, committed before the response
 //! ```
 //!
-//! A lease ends with the last IKE SA that has it, so a rekey keeps it, and so does a peer that reauthenticates before it
-//! closes its old IKE SA. An address moves to another device only if its holder does not answer a
-//! [probe](crate::probe). The traffic selectors of a peer with a lease are its addresses and nothing else.
+//! An address lease ends with the last IKE SA that holds it. It therefore survives a rekey, and a
+//! reauthentication in which the peer closes its old IKE SA afterwards. An address moves to another
+//! device only if its holder does not answer a [probe](crate::probe). The traffic selectors of a
+//! peer with a lease are exactly its leased addresses.
 
 mod choice;
 mod devices;
@@ -43,9 +46,9 @@ pub(crate) type NoLease = NotifyType;
 pub(crate) enum Leased {
     /// The connection has no pool.
     Unneeded,
-    /// These addresses, and the answer.
+    /// The assigned addresses and the CFG_REPLY for the peer.
     Given(Vec<IpAddr>, ConfigurationReply),
-    /// The request cannot be answered yet, and is to be handled again in a moment.
+    /// The request cannot be answered yet, and must be retried shortly.
     Waits,
 }
 
@@ -58,10 +61,12 @@ struct Login<'a> {
 }
 
 impl Connection {
-    /// This connection for a peer that has these addresses and no others.
+    /// Returns a copy of this connection whose `remote_ts` is exactly the leased addresses. Without
+    /// a pool, `remote_ts` is unchanged.
     pub(crate) fn for_lease(&self, lease: &[IpAddr]) -> Self {
         let hosts = lease.iter().copied().map(AddressRange::only).map(TrafficSelector::any_of);
-        // The fields are cloned one by one, because `remote_ts` has an entry for each of a pool's many ranges.
+        // The fields are cloned one by one, because `remote_ts` has an entry for each of a pool's
+        // many ranges.
         Self {
             remote_ts: if self.pool.is_some() { hosts.collect() } else { self.remote_ts.clone() },
             name: self.name.clone(),
@@ -80,7 +85,7 @@ impl Connection {
         }
     }
 
-    /// The addresses that a peer has from the pool, as the selectors of its Child SAs tell.
+    /// Returns the pool addresses that appear as single hosts in a peer's selectors.
     pub(crate) fn leased_among(&self, remote: &[TrafficSelector]) -> Vec<IpAddr> {
         let Some(pool) = &self.pool else { return Vec::new() };
         let hosts = remote.iter().map(|selector| selector.addresses);
@@ -90,8 +95,8 @@ impl Connection {
 }
 
 impl Ike {
-    /// Chooses the addresses for a peer that has authenticated. `since` is the time at which the login began to wait
-    /// for probes. The outer error refuses the whole login.
+    /// Chooses the addresses for a peer that has authenticated. `since` is the time at which the
+    /// login began to wait for probes. The outer error refuses the whole login.
     pub(crate) fn lease(
         &mut self,
         now: Nanos,
@@ -170,8 +175,8 @@ impl Ike {
         let assigned = [false, true].into_iter().filter_map(|is_v6| sa.assigned(is_v6));
         for address in assigned.filter(|address| !pool.contains(*address)) {
             let substitute = lease.iter().find(|other| other.is_ipv6() == address.is_ipv6());
-            // A server may send addresses that are meant for another gateway. Only `reserved` says that this pool
-            // relies on them.
+            // A server may send addresses that are meant for another gateway. Only `reserved` says
+            // that this pool relies on them.
             let allowed = substitute.filter(|_| !pool.reserves_for_users());
             if substitute.is_none() && !lease.is_empty() {
                 continue;
@@ -199,7 +204,8 @@ impl Ike {
         Ok(lease)
     }
 
-    /// Says who keeps an address of a pool from the user to whom it is assigned.
+    /// Describes the peer or the fixed assignment that keeps a pool address from the user to whom
+    /// it is assigned.
     fn describe_owner(&self, pool: &AddressPool, address: IpAddr) -> String {
         let holder = self.holders_of(address).next().or_else(|| self.claimant_of(address));
         match (holder, pool.fixed.iter().find(|(_, fixed)| *fixed == address)) {
@@ -231,8 +237,8 @@ impl Ike {
         }));
     }
 
-    /// Gives the peer the chosen addresses, and adds the answer to `chain`. Returns `false` if the peer lacks the
-    /// address that it needs for a Child SA (section 3.15.4).
+    /// Gives the peer the chosen addresses, and adds the answer to `chain`. Returns `false` if the
+    /// peer lacks the address that it needs for a Child SA (section 3.15.4).
     pub(crate) fn grant_lease(
         &mut self,
         sa: &mut IkeSa,
@@ -281,14 +287,14 @@ fn reply(
     let servers = || dns.iter().filter(|server| has(server.is_ipv6()));
     servers().for_each(|server| reply.dns(*server));
     for selector in &connection.local_ts {
-        // Everything goes through the tunnel without being told.
+        // A default route need not be announced as a subnet.
         let (network, prefix_bits) =
             (selector.addresses.first(), selector.addresses.prefix_length());
         if let Some(bits) = prefix_bits.filter(|bits| *bits > 0 && has(network.is_ipv6())) {
             reply.network(network, bits);
         }
     }
-    // Domains need a server that was named, and mean nothing where all names are asked for through the tunnel
+    // Split DNS domains require a DNS server in the reply, and are meaningless in a full tunnel
     // (RFC 8598, 3.2 and 5).
     if request.domains && servers().next().is_some() && !takes_everything(connection, lease) {
         pool.domains.iter().for_each(|domain| reply.domain(domain));
@@ -299,7 +305,7 @@ fn reply(
     reply
 }
 
-/// Whether all traffic of a peer with these addresses goes through the tunnel.
+/// Returns whether a peer with these addresses has a full tunnel, which carries all its traffic.
 fn takes_everything(connection: &Connection, lease: &[IpAddr]) -> bool {
     let is_whole = |own: &IpAddr| {
         let mut ranges = connection.local_ts.iter().map(|selector| selector.addresses);
@@ -313,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn domains_are_told_with_a_server_and_beside_other_networks_only() {
+    fn split_dns_domains_are_sent_only_with_a_dns_server_and_a_split_tunnel() {
         let pool = AddressPool { domains: vec!["corp.example".to_owned()], ..Default::default() };
         let tells = |prefix_bits: u8, server: IpAddr| {
             let mut connection = Connection::new("phones", b"a key"[..].into());

@@ -1,36 +1,44 @@
-//! RFC 7296 as a sans-I/O machine: an IKEv2 responder with pre-shared keys, certificates and EAP that also rekeys, deletes
-//! and checks the SAs it established, and whose every step can be taken over by another instance. Such
-//! an instance may bring counters in step with the peer (RFC 6311), or begin a new IKE SA in place of
-//! one it took over. It also begins the IKE SAs that its caller wants, one attempt at a time.
+//! A sans-I/O implementation of IKEv2 (RFC 7296) whose state can fail over to another instance at
+//! every step.
 //!
-//! It is not a socket, a clock or a source of randomness: datagrams, moments and a seed are arguments.
-//! It never touches ESP packets: it makes the [`holdfast_ipsec::ChildSaParameters`] others process packets with.
+//! The responder supports pre-shared keys, certificates and EAP. It rekeys and deletes the SAs that
+//! it established, and runs dead peer detection (DPD) on them. After a failover, the new instance
+//! can synchronise counters with the peer (RFC 6311), or initiate a new IKE SA to replace an
+//! inherited one. The crate also initiates IKE SAs at the caller's request, one attempt at a time.
+//!
+//! The crate has no socket, clock or source of randomness: datagrams, timestamps and a seed are
+//! passed in as arguments. It never touches ESP packets, and only produces the
+//! [`holdfast_ipsec::ChildSaParameters`] that the datapath needs.
 //!
 //! ```text
 //!  datagram ──> Ike::handle_datagram ──┐
-//!  moment   ──> Ike::handle_timeout  ──┼──> Ike::poll_ready ──> Ready ──> 1. commit its changes
-//!  wish     ──> Ike::rekey_child, … ───┘                              └─> 2. send its datagrams
+//!  timer    ──> Ike::handle_timeout  ──┼──> Ike::poll_ready ──> Ready ──> 1. commit its changes
+//!  command  ──> Ike::rekey_child, … ───┘                              └─> 2. send its datagrams
 //!
-//!  IKE_SA_INIT ─> HalfOpen ─ IKE_AUTH + Authenticated ─> IkeSa ─ rekey ─> IkeSa ─ delete ─> (departed)
-//!                 exported while a user logs in          exported with every change
+//!  IKE_SA_INIT ─> HalfOpen ─ IKE_AUTH + Authenticated ─> IkeSa ─ rekey ─> IkeSa ─ delete ─> (closed)
+//!                 exported during an EAP login           exported on every change
 //!
-//!  Ike::dial, reestablish ─> IKE_SA_INIT ─> Initiation ─ IKE_AUTH + Authenticated ─> IkeSa; one it replaces is deleted
-//!                                           exported before its IKE_AUTH leaves
+//!  Ike::dial, reestablish ─> IKE_SA_INIT ─> Initiation ─ IKE_AUTH + Authenticated ─> IkeSa
+//!                                           exported before IKE_AUTH is sent         (deletes the SA
+//!                                                                                    it replaces)
 //! ```
 //!
 //! # Contract
-//! * **Commit before send.** The datagrams of a [`Ready`] may leave only after its changes are
-//!   committed, and steps are taken in order. Then a successor that [restores](Ike::restore) the
-//!   committed IKE SAs repeats the identical response, sends the outstanding request again, and counts
-//!   Message IDs and IVs on from the right place.
-//! * After every input call [`Ike::poll_ready`] until it is empty; come back at [`Ike::poll_timeout`].
-//! * After [`Ike::offload_jobs`], public-key operations for unauthenticated peers leave as [`Job`]s, and the caller runs
-//!   them wherever it likes. Every table, queue and budget that peers can fill is shared fairly among [`Source`]s.
-//! * A datagram that is malformed or does not authenticate changes nothing but a counter.
-//! * An IKE SA is only ever made from an `Authenticated` proof, which only a verified AUTH payload
-//!   yields.
-//! * The peer's address and port are those of its last authentic, fresh message, or of its ESP as
-//!   [`Ike::follow`] is told; answers go where the request came from (section 2.11).
+//! * **Commit before send.** Send the datagrams of a [`Ready`] only after its changes are
+//!   committed, and process each `Ready` in order. An instance that [restores](Ike::restore) the
+//!   committed IKE SAs then retransmits the identical response and the outstanding request, and
+//!   continues Message IDs and IVs at the right values.
+//! * After every input, call [`Ike::poll_ready`] until it returns `None`, and set a timer for
+//!   [`Ike::poll_timeout`].
+//! * After [`Ike::offload_jobs`], public-key operations for unauthenticated peers are handed out as
+//!   [`Job`]s, which the caller can run on any thread. Every table, queue and budget that peers can
+//!   fill is shared fairly among [`Source`]s.
+//! * A datagram that is malformed or fails authentication changes nothing but a counter.
+//! * An IKE SA can be created only from an `Authenticated` proof, which only a verified AUTH
+//!   payload yields.
+//! * The peer's address and port are taken from its latest authenticated, non-replayed message, or
+//!   from its ESP packets as reported to [`Ike::follow`]. Responses go to the source of the request
+//!   (section 2.11).
 #![forbid(unsafe_code)]
 
 mod access;

@@ -1,12 +1,14 @@
-//! Peers that change their address and say so (RFC 4555). They choose the way, and we answer there.
+//! MOBIKE (RFC 4555), with which a peer announces that its address has changed. The peer chooses
+//! the path, and the gateway follows.
 //!
 //! ```text
-//!   IKE_AUTH with MOBIKE_SUPPORTED --> the same, and from then on only this moves the IKE SA:
-//!   UPDATE_SA_ADDRESSES from elsewhere --> the IKE SA and its Child SAs go on there, and the peer is asked whether it
-//!                                          can be reached: the answer is what section 3.7 wants
+//!   IKE_AUTH with MOBIKE_SUPPORTED --> echoed; from now on the peer must announce its moves
+//!   UPDATE_SA_ADDRESSES            --> the IKE SA and its Child SAs move to the new address,
+//!                                      and a DPD check tests return routability (section 3.7)
 //! ```
 //!
-//! All common addresses lead to the same place, so none is offered beside the one that the peer has chosen.
+//! All common addresses (cluster VIPs) lead to the same gateway, so no additional addresses are
+//! announced.
 
 use std::net::SocketAddr;
 
@@ -17,10 +19,10 @@ use crate::nat::{Nat, nat_hash, octets};
 use crate::sa::{IkeSa, Path, Task};
 use crate::{Datagram, Ike};
 
-/// Octets that a peer may have us repeat (section 4.2.5).
+/// The valid lengths, in bytes, of the COOKIE2 data that we echo (section 4.2.5).
 const COOKIE2_LEN: std::ops::RangeInclusive<usize> = 8..=64;
 
-/// Agrees to it with a peer that can.
+/// Enables MOBIKE and announces it in the response if the peer supports it.
 pub(crate) fn agree(sa: &mut IkeSa, contents: &Contents<'_>, chain: &mut Chain) {
     sa.mobike = contents.notify(NotifyType::MOBIKE_SUPPORTED).is_some();
     if sa.mobike {
@@ -29,14 +31,16 @@ pub(crate) fn agree(sa: &mut IkeSa, contents: &Contents<'_>, chain: &mut Chain) 
 }
 
 impl Ike {
-    /// Whether a message says that no NAT may be on its way, and there is one (section 3.9).
+    /// Returns whether a message carries NO_NATS_ALLOWED although there is a NAT on its path
+    /// (section 3.9).
     pub(crate) fn has_forbidden_nat(&self, datagram: &Datagram, contents: &Contents<'_>) -> bool {
         let own = self.config.local_end(Path::of(datagram));
         let forbids = contents.notify(NotifyType::NO_NATS_ALLOWED);
         forbids.is_some_and(|notify| notify.data != addresses(datagram.remote, own))
     }
 
-    /// Acts upon what an INFORMATIONAL request says of addresses, and adds the answer.
+    /// Handles the MOBIKE and NAT detection notifications of an INFORMATIONAL request, and appends
+    /// the response payloads.
     pub(crate) fn update_addresses(
         &mut self,
         now: Nanos,
@@ -70,7 +74,7 @@ impl Ike {
     }
 }
 
-/// As NO_NATS_ALLOWED has them (section 4.2.6): both addresses, then both ports.
+/// Returns the data of NO_NATS_ALLOWED (section 4.2.6): both addresses, then both ports.
 pub(crate) fn addresses(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let mut data = [octets(source.ip()), octets(destination.ip())].concat();
     data.extend(source.port().to_be_bytes());

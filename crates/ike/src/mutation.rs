@@ -1,27 +1,29 @@
-//! What a successor restores of an IKE SA, falsified by the least step, to show that the simulator's checks notice;
-//! the like of `holdfast_cluster::Mutation`, which this floor cannot see. Without the feature `testing`
-//! [`falsify`] does nothing.
+//! Mutation testing: corrupts one field of a restored IKE SA by the smallest possible amount, to
+//! prove that the simulator's checks detect it.
+//!
+//! This is the counterpart of `holdfast_cluster::Mutation`, which this layer cannot depend on.
+//! Without the `testing` feature, [`falsify`] does nothing.
 
 use crate::sa::IkeSa;
 
-/// A restored field that is not what it was.
+/// A deliberate corruption of one field of a restored IKE SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
-    /// The last IV counts as not used.
+    /// The last IV is treated as unused.
     IvBehind,
-    /// The answer to the peer's last request is not known any more.
+    /// The response to the peer's last request is lost.
     AnswerForgotten,
-    /// The peer's last request counts as not handled.
+    /// The peer's last request is treated as unhandled.
     AnsweredBehind,
-    /// The peer's next request counts as handled.
+    /// The peer's next request is treated as already handled.
     AnsweredAhead,
-    /// The request that waits for an answer is not known any more, but that its number is taken.
+    /// The outstanding request is lost, but its Message ID stays used.
     RequestForgotten,
-    /// The number of our last request counts as free.
+    /// The Message ID of our last request is treated as unused.
     RequestBehind,
 }
 
-/// Falsifies what was read from a record, if a mutation says so on this thread.
+/// Applies this thread's active mutation, if any, to an IKE SA that was decoded from a record.
 #[inline]
 pub(crate) fn falsify(sa: &mut IkeSa) {
     #[cfg(any(test, feature = "testing"))]
@@ -44,7 +46,7 @@ pub(crate) fn falsify(sa: &mut IkeSa) {
     }
 }
 
-/// From now on, IKE SAs that are restored on this thread are falsified.
+/// Sets the mutation to apply to IKE SAs that are restored on this thread from now on.
 #[cfg(any(test, feature = "testing"))]
 pub fn set_mutation(mutation: Option<Mutation>) {
     active::MUTATION.set(mutation);

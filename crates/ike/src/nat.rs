@@ -1,4 +1,4 @@
-//! Finding out whether addresses are translated on the way (RFC 7296 section 2.23).
+//! NAT detection (RFC 7296 section 2.23).
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,7 +6,7 @@ use sha1::{Digest, Sha1};
 
 use crate::codec::{Contents, NotifyType};
 
-/// An address as it is hashed: 4 octets, or 16.
+/// Returns the 4 or 16 bytes of an address, for hashing.
 pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
@@ -14,7 +14,8 @@ pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// The hash a NAT_DETECTION payload carries: SPIs in the order of the header, address, port.
+/// Computes the hash in a NAT_DETECTION payload from the SPIs (in header order), the address and
+/// the port.
 pub(crate) fn nat_hash(spi_i: u64, spi_r: u64, address: IpAddr, port: u16) -> Vec<u8> {
     let mut hash = Sha1::new();
     hash.update(spi_i.to_be_bytes());
@@ -24,17 +25,17 @@ pub(crate) fn nat_hash(spi_i: u64, spi_r: u64, address: IpAddr, port: u16) -> Ve
     hash.finalize().to_vec()
 }
 
-/// Whether a NAT was noticed. A peer may also pretend one, to have ESP encapsulated in UDP.
+/// The result of NAT detection. A peer may also fake a NAT to force UDP encapsulation of ESP.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Nat {
-    /// We appear to be behind one.
+    /// Whether the gateway appears to be behind a NAT.
     pub(crate) local: bool,
-    /// The peer appears to be behind one.
+    /// Whether the peer appears to be behind a NAT.
     pub(crate) remote: bool,
 }
 
 impl Nat {
-    /// Compares the NAT_DETECTION payloads of a message from `remote` to `local`.
+    /// Checks the NAT_DETECTION payloads of a message that was sent from `remote` to `local`.
     pub(crate) fn detect(
         contents: &Contents<'_>,
         spi_i: u64,
@@ -54,7 +55,7 @@ impl Nat {
         }
     }
 
-    /// Whether ESP must travel in UDP.
+    /// Returns whether either side is behind a NAT, so that ESP must be encapsulated in UDP.
     pub(crate) const fn any(self) -> bool {
         self.local || self.remote
     }

@@ -1,4 +1,5 @@
-//! Chooses the EAP methods and our own proof for a client that has not said yet who it is.
+//! Chooses the EAP methods and the gateway's authentication method for a client whose EAP identity
+//! is not known yet.
 
 use holdfast_eap::{Offer, Routing};
 
@@ -7,7 +8,7 @@ use crate::credentials::LocalAuth;
 use crate::half_open::HalfOpen;
 use crate::state::RecordFormat;
 
-/// The ways in which a client may authenticate.
+/// The EAP methods that a client may authenticate with.
 pub(crate) struct Offers<'a> {
     /// The connection whose `local_auth` authenticates the gateway.
     pub(crate) connection: &'a Connection,
@@ -15,13 +16,14 @@ pub(crate) struct Offers<'a> {
     /// The offer for a client that declines the first.
     pub(crate) other: Option<Offer>,
     pub(crate) routing: Routing,
-    /// Whether TLS is the only method, and can therefore authenticate the gateway in place of AUTH (RFC 5998).
+    /// Whether TLS is the only method, and can therefore authenticate the gateway in place of AUTH
+    /// (RFC 5998).
     pub(crate) is_tls_only: bool,
 }
 
 impl<'a> Offers<'a> {
-    /// Returns the offers for a client with the IKE identity `identity`, or `None` if no EAP connection is at its address
-    /// and allows its algorithms.
+    /// Returns the offers for a client with the IKE identity `identity`, or `None` if no EAP
+    /// connection is at its address and allows its algorithms.
     pub(crate) fn to(
         connections: &'a [Connection],
         half_open: &HalfOpen,
@@ -47,7 +49,8 @@ impl<'a> Offers<'a> {
             let routing = Routing::ByMethod;
             return Some(Self { connection, offer, other, routing, is_tls_only });
         }
-        // Passwords come before TLS, because a client that accepts any method would begin TLS without a certificate.
+        // Passwords come before TLS, because a client that accepts any method would begin TLS
+        // without a certificate.
         let (offer, other, routing) = match (find(&[Offer::Relay]), passwords, tls) {
             (Some(_), Some(_), _) => (Offer::Passwords, tls, Routing::ServerFirst),
             (Some(_), None, Some(tls)) => (tls, None, Routing::ServerFirst),
@@ -55,8 +58,9 @@ impl<'a> Offers<'a> {
             (None, Some(passwords), _) => (passwords, tls, Routing::LocalFirst),
             (None, None, _) => (tls?, None, Routing::LocalFirst),
         };
-        // The IKE identity is the only hint at the client's connection. Without a hint the certificate wins, because
-        // most clients accept nothing else, and every user who has the pre-shared key could pose as the gateway.
+        // The IKE identity is the only hint at the client's connection. Without a hint the
+        // certificate wins, because most clients accept nothing else, and every user who has the
+        // pre-shared key could pose as the gateway.
         let connection = reachable.iter().copied().min_by_key(|it| {
             let admits = it.admits(identity, format);
             let is_named = admits && it.remote_identity.is_some();

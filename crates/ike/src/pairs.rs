@@ -1,8 +1,10 @@
-//! Several Child SAs with one peer: many site-to-site devices take a single pair of subnets for each.
+//! Multiple Child SAs with one peer, for the many site-to-site devices that accept only one pair of
+//! subnets per Child SA.
 //!
-//! The first one comes with IKE_AUTH, the others one after the other by CREATE_CHILD_SA (RFC 7296 section 1.3.1), like
-//! the first in all but what they protect. Which ones are missing follows from the configuration and the Child SAs there
-//! are, so a successor needs no record of it.
+//! The first Child SA is created in IKE_AUTH. The others are created one at a time with
+//! CREATE_CHILD_SA (RFC 7296 section 1.3.1) and differ from the first only in their traffic
+//! selectors. The missing Child SAs can be derived from the configuration and the existing Child
+//! SAs, so no extra state is replicated for a failover.
 
 use holdfast_crypto::Group;
 use holdfast_ipsec::Selectors;
@@ -15,21 +17,22 @@ use crate::rekey_child::{wanted_group, within};
 use crate::sa::{CHILDREN_MAX, IkeSa, Phase, Task};
 use crate::{Ike, IkeError, IkeSpi, Outcome, Refusal};
 
-/// Times that one Child SA is asked for again with the group that the peer wants.
+/// The maximum number of times that a Child SA request is retried with the Diffie-Hellman group
+/// that the peer wants.
 const DETOURS_MAX: u8 = 2;
 
-/// The Child SA beside the others that is being asked for.
+/// The state of a pending request for an additional Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Opening {
-    /// Its place among those of the connection.
+    /// The index of the Child SA in [`Connection::coverages`].
     number: u16,
-    /// The group that the peer wants, once it has said so.
+    /// The Diffie-Hellman group to retry with, after the peer has refused a request.
     group: Option<Group>,
     detours: u8,
 }
 
 impl Connection {
-    /// What each Child SA that we ask for is to protect.
+    /// Returns the traffic selectors of each Child SA that we request for this connection.
     pub(crate) fn coverages(&self) -> Vec<Selectors> {
         let all = || Selectors { local: self.local_ts.clone(), remote: self.remote_ts.clone() };
         let pairs = || {
@@ -43,7 +46,8 @@ impl Connection {
 }
 
 impl Connection {
-    /// What the first Child SA is to protect, if others are asked for behind it.
+    /// Returns the traffic selectors of the first Child SA, if we initiate one Child SA per subnet
+    /// pair.
     pub(crate) fn first_of_several(&self) -> Option<Selectors> {
         let follow = self.per_subnet_pair && !self.remote_addresses.is_empty();
         self.coverages().into_iter().next().filter(|_| follow)
@@ -51,11 +55,12 @@ impl Connection {
 }
 
 impl Ike {
-    /// Asks for every Child SA that the connection of an IKE SA is to have beside those there are.
-    /// [`Outcome::NotOpened`] tells of those that the peer does not make.
+    /// Requests every Child SA that the connection of an IKE SA should have but is missing. Each
+    /// Child SA that the peer refuses is reported as [`Outcome::NotOpened`].
     ///
     /// # Errors
-    /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] when it is being replaced or closed, or has none to go by.
+    /// Returns [`IkeError::NoIkeSa`] if the IKE SA does not exist. Returns [`IkeError::Busy`] if it
+    /// is being replaced or closed, or has no connection or no Child SA to use as a template.
     pub fn complete(&mut self, now: Nanos, ike: IkeSpi) -> Result<(), IkeError> {
         let sa = self.sas.get(&ike).ok_or(IkeError::NoIkeSa(ike))?;
         let connection = self.connection_of(sa).filter(|_| !sa.children.is_empty());
@@ -72,12 +77,12 @@ impl Ike {
         Ok(())
     }
 
-    /// Asks for one more Child SA, unless it has come by itself.
+    /// Requests an additional Child SA, unless an existing Child SA already covers its traffic.
     pub(crate) fn open_child(&mut self, now: Nanos, sa: &mut IkeSa, number: u16) {
         let Some(connection) = self.connection_of(sa).filter(|_| sa.has_room()) else { return };
         let coverage = connection.coverages().into_iter().nth(number.into());
         let coverage = coverage.filter(|coverage| !sa.protects(coverage));
-        // One that came by CREATE_CHILD_SA tells the group that the peer wants.
+        // A Child SA that had its own key exchange shows which group the peer wants.
         let sibling = sa.children.values().max_by_key(|child| child.group.is_some());
         let Some((selectors, sibling)) = coverage.zip(sibling) else { return };
         let known = sa.opening.filter(|opening| opening.number == number);
@@ -90,12 +95,13 @@ impl Ike {
         };
         let coverage = (sibling.parameters.mode, selectors);
         sa.opening = Some(opening);
-        // It takes the place of none.
+        // This Child SA replaces no other, so pass an unused SPI as the old SPI.
         let none = self.draw_spi();
         self.ask_for_child(now, sa, none, (suite, coverage), Chain::new());
     }
 
-    /// The peer does not make a Child SA that we asked for beside the others, or not in this group.
+    /// Handles the peer's refusal of an additional Child SA: retries with another group if that may
+    /// help, and otherwise reports the failure.
     pub(crate) fn opening_refused(
         &mut self,
         sa: &mut IkeSa,
@@ -109,7 +115,7 @@ impl Ike {
                 let wanted = error.data.try_into().map(u16::from_be_bytes).ok();
                 wanted.and_then(Group::from_transform_id)
             }
-            // It may want an exchange of its own for the keys.
+            // The peer may require perfect forward secrecy (PFS).
             NotifyType::NO_PROPOSAL_CHOSEN if tried.group.is_none() => Some(sa.suite.group),
             _ => None,
         };
@@ -131,7 +137,7 @@ impl Ike {
 }
 
 impl IkeSa {
-    /// Whether a Child SA protects this, or what the peer left of it.
+    /// Returns whether an existing Child SA has these selectors, or a narrowed subset of them.
     pub(crate) fn protects(&self, coverage: &Selectors) -> bool {
         let mut selectors = self.children.values().map(|child| &child.parameters.selectors);
         selectors
@@ -139,7 +145,7 @@ impl IkeSa {
     }
 }
 
-/// Why a peer did not make a Child SA, by what it answered.
+/// Maps the peer's error notification to the reason why a Child SA was not created.
 pub(crate) const fn refusal_of(kind: NotifyType) -> Refusal {
     match kind {
         NotifyType::NO_PROPOSAL_CHOSEN => Refusal::NoProposal,

@@ -1,8 +1,8 @@
-//! Several Child SAs for the same traffic, each on a worker of its own (RFC 9611).
+//! Multiple Child SAs for the same traffic, spread over the workers (RFC 9611).
 //!
-//! A peer with several processors asks for them: each of its processors then counts the packets of an SA of
-//! its own. Here an SA lives on the worker that the low bits of its inbound SPI name, so all there is to do
-//! is to draw the SPI accordingly.
+//! A peer with several CPUs requests these SAs so that each CPU has its own sequence numbers. In
+//! Holdfast, the low bits of an inbound SPI select the SA's worker, so placing an SA only requires
+//! choosing a suitable SPI.
 
 use holdfast_ipsec::{Selectors, Spi};
 use rand_core::Rng;
@@ -13,23 +13,23 @@ use crate::config::Connection;
 use crate::sa::{ChildPhase, IkeSa};
 use crate::{Ike, Refusal};
 
-/// Child SAs for the same traffic a peer gets for each of our workers: twice as many as there are, because
-/// both sides may have had the same idea (section 6).
+/// The number of Child SAs with the same selectors that a peer may have per worker. It is two
+/// because both sides may create their SAs at the same time (RFC 9611 section 6).
 const SAS_PER_WORKER: usize = 2;
 
-/// What a peer asks for, and what it is told.
+/// The result of a peer's request for per-CPU Child SAs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PerWorker {
-    /// One SA for all its traffic.
+    /// The peer did not request per-CPU Child SAs.
     No,
-    /// More than one, and it may.
+    /// The peer requested per-CPU Child SAs, and the connection allows them.
     Granted,
-    /// More than one, but the connection does not allow it.
+    /// The peer requested per-CPU Child SAs, but the connection does not allow them.
     Refused,
 }
 
 impl PerWorker {
-    /// What a request asks for in this respect.
+    /// Checks whether a request asks for per-CPU Child SAs and whether the connection allows them.
     pub(crate) fn asked(connection: &Connection, contents: &Contents<'_>) -> Self {
         if contents.notify(NotifyType::SA_RESOURCE_INFO).is_none() {
             Self::No
@@ -42,8 +42,8 @@ impl PerWorker {
 }
 
 impl Ike {
-    /// Refuses one more SA for the same traffic, when there are enough. Never with NO_ADDITIONAL_SAS, which
-    /// a peer would take for the end of all Child SAs (section 6).
+    /// Refuses another Child SA with the same selectors once the limit is reached. The error is
+    /// never NO_ADDITIONAL_SAS, which the peer would apply to all Child SAs (RFC 9611 section 6).
     pub(crate) fn check_siblings(
         &self,
         sa: &IkeSa,
@@ -59,12 +59,14 @@ impl Ike {
         if siblings(sa, selectors).count() < most { Ok(()) } else { Err(MAX_QUEUE) }
     }
 
-    /// A fresh inbound SPI on the worker that has the fewest SAs for this traffic (section 4).
+    /// Returns a fresh inbound SPI on the worker that has the fewest SAs with these selectors (RFC
+    /// 9611 section 4).
     pub(crate) fn draw_spi_among(&mut self, sa: &IkeSa, selectors: &Selectors) -> Spi {
         let workers: Vec<u32> =
             siblings(sa, selectors).map(|spi| spi.worker(self.worker_mask())).collect();
         let load = |worker: &u32| workers.iter().filter(|other| *other == worker).count();
-        // Beginning anywhere, or all peers with fewer processors would meet on the first workers.
+        // Start at a random worker. Otherwise all peers with few CPUs would share the first
+        // workers.
         let count = self.config.workers.max(1);
         let first = self.random.next_u32() % count;
         let order = (first..count).chain(0..first);
@@ -76,7 +78,7 @@ impl Ike {
 pub(crate) const MAX_QUEUE: ChildRefusal =
     ChildRefusal::new(NotifyType::TS_MAX_QUEUE, Refusal::SaLimit);
 
-/// The Child SAs in use for just this traffic.
+/// Returns the installed Child SAs that have exactly these selectors.
 fn siblings(sa: &IkeSa, selectors: &Selectors) -> impl Iterator<Item = Spi> {
     let in_use = sa.children.iter().filter(|(_, child)| child.phase == ChildPhase::Installed);
     in_use.filter(move |(_, child)| child.parameters.selectors == *selectors).map(|(spi, _)| *spi)

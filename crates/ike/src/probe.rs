@@ -1,4 +1,5 @@
-//! Quick liveness checks of peers that hold something that another peer needs (RFC 7296 section 2.4).
+//! Fast liveness checks (RFC 7296 section 2.4) of a *holder*: a peer that holds an address or a
+//! device slot that another peer needs.
 //!
 //! ```text
 //!   0 ms              750 ms            1500 ms           2000 ms
@@ -6,8 +7,9 @@
 //!   count its ESP     count again       count again
 //! ```
 //!
-//! A probe belongs to the IKE SA of the holder, so all requests that wait for one holder share it. It has no timer: a
-//! waiting request is handled again and again, and each time it advances the probes that it depends on.
+//! A probe belongs to the holder's IKE SA, so all requests that wait for one holder share it. A
+//! probe has no timer: a waiting request is processed repeatedly, and each pass advances the probes
+//! that it depends on.
 
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -17,7 +19,7 @@ use crate::{Ike, IkeSpi, Outcome};
 
 /// Milliseconds in which a holder must show that it is alive.
 const ANSWER_MS: u64 = 2_000;
-/// Milliseconds between the transmissions of a probe, beside the ordinary retransmissions.
+/// Milliseconds between the transmissions of a probe, in addition to the normal retransmissions.
 const REPEAT_MS: u64 = 750;
 /// Milliseconds after its start for which an unanswered probe also counts for new requests.
 const VALID_MS: u64 = 3_000;
@@ -25,7 +27,8 @@ const VALID_MS: u64 = 3_000;
 const PAUSE_MS: u64 = 250;
 /// Milliseconds in which a login may start probes. With [`ANSWER_MS`] this bounds its wait.
 const START_MS: u64 = 400;
-/// The number of probes that one request starts at a time. Each changes a record, and all share one log entry.
+/// The number of probes that one request starts at a time. Each changes a record, and all share one
+/// log entry.
 pub(crate) const STARTS_MAX: usize = 32;
 
 /// The latest probe of a peer. It is not replicated: a new owner probes again.
@@ -35,7 +38,7 @@ pub(crate) struct Probe {
     repeated: Nanos,
 }
 
-/// The state of a holder. The maximum over several holders is the state of what they hold together.
+/// The liveness of a holder. For a resource with several holders, the greatest value applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Presence {
     /// The holder did not answer, or its IKE SA is no longer in use.
@@ -46,7 +49,7 @@ pub(crate) enum Presence {
     Present,
 }
 
-/// One look of a waiting request at the holders of what it needs.
+/// The context for one pass in which a waiting request checks the holders of the resource it needs.
 #[derive(Debug)]
 pub(crate) struct Inquiry {
     pub(crate) now: Nanos,
@@ -58,20 +61,23 @@ pub(crate) struct Inquiry {
 }
 
 impl Inquiry {
-    /// Returns an inquiry that waits for 2.4 s at most, for a login that is handled again every few milliseconds.
+    /// Returns an inquiry that waits for 2.4 s at most, for a login that is handled again every few
+    /// milliseconds.
     pub(crate) const fn brief(now: Nanos, since: Nanos) -> Self {
         let last_start = since.plus_ms(START_MS);
         Self { now, since, last_start, pause_ms: PAUSE_MS, starts_left: STARTS_MAX }
     }
 
-    /// Returns an inquiry for a request that may be handled again only when its sender retransmits it.
+    /// Returns an inquiry for a request that may be handled again only when its sender retransmits
+    /// it.
     pub(crate) const fn patient(now: Nanos, since: Nanos) -> Self {
         Self { now, since, last_start: Nanos::MAX, pause_ms: 0, starts_left: STARTS_MAX }
     }
 }
 
 impl Ike {
-    /// Returns the state of a holder, and starts or advances its probe if the state is not known yet.
+    /// Returns the state of a holder, and starts or advances its probe if the state is not known
+    /// yet.
     pub(crate) fn probe(&mut self, inquiry: &mut Inquiry, holder: IkeSpi) -> Presence {
         let Inquiry { now, since, .. } = *inquiry;
         let Some(sa) = self.sas.get(&holder) else { return Presence::Gone };
@@ -97,14 +103,16 @@ impl Ike {
             sa.probe = Some(Probe { started, repeated: now });
             self.send_liveness_check(now, &mut sa);
             self.put_back(sa);
-            // A peer that ignores our outstanding request, as some do with a rekey, can only be heard by its ESP.
+            // Some peers ignore an outstanding rekey request. Only their ESP traffic shows that
+            // they are alive.
             self.outcomes.push_back(Outcome::Silent(holder));
         }
         Presence::Pending
     }
 
-    /// Reports that a Child SA accepted a packet at some time after `since`. This is a sign of life as with
-    /// [`alive`](Self::alive), unless the peer is being probed and the packet may be older than the probe.
+    /// Reports that a Child SA accepted a packet at some time after `since`. This is a sign of life
+    /// as with [`alive`](Self::alive), unless the peer is being probed and the packet may be older
+    /// than the probe.
     pub fn alive_since(&mut self, now: Nanos, inbound: Spi, since: Nanos) {
         let sa = self.child_owners.get(&inbound).and_then(|owner| self.sas.get_mut(owner));
         let Some(sa) = sa else { return };
@@ -115,8 +123,8 @@ impl Ike {
         }
     }
 
-    /// Checks the liveness of a peer without waiting for the result. Peers with a lease are left to [`Self::probe`],
-    /// because thousands of them may share one identity.
+    /// Checks the liveness of a peer without waiting for the result. Peers with a lease are left to
+    /// [`Self::probe`], because thousands of them may share one identity.
     pub(crate) fn ask_whether_it_lives(&mut self, now: Nanos, sa: &mut IkeSa) {
         if sa.lease.is_empty() {
             self.send_liveness_check(now, sa);
@@ -127,7 +135,8 @@ impl Ike {
     fn send_liveness_check(&mut self, now: Nanos, sa: &mut IkeSa) {
         match &mut sa.outstanding {
             Some(outstanding) => {
-                // This does not use up one of the peer's attempts, because others can cause it again and again.
+                // This does not count against the retransmission limit, because other peers can
+                // trigger it repeatedly.
                 outstanding.attempt = outstanding.attempt.saturating_sub(1);
                 outstanding.deadline = now;
             }
@@ -140,12 +149,14 @@ impl Ike {
 }
 
 impl IkeSa {
-    /// Returns the unanswered probe, if it is recent enough for a request that began to wait at `since`.
+    /// Returns the unanswered probe, if it is recent enough for a request that began to wait at
+    /// `since`.
     fn open_probe(&self, since: Nanos) -> Option<Probe> {
         self.probe.filter(|it| self.heard_at <= it.started && since.ms_since(it.started) < VALID_MS)
     }
 
-    /// Returns whether the peer has lost its claims against a request that began to wait at `since`.
+    /// Returns whether the peer is being deleted or has failed its probe, and so must give way to a
+    /// request that began to wait at `since`.
     pub(crate) fn is_silent(&self, now: Nanos, since: Nanos) -> bool {
         let has_failed = |probe: Probe| now.ms_since(probe.started) >= ANSWER_MS;
         self.phase == Phase::Closing

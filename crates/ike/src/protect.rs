@@ -16,7 +16,7 @@ const GCM_TAG_LEN: usize = 16;
 const CBC_BLOCK_LEN: usize = 16;
 const FRAGMENT_HEADER_LEN: usize = 4;
 
-/// The keys of messages in one direction.
+/// The keys that protect IKE messages in one direction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DirectionKeys<'a> {
     suite: &'a IkeSuite,
@@ -24,23 +24,25 @@ pub(crate) struct DirectionKeys<'a> {
     a: &'a SecretBytes,
 }
 
-/// A place in a fragmented message, from 1.
+/// The position of a fragment in its message, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FragmentNumber {
     pub(crate) number: u16,
     pub(crate) total: u16,
 }
 
-/// What was inside an Encrypted or Encrypted Fragment payload.
+/// The decrypted content of an Encrypted or Encrypted Fragment payload.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Opened {
     pub(crate) content: Vec<u8>,
     pub(crate) fragment: Option<FragmentNumber>,
 }
 
-/// What sealing needs besides keys: GCM takes a counter, so that an IV never repeats under a key (the
-/// counter is part of the replicated record and every sealed message is committed before it is sent; where
-/// that record may have gone back, it starts anew anywhere: see `behind`); CBC takes unpredictable octets.
+/// The sources of IVs for encrypting IKE messages.
+///
+/// CBC uses random IVs. GCM uses a counter, so that an IV never repeats under one key: the counter
+/// is part of the replicated record, and every encrypted message is committed before it is sent. If
+/// the record may be stale, the counter restarts at a random value (see the `behind` module).
 #[derive(Debug)]
 pub(crate) struct IvSource<'a> {
     pub(crate) counter: &'a mut u64,
@@ -48,7 +50,8 @@ pub(crate) struct IvSource<'a> {
 }
 
 impl<'a> DirectionKeys<'a> {
-    /// Keys of what the original initiator sends, or of what it receives.
+    /// Selects the keys for messages sent by the original initiator if `of_initiator` is set, and
+    /// by the original responder otherwise.
     pub(crate) const fn new(suite: &'a IkeSuite, keys: &'a IkeKeys, of_initiator: bool) -> Self {
         if of_initiator {
             Self { suite, e: &keys.ei, a: &keys.ai }
@@ -68,7 +71,7 @@ impl<'a> DirectionKeys<'a> {
         self.suite.integrity.map_or(GCM_TAG_LEN, |integrity| integrity.icv_len())
     }
 
-    /// Octets of padding, without the Pad Length octet.
+    /// Returns the number of padding bytes, excluding the Pad Length byte.
     fn padding(&self, content_len: usize) -> usize {
         match self.suite.encryption {
             IkeEncryption::Gcm(_) => 0,
@@ -84,10 +87,12 @@ impl<'a> DirectionKeys<'a> {
         HEADER_LEN + PAYLOAD_HEADER_LEN + fragment_len + self.iv_len() + padded + self.icv_len()
     }
 
-    /// Protects payloads as one message, or as fragments when `limit` is given and exceeded.
+    /// Encrypts payloads into one message, or into fragments if the message would exceed `limit`
+    /// bytes.
     ///
     /// # Errors
-    /// Only when a key has the wrong length, which derivation rules out.
+    /// Fails if a key has the wrong length, which key derivation rules out, or if more than 65535
+    /// fragments are needed.
     pub(crate) fn seal(
         &self,
         header: &Header,
@@ -113,7 +118,8 @@ impl<'a> DirectionKeys<'a> {
         Ok(messages)
     }
 
-    /// The most content a fragment of `limit` octets has room for; at least one block's worth.
+    /// Returns the number of content bytes that fit into a fragment of `limit` bytes, but at least
+    /// one block's worth.
     fn chunk_len(&self, limit: usize) -> usize {
         let room = limit.saturating_sub(self.message_len(0, true) - 1 - self.padding(0));
         match self.suite.encryption {
@@ -124,7 +130,7 @@ impl<'a> DirectionKeys<'a> {
         }
     }
 
-    /// Protects one message, or one fragment, whatever its content is.
+    /// Encrypts arbitrary content into a single message or fragment.
     pub(crate) fn seal_one(
         &self,
         header: &Header,
@@ -156,7 +162,7 @@ impl<'a> DirectionKeys<'a> {
         iv: &mut IvSource<'_>,
     ) -> Result<Vec<u8>, CryptoError> {
         if let IkeEncryption::Gcm(algorithm) = self.suite.encryption {
-            // It may begin anywhere, and never comes around.
+            // The counter may start at any value, and is never used often enough to repeat.
             *iv.counter = iv.counter.wrapping_add(1);
             let explicit = iv.counter.to_be_bytes();
             let (key, nonce) = self.gcm(algorithm, explicit)?;
@@ -178,7 +184,8 @@ impl<'a> DirectionKeys<'a> {
         Ok(message)
     }
 
-    /// The key without its salt, and the nonce: salt, then the explicit IV (RFC 5282 section 4).
+    /// Returns the AES key and the nonce, which is the salt followed by the explicit IV (RFC 5282
+    /// section 4).
     fn gcm(
         &self,
         algorithm: holdfast_crypto::AeadAlgorithm,
@@ -197,7 +204,7 @@ impl<'a> DirectionKeys<'a> {
     /// Authenticates and decrypts the Encrypted payload of `message`.
     ///
     /// # Errors
-    /// [`CryptoError::NotAuthentic`] whatever is wrong with it.
+    /// Returns [`CryptoError::NotAuthentic`] for every kind of invalid message.
     pub(crate) fn open(
         &self,
         message: &[u8],
@@ -252,9 +259,9 @@ mod tests {
     use holdfast_crypto::{Group, IntegrityAlgorithm, PrfAlgorithm};
     use rand_core::SeedableRng;
 
-    /// RFC 7296 section 3.14: a sender may pad as it likes.
+    /// RFC 7296 section 3.14 allows the sender to choose any padding length.
     #[test]
-    fn padding_of_any_length_is_taken_off() {
+    fn decryption_removes_cbc_padding_of_any_length() {
         let suite = IkeSuite {
             encryption: IkeEncryption::Cbc128,
             integrity: Some(IntegrityAlgorithm::HmacSha256_128),

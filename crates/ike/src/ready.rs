@@ -1,4 +1,4 @@
-//! What leaves the machine: changes to be committed, then datagrams to be sent.
+//! The output of the state machine: changes to commit, and datagrams to send after the commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,7 +10,7 @@ use holdfast_ipsec::{ChildSaParameters, Encapsulation, Selectors, Spi};
 
 use crate::{Refusal, SessionNews};
 
-/// The SPI we gave an IKE SA, which names it here.
+/// The local SPI of an IKE SA, which also serves as its identifier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IkeSpi(pub u64);
 
@@ -23,186 +23,197 @@ impl fmt::Display for IkeSpi {
 /// One UDP datagram from or to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
-    /// The address of ours that it goes through, where that is not the [common one](crate::IkeConfig::local) of its
-    /// version of IP.
+    /// The local address, or `None` for the default [cluster VIP](crate::IkeConfig::local) of the
+    /// peer's IP version.
     pub local: Option<IpAddr>,
-    /// Our port: 500, or [`IkeConfig::nat_traversal_port`](crate::IkeConfig::nat_traversal_port), where a
-    /// non-ESP marker of four zero octets goes in front of the payload on the wire (RFC 7296 section 2.23).
+    /// The local port: 500 or
+    /// [`IkeConfig::nat_traversal_port`](crate::IkeConfig::nat_traversal_port). On the NAT
+    /// traversal port, a non-ESP marker of four zero bytes precedes the payload on the wire (RFC
+    /// 7296 section 2.23).
     pub local_port: u16,
     /// The peer's address and port.
     pub remote: SocketAddr,
-    /// The IKE message, without the marker; or one octet, [`KEEPALIVE`], which goes as it is.
+    /// The IKE message without the non-ESP marker, or the single byte [`KEEPALIVE`], which is sent
+    /// unchanged.
     pub payload: Vec<u8>,
 }
 
-/// What a NAT keepalive carries (RFC 3948 section 2.3).
+/// The payload of a NAT keepalive (RFC 3948 section 2.3).
 pub(crate) const KEEPALIVE: u8 = 0xff;
 
 impl Datagram {
-    /// Whether it only keeps the mapping of a NAT alive: it has no marker then.
+    /// Returns whether this is a NAT keepalive, which is sent without the non-ESP marker.
     #[must_use]
     pub fn is_keepalive(&self) -> bool {
         self.payload == [KEEPALIVE]
     }
 }
 
-/// One change of the replicated records.
+/// A change to the replicated records.
 #[derive(Clone, Debug)]
 pub enum Change {
     /// Creates or replaces the record of an IKE SA.
     PutIkeSa {
-        /// Its local SPI.
+        /// The local SPI of the IKE SA.
         spi: IkeSpi,
-        /// The connection it was made for.
+        /// The name of the IKE SA's connection.
         connection: String,
-        /// All of it, for [`crate::Ike::restore`].
+        /// The complete serialized state, as input for [`crate::Ike::restore`].
         state: SecretBytes,
     },
     /// Removes an IKE SA.
     DeleteIkeSa {
-        /// Its local SPI.
+        /// The local SPI of the IKE SA.
         spi: IkeSpi,
     },
     /// Installs a Child SA, or moves one to the IKE SA that inherits it (RFC 7296 section 2.8).
     PutChildSa {
-        /// The IKE SA it belongs to.
+        /// The IKE SA that owns the Child SA.
         ike: IkeSpi,
-        /// Both directions of it.
+        /// The parameters of both directions.
         parameters: Box<ChildSaParameters>,
-        /// The Child SA it takes the place of, when the peer has rekeyed that one and may not know this
-        /// one yet: the old one is to be sent with until it is deleted or the peer is heard on the new
-        /// one (RFC 7296 section 2.8).
+        /// The old Child SA, if the peer initiated a rekey and may not have installed the new SA
+        /// yet. Outbound traffic must use the old SA until it is deleted or a packet arrives on the
+        /// new SA (RFC 7296 section 2.8).
         replaces: Option<Spi>,
     },
-    /// The peer of a Child SA is at another address or port (RFC 7296 section 2.23); keys and numbers go on.
+    /// Updates the peer address or port of a Child SA (RFC 7296 section 2.23). The keys and
+    /// sequence numbers are unchanged.
     RedirectChildSa {
-        /// Its inbound SPI.
+        /// The inbound SPI of the Child SA.
         inbound_spi: Spi,
-        /// The peer's address.
+        /// The peer's new address.
         remote: IpAddr,
-        /// How ESP gets there.
+        /// The ESP encapsulation to use from now on.
         encapsulation: Encapsulation,
     },
     /// Removes both directions of a Child SA.
     DeleteChildSa {
-        /// Its inbound SPI.
+        /// The inbound SPI of the Child SA.
         inbound_spi: Spi,
     },
 }
 
-/// One step: commit `changes`, all or none, then send `datagrams`.
+/// One output step: commit `changes` atomically, then send `datagrams`.
 ///
-/// Steps are to be taken strictly in the order of their `id`, also those without changes: a repeated
-/// response must not leave before the step that made it is committed.
+/// Steps must be processed strictly in the order of their `id`, including steps without changes.
+/// Otherwise a retransmitted response could be sent before the step that created it is committed.
 #[derive(Clone, Debug)]
 pub struct Ready {
-    /// Counts from 1.
+    /// The sequence number of the step, starting at 1.
     pub id: u64,
-    /// What must be committed first; empty when nothing changes.
+    /// The changes to commit first. May be empty.
     pub changes: Vec<Change>,
-    /// What may be sent then.
+    /// The datagrams to send after the commit.
     pub datagrams: Vec<Datagram>,
 }
 
-/// How something that our own side asked for came out, where the changes do not tell.
+/// An event for the caller that is not visible in the [`Change`]s, such as the result of an
+/// operation that we started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// A RADIUS server is to be asked about a peer that logs in. Say what it answers by
+    /// A login needs a query to a RADIUS server. Pass the reply to
     /// [`Ike::server_answered`](crate::Ike::server_answered).
     AskServer {
-        /// Our SPI of the IKE SA to be.
+        /// The local SPI of the half-open IKE SA.
         ike: IkeSpi,
-        /// The peer, at the address that it has shown to be its own.
+        /// The peer's address, at which it has been shown to receive packets.
         peer: SocketAddr,
-        /// What to ask.
+        /// The query to send.
         question: Box<Question>,
     },
-    /// Something became of the session of a user that a RADIUS server let in.
+    /// An accounting event for the session of a RADIUS-authenticated user.
     Session(Box<SessionNews>),
-    /// No message of IKE has come from this peer for long, and it is about to be asked whether it lives. Fresh
-    /// packets of its Child SAs tell too: say so by [`Ike::alive`](crate::Ike::alive).
+    /// No IKE message has arrived from this peer recently, and a liveness check (DPD) is about to
+    /// be sent. If its Child SAs have received new packets, report that with
+    /// [`Ike::alive`](crate::Ike::alive).
     Silent(IkeSpi),
-    /// A peer knows this one of the ways in which the key of its connection can be read. Told once.
+    /// A peer authenticated with one of several possible interpretations of the connection's
+    /// pre-shared key. Reported once.
     KeyRead {
-        /// The connection.
+        /// The name of the connection.
         connection: String,
-        /// The way, as [`crate::OtherKey::reading`] has it.
+        /// The interpretation that matched, as named by [`crate::OtherKey::reading`].
         reading: &'static str,
     },
-    /// The peer refused to have this Child SA rekeyed, or answered in a way that cannot be used. It is
-    /// asked again later.
+    /// The peer refused to rekey this Child SA, or sent an unusable response. The rekey is retried
+    /// later.
     ChildNotRekeyed(Spi),
-    /// The peer is a client that rekeys this Child SA itself and lets nobody else: it stays in use.
+    /// The peer is a remote access client that refuses our rekey of this Child SA. The SA stays in
+    /// use until the client rekeys it.
     LeftToPeer(Spi),
-    /// The peer takes no Child SA in place of one that it has, in whatever group we have: a new IKE SA can
-    /// bring one, whose keys need no group of their own. See [`Ike::reestablish`](crate::Ike::reestablish).
+    /// The peer refused a Child SA rekey with every Diffie-Hellman group that we allow. A new IKE
+    /// SA can still create a Child SA, because its first Child SA needs no separate key exchange.
+    /// See [`Ike::reestablish`](crate::Ike::reestablish).
     NoCommonGroup(IkeSpi),
-    /// The peer does not answer where the record of this IKE SA says it is, nor somewhat further: see
-    /// [`Ike::restore_behind`](crate::Ike::restore_behind). A new one should take its place.
+    /// The peer answers neither at the recorded Message ID of this IKE SA nor at slightly higher
+    /// IDs, so the IKE SA should be replaced. See
+    /// [`Ike::restore_behind`](crate::Ike::restore_behind).
     OutOfStep(IkeSpi),
-    /// The peer answered a synchronisation.
+    /// The peer answered an RFC 6311 synchronization request.
     Synchronised {
         /// The IKE SA.
         ike: IkeSpi,
-        /// Whether its Child SAs were counted on; otherwise only Message IDs were synchronised.
+        /// Whether the ESP sequence numbers were advanced. If not, only the Message IDs were
+        /// synchronized.
         counters: bool,
     },
-    /// The peer is a cluster and asks that we count a Child SA's outbound numbers on (RFC 6311
-    /// section 5.2).
+    /// The peer is a cluster and asks us to advance the outbound sequence number of a Child SA (RFC
+    /// 6311 section 5.2).
     CountOn {
-        /// Inbound SPI of the pair.
+        /// The inbound SPI of the Child SA.
         spi: Spi,
-        /// By so many numbers.
+        /// The number of sequence numbers to skip.
         packets: u64,
     },
-    /// A new IKE SA stands in place of an old one.
+    /// A new IKE SA has replaced an old IKE SA.
     Reestablished {
-        /// The old one, which is being deleted.
+        /// The old IKE SA, which is being deleted.
         old: IkeSpi,
-        /// The new one.
+        /// The new IKE SA.
         new: IkeSpi,
     },
-    /// An IKE SA stands that we began for a connection: see [`Ike::dial`](crate::Ike::dial).
+    /// An IKE SA that we initiated with [`Ike::dial`](crate::Ike::dial) is established.
     Dialled {
-        /// The connection.
+        /// The name of the connection.
         connection: String,
         /// The IKE SA.
         ike: IkeSpi,
     },
-    /// None could be made for it.
+    /// An attempt to initiate an IKE SA has failed.
     NotDialled {
-        /// The connection.
+        /// The name of the connection.
         connection: String,
-        /// Why.
+        /// The reason for the failure.
         reason: Refusal,
     },
-    /// The peer does not make a Child SA that was asked for beside others: see
+    /// The peer refused an additional Child SA that was requested by
     /// [`Ike::complete`](crate::Ike::complete).
     NotOpened {
-        /// The connection.
+        /// The name of the connection.
         connection: String,
-        /// What it was to protect.
+        /// The requested traffic selectors.
         selectors: Selectors,
-        /// Why.
+        /// The reason for the failure.
         reason: Refusal,
     },
-    /// No new IKE SA could be made in place of an old one, which stays as it is.
+    /// An attempt to replace an IKE SA has failed. The old IKE SA is unchanged.
     NotReestablished {
-        /// The old one.
+        /// The old IKE SA.
         old: IkeSpi,
-        /// Why.
+        /// The reason for the failure.
         reason: Refusal,
     },
 }
 
-/// A step being put together while one input is handled.
+/// The output that is collected while one input is processed.
 #[derive(Debug, Default)]
 pub(crate) struct Step {
-    /// IKE SAs to be exported as they are when the input has been handled.
+    /// The IKE SAs to serialize once the input has been processed.
     pub(crate) dirty: BTreeSet<IkeSpi>,
     pub(crate) gone: BTreeSet<IkeSpi>,
     pub(crate) installed: Vec<(IkeSpi, ChildSaParameters, Option<Spi>)>,
-    /// Child SAs whose peers are elsewhere.
+    /// The Child SAs whose peer has changed its address or port.
     pub(crate) redirected: BTreeMap<Spi, (IpAddr, Encapsulation)>,
     pub(crate) removed: Vec<Spi>,
     pub(crate) datagrams: Vec<Datagram>,

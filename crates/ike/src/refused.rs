@@ -1,4 +1,4 @@
-//! Who was refused, and why: for the operator, who is asked by the peer's side. Never a key.
+//! Diagnostics that tell the operator which peers were refused and why. They never contain keys.
 
 use std::net::SocketAddr;
 
@@ -9,51 +9,52 @@ use crate::config::{Connection, Identity};
 use crate::sa::IkeSa;
 use crate::{Ike, IkeProposal, Refusal};
 
-/// The number of remarks that may wait to be fetched. All half-open IKE SAs can end at the same moment.
+/// The maximum number of queued remarks. It is large because all half-open IKE SAs can expire at
+/// once.
 const REMARKS_MAX: usize = 4_096;
-/// Octets of what was offered, or would be accepted: some lines of a terminal.
+/// The maximum length in bytes of a diagnostic text, which is a few terminal lines.
 const TEXT_LEN_MAX: usize = 300;
 
-/// A peer that did not get what it asked for.
+/// The details of a refused request from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusedPeer {
-    /// Where it is.
+    /// The peer's address and port.
     pub peer: SocketAddr,
-    /// Who it says it is, once it does.
+    /// The identity that the peer claimed, if it got that far.
     pub identity: Option<Identity>,
-    /// The connection it was refused for: the one whose key did not fit, several with commas between, or
-    /// none when it got to no connection.
+    /// The name of the connection that refused the peer. Several names are separated by commas, and
+    /// the string is empty if no connection matched.
     pub connection: String,
-    /// Why.
+    /// The reason for the refusal.
     pub reason: Refusal,
-    /// What it offered.
+    /// A description of the peer's offer.
     pub offered: String,
-    /// What would be accepted.
+    /// A description of an offer that would be accepted.
     pub accepted: String,
 }
 
-/// Something the operator should know of a peer.
+/// An event about a peer that should be reported to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remark {
-    /// It was refused.
+    /// A peer was refused.
     Refused(RefusedPeer),
-    /// Two peers say they are the same one, from different addresses.
+    /// Two peers at different addresses use the same identity.
     TwoPlaces {
-        /// Who both say they are.
+        /// The identity of both peers.
         identity: Identity,
-        /// The connection both use.
+        /// The connection that both peers use.
         connection: String,
-        /// Where the one that was there is.
+        /// The address of the existing peer.
         known: SocketAddr,
-        /// Where the new one is.
+        /// The address of the new peer.
         new: SocketAddr,
-        /// Whether the new one takes the place of the other.
+        /// Whether the new peer replaces the existing peer.
         replaces: bool,
     },
 }
 
 impl Ike {
-    /// The next thing the operator should know of; ask after every input.
+    /// Returns the next event for the operator. Call this after every input.
     pub fn poll_remark(&mut self) -> Option<Remark> {
         self.remarks.pop_front()
     }
@@ -64,7 +65,7 @@ impl Ike {
         }
     }
 
-    /// IKE_SA_INIT was refused.
+    /// Reports a refused IKE_SA_INIT request.
     pub(crate) fn refused_init(&mut self, peer: SocketAddr, reason: Refusal, offers: &[Proposal]) {
         let accepted = match reason {
             Refusal::NoProposal => {
@@ -90,7 +91,7 @@ impl Ike {
         }));
     }
 
-    /// Returns the row for a peer whose first IKE_AUTH request is refused.
+    /// Returns the report for a peer whose first IKE_AUTH request is refused.
     pub(crate) fn refused_auth(
         &self,
         peer: SocketAddr,
@@ -147,7 +148,7 @@ impl Ike {
         }
     }
 
-    /// How peers may prove who they are.
+    /// Describes the authentication methods that the configured connections accept.
     fn ways(&self) -> &'static str {
         let mut keyed = self.config.connections.iter().map(Connection::is_keyed);
         match (keyed.clone().any(|keyed| keyed), keyed.any(|keyed| !keyed)) {
@@ -159,7 +160,7 @@ impl Ike {
         }
     }
 
-    /// A peer got no Child SA, or not all the addresses it asked for.
+    /// Reports that a peer was refused a Child SA, or some of the addresses that it requested.
     pub(crate) fn refused_child(&mut self, sa: &IkeSa, reason: Refusal, contents: &Contents<'_>) {
         let connection = self.connection_of(sa);
         let connection = connection.as_ref();
@@ -243,14 +244,14 @@ impl Refusal {
 }
 
 impl Connection {
-    /// The ciphers of its Child SAs, as they are configured.
+    /// Formats the connection's ESP proposals in configuration syntax.
     fn esp_words(&self) -> String {
         let Ok(spi) = holdfast_ipsec::Spi::new(u32::MAX) else { return String::new() };
         self.esp_offers(spi).iter().map(words).collect::<Vec<_>>().join(", ")
     }
 }
 
-/// The traffic a peer asks for.
+/// Formats the traffic selectors that a peer requested.
 fn asked(contents: &Contents<'_>) -> String {
     let (ts_i, ts_r) = contents.selectors().unwrap_or_default();
     let side = |body| parse_selectors(body).map_or_else(|_| String::new(), |side| ranges(&side));
@@ -262,12 +263,12 @@ fn ranges(selectors: &[holdfast_ipsec::TrafficSelector]) -> String {
     ranges.collect::<Vec<_>>().join(",")
 }
 
-/// A proposal in the words of the configuration.
+/// Formats a proposal in configuration syntax.
 fn words(proposal: &Proposal) -> String {
     proposal.transforms.iter().map(word).collect::<Vec<_>>().join("-")
 }
 
-/// The names operators know for IANA's numbers. A `*` is the length of the key.
+/// The configuration keywords for IANA transform IDs. A `*` stands for the key length in bits.
 pub(crate) const WORDS: &[(TransformType, u16, &str)] = &[
     (TransformType::ENCR, 2, "des"),
     (TransformType::ENCR, 3, "3des"),
@@ -325,7 +326,7 @@ fn word(transform: &Transform) -> String {
     )
 }
 
-/// At most [`TEXT_LEN_MAX`] octets, and a sign that there was more.
+/// Truncates `text` to [`TEXT_LEN_MAX`] bytes, and appends an ellipsis if anything was cut off.
 pub(crate) fn shortened(mut text: String) -> String {
     if text.len() > TEXT_LEN_MAX {
         let mut end = TEXT_LEN_MAX;

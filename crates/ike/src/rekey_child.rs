@@ -1,4 +1,4 @@
-//! Rekeying Child SAs on our own initiative (RFC 7296 sections 1.3.3, 2.8 and 2.8.1).
+//! Child SA rekeys that we initiate (RFC 7296 sections 1.3.3, 2.8 and 2.8.1).
 
 use holdfast_crypto::{AeadAlgorithm, Group, Kem, PrivateKey, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Selectors, Spi, TrafficSelector};
@@ -17,21 +17,21 @@ use crate::sa::{ChildPhase, Collision, IkeSa, Outstanding, Pending, Phase, Task}
 use crate::transport::{Coverage, use_transport};
 use crate::{Ike, Outcome, Refusal};
 
-/// Milliseconds before a rekey is tried again that was refused for the moment (section 2.25).
+/// Milliseconds before retrying a rekey after a temporary failure (RFC 7296 section 2.25).
 pub(crate) const RETRY_TEMPORARY_MS: u64 = 10_000;
-/// Milliseconds before a rekey is tried again that was refused otherwise.
+/// Milliseconds before retrying a rekey after any other failure.
 pub(crate) const RETRY_REFUSED_MS: u64 = 60_000;
-/// Milliseconds after which a peer that goes on answering TEMPORARY_FAILURE is taken to have another idea of
-/// the IKE SA than we have (section 2.25: "several minutes").
+/// Milliseconds of repeated TEMPORARY_FAILURE responses after which the peer's IKE SA state is
+/// assumed to be out of sync with ours (RFC 7296 section 2.25: "several minutes").
 const PUT_OFF_MS: u64 = 300_000;
-/// Times in a row that one rekey is asked for again with another group: with that of the IKE SA, with the
-/// one the peer wants, and once more.
+/// The maximum number of consecutive retries of a rekey with another Diffie-Hellman group: the IKE
+/// SA's group, the group that the peer asks for, and one more.
 const DETOURS_MAX: u8 = 3;
 
-/// The Message ID from which on an IKE SA is closed. Those behind it are for that.
+/// The Message ID at which an IKE SA is closed. Higher IDs are reserved for closing it.
 const LAST_MESSAGE_ID: u32 = u32::MAX - 1_000;
 
-/// An exchange of ours that was answered: see [`Pending::RekeyChild`].
+/// The state of a Child SA request that the peer has answered. See [`Pending::RekeyChild`].
 #[derive(Debug)]
 pub(crate) struct Answered {
     pub(crate) old: Spi,
@@ -60,7 +60,7 @@ impl Ike {
             return self.retry(sa, old, until);
         }
         let Some(connection) = self.connection_of(sa) else {
-            // Nobody here could say what the new one may protect.
+            // Without a connection, there is no policy for the selectors of the new SA.
             return self.retry(sa, old, now.plus_ms(RETRY_REFUSED_MS));
         };
         let wanted = connection.esp_proposals.first();
@@ -69,7 +69,7 @@ impl Ike {
         let suite = ChildSuite {
             cipher: child.parameters.inbound_key.algorithm(),
             esn: child.parameters.esn,
-            // The additional one is behind another.
+            // An additional key exchange requires a primary key exchange.
             group: group.or(additional.map(|_| sa.suite.group)),
             additional,
         };
@@ -82,7 +82,7 @@ impl Ike {
         self.ask_for_child(now, sa, old, (suite, coverage), chain);
     }
 
-    /// Asks for a Child SA in place of `old`, after what `chain` says already.
+    /// Sends a request for a Child SA that replaces `old`. The payloads are appended to `chain`.
     pub(crate) fn ask_for_child(
         &mut self,
         now: Nanos,
@@ -95,7 +95,7 @@ impl Ike {
         self.child_owners.insert(inbound, sa.local_spi);
         let nonce = self.draw_nonce();
         let private = suite.group.map(|group| PrivateKey::generate(group, &mut self.random));
-        // Where there is a key exchange the peer may want it in another group, and then says which.
+        // With PFS, also offer the other allowed groups, so that the peer can ask for one of them.
         let others = suite.group.map(|_| self.groups_for(sa, suite.cipher)).unwrap_or_default();
         let proposal = suite.offer(1, inbound.get().to_be_bytes().to_vec(), &others);
         if mode.is_transport() {
@@ -114,7 +114,7 @@ impl Ike {
         self.request(now, sa, (ExchangeType::CreateChildSa, &chain), pending);
     }
 
-    /// The peer answered our rekey of a Child SA.
+    /// Handles the peer's response to our Child SA rekey request.
     pub(crate) fn child_rekeyed(
         &mut self,
         now: Nanos,
@@ -135,7 +135,7 @@ impl Ike {
         }
     }
 
-    /// All key exchanges for a Child SA that we asked for are complete, or the last one came to nothing.
+    /// Finishes a Child SA request after its last key exchange has succeeded or failed.
     pub(crate) fn conclude_child_rekey(
         &mut self,
         now: Nanos,
@@ -169,7 +169,7 @@ impl Ike {
                 }
             }
             Err(malformed) => {
-                // The peer has an SA now that we cannot use: it shall go (section 2.21).
+                // The peer now has an SA that we cannot use, so delete it (RFC 7296 section 2.21).
                 self.counters.count(Refusal::BadResponse);
                 sa.close_if_weak(malformed);
                 sa.tasks.insert(Task::CloseChild(inbound));
@@ -184,7 +184,7 @@ impl Ike {
         Some(answered)
     }
 
-    /// The peer refused our rekey of a Child SA, or a further one.
+    /// Handles the peer's refusal of a Child SA rekey or of an additional Child SA.
     pub(crate) fn child_not_rekeyed(
         &mut self,
         now: Nanos,
@@ -206,7 +206,8 @@ impl Ike {
     ) {
         let Answered { old, suite, collision, .. } = answered;
         if let Some(peers) = collision {
-            // The peer has rekeyed it meanwhile, and its SA stays (section 2.8.1).
+            // The peer rekeyed the SA at the same time, so its new SA is kept (RFC 7296 section
+            // 2.8.1).
             if is_closing(sa, *old) {
                 close_with_heirs(sa, *old, [Some(peers.made)]);
             } else {
@@ -219,19 +220,20 @@ impl Ike {
         }
         let tried = suite.group;
         match error.kind {
-            // A successor of the peer's knows nothing of a rekey that was half done.
+            // STATE_NOT_FOUND can mean that the peer failed over and lost a half-finished rekey.
             NotifyType::TEMPORARY_FAILURE | NotifyType::STATE_NOT_FOUND => {
                 sa.put_off(now);
                 self.retry(sa, *old, now.plus_ms(RETRY_TEMPORARY_MS));
             }
-            // The peer asked for this one itself and has not got the answer yet: it repeats the request.
+            // The peer requested this SA but has not received our response yet. It will retransmit.
             NotifyType::CHILD_SA_NOT_FOUND if is_news_to_peer(sa, *old) => {
                 self.retry(sa, *old, now.plus_ms(RETRY_TEMPORARY_MS));
             }
             NotifyType::CHILD_SA_NOT_FOUND => {
                 self.counters.count(Refusal::ChildSaNotFound);
                 match sa.children.get_mut(old) {
-                    // A new one from scratch, and this one is forgotten when that is there.
+                    // Request a new SA without REKEY_SA, and remove the old SA once the new one
+                    // exists.
                     Some(child) if !child.unknown_to_peer => {
                         child.unknown_to_peer = true;
                         sa.tasks.insert(Task::RekeyChild(*old));
@@ -246,14 +248,14 @@ impl Ike {
                 let other = |group: &Group| tried != Some(*group) && allowed.contains(group);
                 self.again_with(now, sa, *old, (group.filter(other), suite.additional));
             }
-            // Some peers insist on a Diffie-Hellman exchange when rekeying, often in another group than
-            // that of the IKE SA.
+            // Some peers insist on a Diffie-Hellman exchange when rekeying, often in another group
+            // than that of the IKE SA.
             NotifyType::NO_PROPOSAL_CHOSEN if tried.is_none() => {
                 let allowed = self.groups_for(sa, suite.cipher);
                 let own = allowed.iter().find(|group| **group == sa.suite.group);
                 self.again_with(now, sa, *old, (own.or(allowed.first()).copied(), None));
             }
-            // Or on an additional one behind it.
+            // Other peers insist on an additional key exchange.
             NotifyType::NO_PROPOSAL_CHOSEN
                 if suite.additional.is_none()
                     && self.additional_for(sa, suite.cipher).is_some() =>
@@ -263,7 +265,8 @@ impl Ike {
             }
             NotifyType::NO_PROPOSAL_CHOSEN => {
                 self.counters.count(Refusal::BadResponse);
-                // What worked once does not any more: the next time begins from the start.
+                // The remembered key exchanges no longer work, so the next attempt starts from
+                // scratch.
                 if let Some(child) = sa.children.get_mut(old) {
                     (child.group, child.additional) = (None, None);
                 }
@@ -281,7 +284,7 @@ impl Ike {
         }
     }
 
-    /// Has a Child SA rekeyed at a later moment.
+    /// Schedules another rekey attempt for a Child SA.
     fn retry(&mut self, sa: &mut IkeSa, spi: Spi, at: Nanos) {
         if let Some(child) = sa.children.get_mut(&spi) {
             child.rekey_at = Some(at);
@@ -290,7 +293,7 @@ impl Ike {
         }
     }
 
-    /// Asks once more with another group, or later if there is none to try.
+    /// Retries a rekey with other key exchanges, or postpones it if there are none left to try.
     fn again_with(
         &mut self,
         now: Nanos,
@@ -310,7 +313,8 @@ impl Ike {
         sa.tasks.insert(Task::RekeyChild(spi));
     }
 
-    /// The additional key exchange that a Child SA with this cipher may be rekeyed with, if the peer wants one.
+    /// Returns the additional key exchange allowed for rekeying a Child SA with this cipher, if
+    /// any.
     fn additional_for(&self, sa: &IkeSa, cipher: AeadAlgorithm) -> Option<Kem> {
         let connection = self.connection_of(sa)?;
         let mut proposals = connection.esp_proposals.iter();
@@ -318,7 +322,7 @@ impl Ike {
         allowed.additional.iter().copied().flatten().next()
     }
 
-    /// The groups a Child SA with this cipher may be rekeyed in.
+    /// Returns the Diffie-Hellman groups allowed for rekeying a Child SA with this cipher.
     pub(crate) fn groups_for(&self, sa: &IkeSa, cipher: AeadAlgorithm) -> Vec<Group> {
         let connection = self.connection_of(sa);
         let proposals = connection.as_ref().map_or(&[][..], |own| own.esp_proposals.as_slice());
@@ -331,7 +335,8 @@ impl Ike {
         }
     }
 
-    /// Checks the answer against what we asked for and derives the keys. Returns the lower nonce too.
+    /// Validates the response against our request and derives the keys. Also returns the lower
+    /// nonce.
     fn finish_child_rekey(
         &self,
         sa: &IkeSa,
@@ -364,10 +369,10 @@ impl Ike {
 }
 
 impl IkeSa {
-    /// The peer puts a rekey off, of this IKE SA or of a Child SA. One that never does anything else is out of
-    /// step with us: the IKE SA is closed, and the peer may begin anew.
+    /// Records a temporary failure of an IKE SA or Child SA rekey. If such failures persist, the
+    /// peer is out of sync with us, and the IKE SA is closed so that the peer can reconnect.
     pub(crate) fn put_off(&mut self, now: Nanos) {
-        // Once long ago is another story.
+        // A failure long ago does not count as part of the current series.
         let goes_on = self.put_off.filter(|(_, last)| now.ms_since(*last) < RETRY_REFUSED_MS);
         let since = goes_on.map_or(now, |(since, _)| since);
         self.put_off = Some((since, now));
@@ -376,16 +381,16 @@ impl IkeSa {
         }
     }
 
-    /// Who answers with an illegal public value gets no keys from it, and loses the IKE SA (RFC 6989 section
-    /// 2.5).
+    /// Closes the IKE SA if the peer responded with an invalid Diffie-Hellman public value (RFC
+    /// 6989 section 2.5).
     pub(crate) fn close_if_weak(&mut self, malformed: Malformed) {
         if malformed == Malformed::PublicValue {
             self.close();
         }
     }
 
-    /// Closes an IKE SA whose last Child SA ended and could not be replaced (section 2.8): the peer would
-    /// go on believing that it has a tunnel.
+    /// Closes an IKE SA whose last Child SA expired and could not be replaced (RFC 7296 section
+    /// 2.8). Otherwise the peer would assume that it still has a tunnel.
     pub(crate) fn close_if_bereft(&mut self) {
         let hopes = matches!(
             self.outstanding.as_deref(),
@@ -399,7 +404,8 @@ impl IkeSa {
         }
     }
 
-    /// Closes an IKE SA whose Message IDs come to their end, on either side (section 2.2).
+    /// Closes an IKE SA whose Message IDs are nearly exhausted in either direction (RFC 7296
+    /// section 2.2).
     pub(crate) fn close_if_used_up(&mut self) {
         if self.next_request.max(self.expected_request) >= LAST_MESSAGE_ID {
             self.close();
@@ -414,12 +420,13 @@ impl IkeSa {
     }
 }
 
-/// The group the operator asks for when rekeying.
+/// Returns the preferred PFS group in the connection's configuration.
 pub(crate) fn wanted_group(connection: &Connection) -> Option<Group> {
     connection.esp_proposals.first()?.groups.first().copied()
 }
 
-/// The peer must choose what we offered, unchanged (section 3.3.6).
+/// Returns the peer's SPI after checking that it accepted our proposal unchanged (RFC 7296 section
+/// 3.3.6).
 pub(crate) fn accepted_spi(suite: &ChildSuite, chosen: &[Proposal]) -> Result<Spi, Malformed> {
     let [chosen] = chosen else { return Err(Malformed::Value) };
     let offered = suite.proposal(1, chosen.spi.clone());
@@ -435,8 +442,8 @@ pub(crate) fn accepted_spi(suite: &ChildSuite, chosen: &[Proposal]) -> Result<Sp
     }
 }
 
-/// What the peer left of our selectors. The policy in force bounds them, not the old SA: a narrower
-/// answer is the peer's fault but harmless.
+/// Returns the selectors in the peer's response. They are checked against the current policy, not
+/// against the old SA: a peer should not narrow them in a rekey, but doing so is harmless.
 pub(crate) fn accepted_selectors(
     connection: &Connection,
     contents: &Contents<'_>,
@@ -451,12 +458,13 @@ pub(crate) fn accepted_selectors(
     Ok(Selectors { local, remote })
 }
 
-/// Whether there are selectors, and each of them is allowed.
+/// Returns whether `chosen` is not empty and each of its selectors is covered by a selector in
+/// `allowed`.
 pub(crate) fn within(chosen: &[TrafficSelector], allowed: &[TrafficSelector]) -> bool {
     !chosen.is_empty() && chosen.iter().all(|chosen| allowed.iter().any(|own| own.covers(chosen)))
 }
 
-/// Whether the peer made this Child SA in place of one that it still has.
+/// Returns whether the peer created this Child SA by a rekey and has not deleted the old SA yet.
 fn is_news_to_peer(sa: &IkeSa, spi: Spi) -> bool {
     let replaces = sa.children.get(&spi).and_then(|child| child.replaces);
     replaces.is_some_and(|old| sa.children.contains_key(&old))
@@ -466,12 +474,12 @@ pub(crate) fn is_closing(sa: &IkeSa, spi: Spi) -> bool {
     sa.children.get(&spi).is_some_and(|child| child.phase == ChildPhase::Closing)
 }
 
-/// A Child SA was to be deleted while its rekey was under way: so is what took its place.
+/// Closes a Child SA that was marked for deletion during its rekey, together with its replacements.
 fn close_with_heirs(sa: &mut IkeSa, old: Spi, heirs: impl IntoIterator<Item = Option<Spi>>) {
     heirs.into_iter().flatten().chain([old]).for_each(|spi| close(sa, spi));
 }
 
-/// Marks a Child SA superfluous and lets it be deleted.
+/// Marks a Child SA as closing and queues its deletion.
 fn close(sa: &mut IkeSa, spi: Spi) {
     if let Some(child) = sa.children.get_mut(&spi) {
         child.phase = ChildPhase::Closing;

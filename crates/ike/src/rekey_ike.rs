@@ -1,4 +1,4 @@
-//! Rekeying IKE SAs, from both sides (RFC 7296 sections 1.3.2, 2.8.2 and 2.18).
+//! IKE SA rekeys, as initiator and as responder (RFC 7296 sections 1.3.2, 2.8.2 and 2.18).
 
 use holdfast_crypto::{CryptoError, PrivateKey, SecretBytes};
 use holdfast_packet::Nanos;
@@ -16,7 +16,7 @@ use crate::rekey_child::{RETRY_REFUSED_MS, RETRY_TEMPORARY_MS};
 use crate::sa::{Collision, IkeSa, Outstanding, Pending, Phase, Seed, Task};
 use crate::{Ike, IkeSpi, Refusal};
 
-/// The two SPIs of a new IKE SA and who began it.
+/// The SPIs of a new IKE SA, and whether we initiated it.
 pub(crate) struct NewSpis {
     pub(crate) local: IkeSpi,
     pub(crate) remote: u64,
@@ -77,7 +77,7 @@ impl Ike {
         self.counters.ike_rekeys += 1;
         let made = Collision { made: local, lowest: nonces.lowest().to_vec() };
         match sa.outstanding.as_deref_mut() {
-            // Nonces will decide who inherits the Child SAs.
+            // Simultaneous rekey: the nonces will decide which IKE SA inherits the Child SAs.
             Some(Outstanding { pending: Pending::RekeyIke { collision, .. }, .. }) => {
                 *collision = Some(made);
             }
@@ -89,7 +89,7 @@ impl Ike {
 
     pub(crate) fn start_ike_rekey(&mut self, now: Nanos, sa: &mut IkeSa) {
         if self.connection_of(sa).is_none() {
-            // Nobody here could say how long the new one may live.
+            // Without a connection, there is no lifetime for the new SA.
             sa.rekey_at = Some(now.plus_ms(RETRY_REFUSED_MS));
             return;
         }
@@ -109,7 +109,7 @@ impl Ike {
         self.request(now, sa, (ExchangeType::CreateChildSa, &chain), pending);
     }
 
-    /// The peer answered our rekey of the IKE SA.
+    /// Handles the peer's response to our IKE SA rekey request.
     pub(crate) fn ike_rekeyed(
         &mut self,
         now: Nanos,
@@ -133,7 +133,7 @@ impl Ike {
         let rival = collision.and_then(|peers| Some((self.sas.remove(&peers.made)?, peers.lowest)));
         match rival {
             Some((mut rival, peers_lowest)) if lowest < peers_lowest => {
-                // Ours is redundant and ours to delete; the peer deletes the old one.
+                // Our new IKE SA is redundant, so we delete it. The peer deletes the old IKE SA.
                 self.inherit(now, sa, &mut rival);
                 new.phase = Phase::Closing;
                 new.tasks.insert(Task::CloseIke);
@@ -145,7 +145,8 @@ impl Ike {
                 sa.rekey_at = None;
                 sa.tasks.insert(Task::CloseIke);
                 if let Some((mut rival, _)) = rival {
-                    // The peer made it and deletes it; if it does not, we do.
+                    // The peer should delete its redundant IKE SA. If it does not, we do so after a
+                    // timeout.
                     rival.phase = Phase::Replaced;
                     rival.rekey_at = Some(now.plus_ms(REPLACED_MS));
                     self.keep(rival);
@@ -186,12 +187,12 @@ impl Ike {
         collision: Option<Collision<IkeSpi>>,
     ) {
         if let Some(mut rival) = collision.and_then(|peers| self.sas.remove(&peers.made)) {
-            // Only the peer's rekey went through, and it deletes the old IKE SA.
+            // Only the peer's rekey succeeded, so the peer deletes the old IKE SA.
             self.inherit(now, sa, &mut rival);
             self.keep(rival);
             return;
         }
-        // A successor of the peer's knows nothing of a rekey that was half done.
+        // STATE_NOT_FOUND can mean that the peer failed over and lost a half-finished rekey.
         let temporary = contents.notify(NotifyType::TEMPORARY_FAILURE).is_some()
             || contents.notify(NotifyType::STATE_NOT_FOUND).is_some();
         if temporary {
@@ -206,8 +207,8 @@ impl Ike {
         sa.rekey_at = Some(now.plus_ms(wait_ms));
     }
 
-    /// The peer deletes an IKE SA that we are rekeying: our attempt is forgotten, and if the peer had
-    /// rekeyed it too, that one inherits (section 2.8.2).
+    /// Abandons our rekey of an IKE SA that the peer is deleting. If the peer also rekeyed the SA,
+    /// its new IKE SA inherits the Child SAs (RFC 7296 section 2.8.2).
     pub(crate) fn forget_own_rekey(&mut self, now: Nanos, sa: &mut IkeSa) {
         let Some(Outstanding { pending: Pending::RekeyIke { collision, .. }, .. }) =
             sa.outstanding.take().map(|asked| *asked)
@@ -220,7 +221,7 @@ impl Ike {
         }
     }
 
-    /// A new IKE SA between the same two parties, without Child SAs yet.
+    /// Creates the IKE SA that replaces `old` after a rekey. It has no Child SAs yet.
     pub(crate) fn heir(
         &mut self,
         now: Nanos,
@@ -250,9 +251,11 @@ impl Ike {
         Ok(new)
     }
 
-    /// Moves Child SAs and what is to be done with them to the IKE SA that replaces `old`
-    /// (section 2.8). `old` waits for its deletion. When it was being closed while the rekey was under
-    /// way, the peer moved its Child SAs to `new` all the same: then that one is closed.
+    /// Moves the Child SAs and their pending tasks from `old` to `new` (RFC 7296 section 2.8), and
+    /// leaves `old` waiting for deletion.
+    ///
+    /// If `old` started closing during the rekey, the peer has still moved its Child SAs to `new`,
+    /// so `new` is closed too.
     pub(crate) fn inherit(&mut self, now: Nanos, old: &mut IkeSa, new: &mut IkeSa) {
         for (spi, child) in std::mem::take(&mut old.children) {
             self.child_owners.insert(spi, new.local_spi);
@@ -278,7 +281,8 @@ impl Ike {
     }
 }
 
-/// The peer must choose what we offered, unchanged (section 3.3.6).
+/// Returns the peer's SPI after checking that it accepted our proposal unchanged (RFC 7296 section
+/// 3.3.6).
 pub(crate) fn accepted_spi(suite: &IkeSuite, chosen: &[Proposal]) -> Result<u64, Malformed> {
     let [chosen] = chosen else { return Err(Malformed::Value) };
     let offered = suite.proposal(1, chosen.spi.clone());

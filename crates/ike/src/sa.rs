@@ -1,4 +1,4 @@
-//! What is known about one established IKE SA.
+//! The state of an established IKE SA and its Child SAs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -25,18 +25,19 @@ use crate::ready::KEEPALIVE;
 use crate::sync::{MessageIdSync, SyncSupport};
 use crate::{Datagram, IkeSpi};
 
-/// Milliseconds that those who see a peer's ESP have to say whether there is any.
+/// Milliseconds that the caller gets to report ESP traffic before a liveness check is sent.
 const LOOK_MS: u64 = 250;
-/// Child SAs one IKE SA may have, replaced ones included: most peers use one or two, some one for each pair of
-/// subnets, and eleven subnets on either side are many.
+/// The maximum number of Child SAs per IKE SA, including replaced ones. Most peers use one or two.
+/// Some use one per subnet pair, and this limit allows eleven subnets on each side.
 pub(crate) const CHILDREN_MAX: usize = 128;
-/// Traffic selectors of all of them, so that the record of an IKE SA stays within its bound.
+/// The limit on traffic selectors across all Child SAs of an IKE SA, which bounds the size of its
+/// record.
 const SELECTORS_MAX: usize = 4_096;
 
-/// How datagrams get to the peer and back.
+/// The local and remote UDP endpoints of an IKE SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Path {
-    /// Our address, where it is not the first common one of its version of IP.
+    /// Our address, or `None` for the first cluster VIP of the peer's IP version.
     pub(crate) local: Option<IpAddr>,
     /// Our UDP port.
     pub(crate) local_port: u16,
@@ -45,12 +46,12 @@ pub(crate) struct Path {
 }
 
 impl Path {
-    /// Where a datagram came from.
+    /// Returns the path on which a datagram arrived.
     pub(crate) const fn of(datagram: &Datagram) -> Self {
         Self { local: datagram.local, local_port: datagram.local_port, remote: datagram.remote }
     }
 
-    /// Datagrams that carry `messages` this way.
+    /// Wraps `messages` in datagrams for this path.
     pub(crate) fn carry(self, messages: &[Vec<u8>]) -> impl Iterator<Item = Datagram> + '_ {
         messages.iter().map(move |payload| Datagram {
             local: self.local,
@@ -60,14 +61,18 @@ impl Path {
         })
     }
 
-    /// Keeps the mapping of a NAT in front of us alive.
+    /// Returns a NAT keepalive for this path.
     pub(crate) fn keepalive(self) -> Datagram {
         let Self { local, local_port, remote } = self;
         Datagram { local, local_port, remote, payload: vec![KEEPALIVE] }
     }
 
-    /// How ESP travels this way (RFC 7296 section 2.23), from `local_port` of ours if in UDP. A peer that speaks IKE to
-    /// another port takes none in UDP, whatever its hashes say: OpenIKED's first message has the hash of no address.
+    /// Returns the ESP encapsulation for this path (RFC 7296 section 2.23). `local_port` is our NAT
+    /// traversal port.
+    ///
+    /// A peer that sends IKE to another port does not accept ESP in UDP, even if NAT detection
+    /// indicates a NAT. For example, the NAT detection hash in OpenIKED's first message matches no
+    /// address.
     pub(crate) const fn encapsulation(self, nat: Nat, local_port: u16) -> Encapsulation {
         if nat.any() && self.local_port == local_port {
             Encapsulation::Udp { local_port, remote_port: self.remote.port() }
@@ -77,57 +82,57 @@ impl Path {
     }
 }
 
-/// Where an IKE SA is in its life.
+/// The lifecycle state of an IKE SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// In use.
     Established,
-    /// Rekeyed: the Child SAs belong to another IKE SA, this one waits to be deleted by the side that
-    /// rekeyed it.
+    /// Rekeyed. Its Child SAs have moved to the new IKE SA, and the side that initiated the rekey
+    /// will delete it.
     Replaced,
     /// We are deleting it.
     Closing,
 }
 
-/// Where a Child SA is in its life.
+/// The lifecycle state of a Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChildPhase {
     /// In use.
     Installed,
-    /// The peer has rekeyed it and will delete it; packets under way still arrive on it.
+    /// Rekeyed by the peer, which will delete it. Packets in flight may still arrive on it.
     Replaced,
-    /// Superfluous, and ours to delete.
+    /// No longer needed, and we must delete it.
     Closing,
 }
 
-/// One Child SA.
+/// The state of a Child SA.
 #[derive(Clone, Debug)]
 pub(crate) struct Child {
     pub(crate) parameters: ChildSaParameters,
-    /// Group of the Diffie-Hellman exchange its keys come from, if it had one of its own.
+    /// The Diffie-Hellman group, if the SA was created with PFS.
     pub(crate) group: Option<Group>,
-    /// The key exchange behind that, if there was one.
+    /// The additional key exchange, if one was used.
     pub(crate) additional: Option<Kem>,
     pub(crate) phase: ChildPhase,
-    /// The Child SA in whose place the peer made it, which stays until the peer deletes it. Not part of
-    /// the record: see [`Ike::note_replacement`](crate::Ike::note_replacement).
+    /// The Child SA that the peer rekeyed to create this SA, and that stays until the peer deletes
+    /// it. Not replicated: see [`Ike::note_replacement`](crate::Ike::note_replacement).
     pub(crate) replaces: Option<Spi>,
-    /// Times the peer has wanted another group since we began to rekey it. Not part of the record either.
+    /// The number of retries with another group during the current rekey. Not replicated.
     pub(crate) detours: u8,
-    /// The peer says that it has no such SA: a new one is asked for, not one in its place. Not part of the
-    /// record: a successor is told the same.
+    /// Whether the peer answered CHILD_SA_NOT_FOUND, so that we request a new SA instead of a
+    /// rekey. Not replicated, because a new owner gets the same answer.
     pub(crate) unknown_to_peer: bool,
-    /// When its life ends, of one that is kept for longer because its peer may not know what it was replaced
-    /// by. Not part of the record.
+    /// The original expiry time of an SA that is kept longer because the peer may not know its
+    /// replacement yet. Not replicated.
     pub(crate) life_ends_at: Option<Nanos>,
-    /// When we rekey it.
+    /// The time at which we rekey the SA.
     pub(crate) rekey_at: Option<Nanos>,
-    /// When it must not be used any more.
+    /// The time after which the SA must not be used.
     pub(crate) expire_at: Option<Nanos>,
 }
 
 impl Child {
-    /// One in use, which takes the place of none; with the moments it is rekeyed and expires.
+    /// Creates an installed Child SA that replaces no other SA.
     pub(crate) const fn new(
         parameters: ChildSaParameters,
         (group, additional): (Option<Group>, Option<Kem>),
@@ -148,51 +153,53 @@ impl Child {
     }
 }
 
-/// Something to be asked of the peer when the window is free, most urgent first.
+/// A request that waits for the request window to become free. The most urgent variant comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Task {
     CloseIke,
-    /// RFC 6311, with the delta asked for.
+    /// An RFC 6311 synchronization, with the requested sequence number delta.
     Synchronise(u64),
     CloseChild(Spi),
     RekeyChild(Spi),
     RekeyIke,
-    /// One more, by its place among those that the connection is to have.
+    /// An additional Child SA, identified by its index in [`Connection::coverages`].
     OpenChild(u16),
     Disown(Stray),
     Liveness,
 }
 
-/// An SPI that the peer still sends to and that names nothing here.
+/// An SPI that the peer still sends to, but for which we have no Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stray {
-    /// A Child SA had it that is gone.
+    /// The SPI of a deleted Child SA.
     Deleted(Spi),
-    /// Nobody here knows it.
+    /// An SPI that we know nothing about.
     Unknown(Spi),
 }
 
-/// The peer's rekey of the SA that we are rekeying too (RFC 7296 sections 2.8.1 and 2.8.2).
+/// A rekey by the peer of an SA that we are also rekeying (RFC 7296 sections 2.8.1 and 2.8.2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Collision<T> {
-    /// The SA the peer's exchange made.
+    /// The SA that the peer's exchange created.
     pub(crate) made: T,
     /// The lower nonce of that exchange.
     pub(crate) lowest: Vec<u8>,
 }
 
-/// What the outstanding request asks for, and what is needed to understand the answer.
+/// The kind of the outstanding request, with the state needed to process its response.
 #[derive(Debug)]
 pub(crate) enum Pending {
     Liveness,
-    /// The place of a peer that may be ahead of our record; never recorded.
+    /// A probe for the Message ID that the peer expects, when our record may be stale. Never
+    /// recorded as such.
     Search,
-    /// Message IDs, and by a delta as it is written the peer's numbers (RFC 6311 section 5.1).
+    /// A Message ID synchronization, optionally with an encoded delta for the peer's ESP sequence
+    /// numbers (RFC 6311 section 5.1).
     Synchronise {
         sync: MessageIdSync,
         delta: Option<Vec<u8>>,
     },
-    /// The peer's numbers alone.
+    /// A synchronization of only the peer's ESP sequence numbers.
     CounterSync,
     CloseIke,
     CloseChildren(Vec<Spi>),
@@ -211,113 +218,123 @@ pub(crate) enum Pending {
         private: PrivateKey,
         collision: Option<Collision<IkeSpi>>,
     },
-    /// The additional key exchange of such a rekey.
+    /// The additional key exchange of an IKE SA rekey.
     FollowUp(Box<FollowUp>),
-    /// That of a Child SA.
+    /// The additional key exchange of a Child SA.
     FollowUpChild(Box<ChildFollowUp>),
 }
 
-/// The request we wait to see answered; the window is one.
+/// The request that awaits a response. There is at most one, because the window size is 1.
 #[derive(Debug)]
 pub(crate) struct Outstanding {
     pub(crate) message_id: u32,
-    /// The very octets, for repetition.
+    /// The exact bytes that were sent, for retransmission.
     pub(crate) messages: Vec<Vec<u8>>,
-    /// Transmissions after the first.
+    /// The number of retransmissions so far.
     pub(crate) attempt: u32,
-    /// When to repeat it or give up.
+    /// The time at which to retransmit or give up.
     pub(crate) deadline: Nanos,
     pub(crate) pending: Pending,
 }
 
-/// One IKE SA after authentication.
+/// An authenticated IKE SA.
 #[derive(Debug)]
 pub(crate) struct IkeSa {
     pub(crate) local_spi: IkeSpi,
     pub(crate) remote_spi: u64,
-    /// Whether we began the exchange that made it; the peer did in a first IKE SA.
+    /// Whether we initiated the exchange that created this IKE SA.
     pub(crate) original_initiator: bool,
     pub(crate) authenticated: Authenticated,
     pub(crate) path: Path,
     pub(crate) nat: Nat,
-    /// Whether both sides can fragment (RFC 7383).
+    /// Whether both sides support IKE fragmentation (RFC 7383).
     pub(crate) fragmentation: bool,
     pub(crate) suite: IkeSuite,
     pub(crate) keys: IkeKeys,
-    /// Messages sealed so far.
+    /// The IV counter for AES-GCM, incremented for each encrypted message.
     pub(crate) sealed: u64,
-    /// Message ID of the next request from the peer.
+    /// The Message ID of the next request from the peer.
     pub(crate) expected_request: u32,
-    /// The answer to the request before it, octet for octet.
+    /// The exact response to the peer's previous request, for retransmission.
     pub(crate) last_response: Vec<Vec<u8>>,
-    /// Whether the peer was told that the Child SA which that answer names is gone. Not part of the record.
+    /// Whether the peer has been notified that the Child SA in `last_response` no longer exists.
+    /// Not replicated.
     pub(crate) told_late: bool,
-    /// Message ID of our next request.
+    /// The Message ID of our next request.
     pub(crate) next_request: u32,
-    /// How certain that is.
+    /// The confidence in the Message IDs, which may be stale after a restore.
     pub(crate) footing: Footing,
-    /// How many IDs before the likeliest one the search begins.
+    /// The number of Message IDs before the most likely ID at which the Message ID search starts.
     pub(crate) lead: u32,
-    /// The last ID that the search has used, by whomever: its messages may still be under way.
+    /// The last Message ID that any owner used in the search. Requests up to this ID may still be
+    /// in flight.
     pub(crate) searched: Option<u32>,
-    /// A request with that ID which may have been sent, while the footing is lost.
+    /// A request that may already have been sent, kept for the search while `footing` is `Lost`.
     pub(crate) first_probe: Vec<Vec<u8>>,
-    /// Boxed, as what most of them lack most of the time.
+    /// The request that awaits a response. Boxed, because most IKE SAs have none most of the time.
     pub(crate) outstanding: Option<Box<Outstanding>>,
-    /// The peer's rekey of it that an additional key exchange is to complete. Not part of the record.
+    /// A rekey by the peer that waits for its additional key exchange. Not replicated.
     pub(crate) awaited: Option<Box<Awaited>>,
     pub(crate) tasks: BTreeSet<Task>,
-    /// Boxed, for a map has room for several from its first one on.
+    /// The Child SAs by inbound SPI. Boxed, because a `BTreeMap` allocates room for several values
+    /// at once.
     pub(crate) children: BTreeMap<Spi, Box<Child>>,
-    /// The peer tells when it changes its address (RFC 4555).
+    /// Whether MOBIKE is in use, so that the peer announces address changes (RFC 4555).
     pub(crate) mobike: bool,
-    /// Addresses that the peer has from a pool.
+    /// The peer's addresses from a pool.
     pub(crate) lease: Vec<IpAddr>,
-    /// The session of a user that a RADIUS server let in.
+    /// The session of a RADIUS-authenticated user.
     pub(crate) account: Option<Box<Account>>,
     pub(crate) phase: Phase,
-    /// What both ends can synchronise after a failover.
+    /// The RFC 6311 synchronization that both ends support.
     pub(crate) sync: SyncSupport,
-    /// M1 of the last synchronisation the peer asked for.
+    /// The value M1 (RFC 6311) of the peer's last synchronization request.
     pub(crate) sync_seen: Option<u32>,
-    /// When we rekey it, or delete it when it is replaced.
+    /// The time at which we rekey the SA, or delete it if it has been replaced.
     pub(crate) rekey_at: Option<Nanos>,
-    /// When it must not be used any more.
+    /// The time after which the SA must not be used.
     pub(crate) expire_at: Option<Nanos>,
-    /// A Child SA ended and could not be replaced; until there is another.
+    /// Whether a Child SA expired without a replacement. Cleared when another Child SA is
+    /// installed.
     pub(crate) bereft: bool,
-    /// Since when the peer has answered every rekey of ours with TEMPORARY_FAILURE, and when it did last.
+    /// The first and the latest time in the current series of TEMPORARY_FAILURE responses to our
+    /// rekeys.
     pub(crate) put_off: Option<(Nanos, Nanos)>,
-    /// The Child SA that is asked for beside the others. Not part of the record: a successor finds out what is missing.
+    /// The pending request for an additional Child SA. Not replicated: a new owner works out which
+    /// Child SAs are missing.
     pub(crate) opening: Option<Opening>,
-    /// When the peer is asked whether it lives.
+    /// The time of the next liveness check (DPD).
     pub(crate) liveness_at: Option<Nanos>,
-    /// When those are asked who see its ESP, a moment before.
+    /// The time, shortly before `liveness_at`, at which the caller is asked to check for ESP
+    /// traffic.
     pub(crate) look_at: Option<Nanos>,
-    /// When the mapping of a NAT in front of us is to be kept alive; only if there is one.
+    /// The time of the next NAT keepalive. Only set if we are behind a NAT.
     pub(crate) keepalive_at: Option<Nanos>,
-    /// When its peer was last followed to another place, and from where. Boxed, as few ever move.
+    /// The time of the peer's last address change, and its previous path. Boxed, because few peers
+    /// move.
     pub(crate) left: Option<Box<(Nanos, Path)>>,
-    /// When the peer last said anything here.
+    /// The time of the peer's last sign of life.
     pub(crate) heard_at: Nanos,
-    /// Whether this member answered the peer's only IKE_AUTH request and has had no sign of life since. Not part of the
-    /// record: a new owner cannot know which ESP packets the previous owner accepted.
+    /// Whether this member answered the peer's only IKE_AUTH request and has had no sign of life
+    /// since. Not part of the record: a new owner cannot know which ESP packets the previous owner
+    /// accepted.
     pub(crate) is_unconfirmed: bool,
     /// The latest probe on behalf of another peer that needs its address. Not part of the record.
     pub(crate) probe: Option<Probe>,
-    /// The Message ID of a request that waits until those answer who have what it asks for, and since when.
+    /// The Message ID of a request that waits for probes of the peers that hold its addresses, and
+    /// the time at which it began to wait.
     pub(crate) contested: Option<(u32, Nanos)>,
     pub(crate) request_fragments: Option<Box<Reassembly>>,
     pub(crate) response_fragments: Option<Box<Reassembly>>,
-    /// The moment under which the endpoint's timer index knows this SA.
+    /// The deadline under which this SA is stored in the endpoint's timer index.
     pub(crate) indexed: Option<Nanos>,
-    /// The peer's address in the index of them.
+    /// The address under which this SA is stored in the index of peer addresses.
     pub(crate) placed: Option<IpAddr>,
-    /// Whether it is in the index of connections.
+    /// Whether this SA is in the index by connection.
     pub(crate) is_filed: bool,
 }
 
-/// What a new IKE SA is made of; the rest starts at zero.
+/// The initial values of a new IKE SA. All other fields start empty or at zero.
 #[derive(Debug)]
 pub(crate) struct Seed {
     pub(crate) local_spi: IkeSpi,
@@ -331,7 +348,7 @@ pub(crate) struct Seed {
 }
 
 impl IkeSa {
-    /// Establishes an IKE SA: only what was [`Authenticated`] can be.
+    /// Creates an established IKE SA, which requires an [`Authenticated`] proof.
     pub(crate) fn establish(authenticated: Authenticated, seed: Seed) -> Self {
         Self {
             local_spi: seed.local_spi,
@@ -383,34 +400,34 @@ impl IkeSa {
         }
     }
 
-    /// The SPI of the original initiator.
+    /// Returns the SPI of the original initiator.
     pub(crate) const fn spi_i(&self) -> u64 {
         if self.original_initiator { self.local_spi.0 } else { self.remote_spi }
     }
 
-    /// The SPI of the original responder.
+    /// Returns the SPI of the original responder.
     pub(crate) const fn spi_r(&self) -> u64 {
         if self.original_initiator { self.remote_spi } else { self.local_spi.0 }
     }
 
-    /// Whether a header's SPIs and Initiator flag are those of the peer's messages.
+    /// Returns whether a header's SPIs and Initiator flag match a message from this SA's peer.
     pub(crate) const fn fits(&self, header: &Header) -> bool {
         header.spi_i == self.spi_i()
             && header.spi_r == self.spi_r()
             && header.from_initiator != self.original_initiator
     }
 
-    /// Keys of messages from the peer.
+    /// Returns the keys for messages from the peer.
     pub(crate) const fn inbound_keys(&self) -> DirectionKeys<'_> {
         DirectionKeys::new(&self.suite, &self.keys, !self.original_initiator)
     }
 
-    /// Keys of messages to the peer.
+    /// Returns the keys for messages to the peer.
     pub(crate) const fn outbound_keys(&self) -> DirectionKeys<'_> {
         DirectionKeys::new(&self.suite, &self.keys, self.original_initiator)
     }
 
-    /// The earliest moment something is to be done.
+    /// Returns the earliest timer deadline of this SA and its Child SAs.
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         let waiting = self.outstanding.as_ref().map(|outstanding| outstanding.deadline);
         let liveness = self.look_at.or(self.liveness_at);
@@ -422,27 +439,28 @@ impl IkeSa {
         own.chain(children).flatten().min()
     }
 
-    /// The Child SA the peer knows under this inbound SPI of its own.
+    /// Returns the inbound SPI of the Child SA with this outbound SPI.
     pub(crate) fn child_by_outbound(&self, spi: u32) -> Option<Spi> {
         let mut children = self.children.values();
         let child = children.find(|child| child.parameters.outbound_spi.get() == spi)?;
         Some(child.parameters.inbound_spi)
     }
 
-    /// Whether the last thing the peer asked for was an SA. It may still wait for the answer, and
-    /// repeat the request until it has it.
+    /// Returns whether the peer's last request was a CREATE_CHILD_SA. The peer may not have the
+    /// response yet, and then retransmits the request.
     pub(crate) fn made_sa_last(&self) -> bool {
         self.answered_last(ExchangeType::CreateChildSa)
     }
 
-    /// Whether the last thing that was answered to the peer was of this kind.
+    /// Returns whether our last response belongs to this exchange type.
     pub(crate) fn answered_last(&self, exchange: ExchangeType) -> bool {
         let header = self.last_response.first().and_then(|message| Header::parse(message).ok());
         header.is_some_and(|(header, _)| header.exchange == exchange)
     }
 
-    /// The peer asks for the next thing: with a window of one it has every answer before (section 2.3), and
-    /// knows what its old Child SAs were replaced by.
+    /// Cancels the lifetime extension of replaced Child SAs when the peer sends a new request. With
+    /// a window size of 1, the peer has then received all earlier responses (RFC 7296 section 2.3),
+    /// so it knows the replacements.
     pub(crate) fn answers_arrived(&mut self, now: Nanos) {
         for child in self.children.values_mut() {
             if let Some(end) = child.life_ends_at.take() {
@@ -451,7 +469,7 @@ impl IkeSa {
         }
     }
 
-    /// Whether a synchronisation of Message IDs waits for its answer.
+    /// Returns whether a Message ID synchronization awaits its response.
     pub(crate) fn synchronising(&self) -> bool {
         matches!(
             self.outstanding.as_deref(),
@@ -459,26 +477,26 @@ impl IkeSa {
         )
     }
 
-    /// Has the peer asked after so many milliseconds whether it lives, if nothing is heard of it.
+    /// Schedules a liveness check in `ms` milliseconds, or cancels it if `ms` is `None`.
     pub(crate) fn expect_within(&mut self, now: Nanos, ms: Option<u64>) {
         self.liveness_at = ms.map(|ms| now.plus_ms(ms));
         self.look_at = ms.map(|ms| now.plus_ms(ms.saturating_sub(LOOK_MS)));
     }
 
-    /// Whether an IKE SA of this peer and connection.
+    /// Returns whether this IKE SA has the given peer identity and connection.
     pub(crate) fn belongs_to(&self, identity: &Identity, connection: &Connection) -> bool {
         self.authenticated.identity() == identity
             && self.authenticated.connection() == connection.name
     }
 
-    /// Whether it may have one more Child SA.
+    /// Returns whether the limits allow another Child SA.
     pub(crate) fn has_room(&self) -> bool {
         let selectors = self.children.values().map(|child| &child.parameters.selectors);
         let selectors: usize = selectors.map(|both| both.local.len() + both.remote.len()).sum();
         self.children.len() < CHILDREN_MAX && selectors < SELECTORS_MAX
     }
 
-    /// Whether we are rekeying this IKE SA.
+    /// Returns whether we are rekeying this IKE SA.
     pub(crate) fn rekeying_ike(&self) -> bool {
         matches!(
             self.outstanding.as_deref(),
@@ -486,7 +504,7 @@ impl IkeSa {
         )
     }
 
-    /// Whether we are creating, rekeying or closing a Child SA.
+    /// Returns whether we are creating, rekeying or deleting a Child SA.
     pub(crate) fn changing_children(&self) -> bool {
         matches!(
             self.outstanding.as_deref(),

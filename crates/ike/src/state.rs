@@ -1,8 +1,8 @@
-//! An IKE SA as octets, for the replicated record: everything a successor needs to be at exactly the
-//! same point of every exchange. The first two octets are the version of this format.
+//! Serialization of an IKE SA for the replicated record. The record has everything a new owner
+//! needs to resume each exchange at the same point. Its first two bytes are the format version.
 //!
-//! Moments are written as milliseconds from now, because a successor has another clock. A takeover can
-//! so stretch a lifetime by the time since the last change, but never shorten one.
+//! Deadlines are stored as milliseconds from now, because each member has its own clock. A failover
+//! can therefore extend a lifetime by the time since the last change, but never shortens it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -33,50 +33,55 @@ pub(crate) use crate::state_eap::encode_rounds;
 pub(crate) use crate::state_initiation::encode_begun;
 use crate::sync::{MessageIdSync, SyncSupport};
 
-/// The first format; without what follows [`Out::sa_end`].
+/// Format 1, which lacks the fields written by [`Out::sa_end`].
 pub(crate) const VERSION_1: u16 = 1;
-/// Has a kind after the version, and RFC 6311's state at the end.
+/// Format 2, which adds a record kind after the version and the RFC 6311 state at the end.
 pub(crate) const VERSION: u16 = 2;
-/// Has a synchronisation that waits for its answer. Written for such IKE SAs alone, so that members that know nothing
-/// of it read all others.
+/// Format 3, which adds an outstanding synchronization request. It is written only for IKE SAs that
+/// have one, so that older members can read all other records.
 const VERSION_3: u16 = 3;
-/// Has the mode of each Child SA at the end. Written only for IKE SAs with one in transport mode.
+/// Format 4, which appends the mode of each Child SA. It is written only if a Child SA uses
+/// transport mode.
 const VERSION_4: u16 = 4;
-/// Has the modes of all Child SAs at the end, and behind them the mark of the key that the peer has. Written where
-/// every member reads it.
+/// Format 5, which appends the Child SA modes and then the fingerprint of the peer's key. It is
+/// written only if every member can read it.
 const VERSION_5: u16 = 5;
-/// Has what the fifth format has, for an IKE SA whose peer may be ahead with its own requests. Such are there only once
-/// every member reads it.
+/// Format 6, which has the layout of format 5 and marks an IKE SA whose peer may be ahead in its
+/// own Message IDs. Such SAs exist only once every member can read this format.
 const VERSION_6: u16 = 6;
-/// Has what the fifth format has, and behind it what only some have. Written where
-/// every member reads it.
+/// Format 7, which appends optional fields to format 5. It is written only if every member can read
+/// it.
 const VERSION_7: u16 = 7;
-/// In place of a range of IPv4: one of IPv6 follows. As a range it would be empty, and empty ones are
-/// never written. Members that know nothing of it have no such record: its Child SAs need their level.
+/// A marker in place of an IPv4 range, meaning that an IPv6 range follows. It is unambiguous
+/// because it is an empty range, and empty ranges are never written. Older members never see it,
+/// because IPv6 Child SAs require a higher cluster level.
 const IPV6_FOLLOWS: (Ipv4Addr, Ipv4Addr) = (Ipv4Addr::BROADCAST, Ipv4Addr::UNSPECIFIED);
-/// In place of the IPv4 address of a host, which it never is: one of IPv6 follows.
+/// A marker in place of an IPv4 host address, meaning that an IPv6 address follows. No host has
+/// this address.
 const IPV6_HOST_FOLLOWS: Ipv4Addr = Ipv4Addr::BROADCAST;
-/// Items in any list of a record; far above what a live IKE SA has.
+/// The maximum number of items in any list of a record, far more than a real IKE SA has.
 const ITEMS_MAX: u32 = 4096;
 
 pub(crate) type Read<T> = Result<T, Malformed>;
 
-/// What every member of the cluster reads of the records of IKE SAs. One that cannot read a record would lose the SA.
+/// The newest IKE SA record format that every cluster member can read. A member that cannot read a
+/// record would lose the SA in a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordFormat {
-    /// The first four formats. Child SAs whose peer moves are rekeyed to get there.
+    /// Formats 1 to 4. When a peer changes its address, its Child SAs are moved by rekeying them.
     Fourth,
-    /// The fifth and the sixth, too.
+    /// Formats 1 to 6.
     Sixth,
-    /// The seventh, without the account of a user.
+    /// Formats 1 to 7, without RADIUS accounting state.
     Seventh,
-    /// The seventh with accounts, but without the evidence of a login. Peers get connections by the previous rules.
+    /// Formats 1 to 7 with RADIUS accounting state, but without login evidence. Connections are
+    /// selected by the rules from before cluster level 15.
     Accounts,
     /// Every format of this release.
     Newest,
 }
 
-/// Writes an IKE SA so that every member reads it.
+/// Serializes an IKE SA in a format that every member can read.
 pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes {
     let mut out = Out { now, writer: Writer::with_capacity(size_estimate(sa)) };
     let transport = sa.children.values().any(|child| child.parameters.mode.is_transport());
@@ -105,7 +110,7 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
     for child in sa.children.values() {
         out.child(child);
     }
-    // A search is told at the end.
+    // A Message ID search is stored with the optional fields at the end.
     out.outstanding(sa.outstanding.as_deref().filter(|_| sa.footing != Footing::Lost));
     out.sa_end(sa);
     if transport || version >= VERSION_5 {
@@ -120,10 +125,11 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
     SecretBytes::new(out.writer.into_bytes())
 }
 
-/// Reads an IKE SA back. Its outstanding request is due at once.
+/// Deserializes a record. Any outstanding request is due for retransmission immediately.
 ///
 /// # Errors
-/// A sentence fragment for the operator: written by a newer version, or damaged.
+/// Returns a sentence fragment for the operator if the record is empty, damaged or in an unknown
+/// format.
 pub(crate) fn decode(now: Nanos, spi: IkeSpi, bytes: &[u8]) -> Result<Record, &'static str> {
     let mut cursor = Cursor::new(bytes);
     let version = match cursor.u16() {
@@ -140,14 +146,14 @@ pub(crate) fn decode(now: Nanos, spi: IkeSpi, bytes: &[u8]) -> Result<Record, &'
     Ok(record)
 }
 
-/// What a record holds.
+/// The content of a decoded record.
 #[derive(Debug)]
 pub(crate) enum Record {
-    /// An IKE SA that stands.
+    /// An established IKE SA.
     Sa(Box<IkeSa>),
-    /// One that we have begun.
+    /// An IKE SA that we are initiating.
     Begun(Box<Initiation>),
-    /// One whose peer is about to prove itself by EAP.
+    /// A half-open IKE SA whose peer is authenticating with EAP.
     Rounds(Box<HalfOpen>),
 }
 
@@ -155,7 +161,8 @@ pub(crate) const KIND_SA: u8 = 0;
 pub(crate) const KIND_BEGUN: u8 = 1;
 pub(crate) const KIND_EAP: u8 = 2;
 
-/// Room for the whole record, so that the buffer never grows and leaves copies of keys behind.
+/// Returns an upper bound for the record size, so that the buffer never reallocates and leaves
+/// copies of keys in freed memory.
 fn size_estimate(sa: &IkeSa) -> usize {
     let messages = |messages: &[Vec<u8>]| messages.iter().map(|m| m.len() + 8).sum::<usize>();
     let outstanding = sa.outstanding.as_ref().map_or(0, |o| messages(&o.messages));
@@ -233,7 +240,8 @@ impl Out {
             PrfAlgorithm::HmacSha512 => 3,
             PrfAlgorithm::HmacSha1 => 4,
         });
-        // In the upper octet the additional key exchange: no group has so high a number.
+        // The high byte holds the additional key exchange, because all group IDs fit into the low
+        // byte.
         let additional = suite.additional.map_or(0, Kem::transform_id);
         self.writer.u16(suite.group.transform_id() | additional << 8);
     }
@@ -244,7 +252,8 @@ impl Out {
         }
     }
 
-    /// In the upper octet the additional key exchange, as in [`suite`](Self::suite).
+    /// Writes the group in the low byte and the additional key exchange in the high byte, as in
+    /// [`suite`](Self::suite).
     fn exchanges(&mut self, group: Option<Group>, additional: Option<Kem>) {
         let additional = additional.map_or(0, Kem::transform_id);
         self.writer.u16(group.map_or(0, Group::transform_id) | additional << 8);
@@ -346,7 +355,7 @@ impl Out {
         }
     }
 
-    /// What we have asked for in a CREATE_CHILD_SA request for a Child SA.
+    /// Writes the state of our outstanding CREATE_CHILD_SA request for a Child SA.
     pub(crate) fn child_rekey(
         &mut self,
         (old, inbound): (Spi, Spi),
@@ -364,7 +373,7 @@ impl Out {
         self.collision(collision.map(|it| (it.made.get().into(), &it.lowest)));
     }
 
-    /// What came with the second format.
+    /// Writes the RFC 6311 state, which was added in format 2.
     fn sa_end(&mut self, sa: &IkeSa) {
         self.writer.u8(sa.sync.message_id.into()).u8(sa.sync.replay_counter.into());
         match sa.sync_seen {
@@ -390,7 +399,7 @@ const fn cipher_number(algorithm: AeadAlgorithm) -> u8 {
     match algorithm {
         AeadAlgorithm::Aes128Gcm16 => 1,
         AeadAlgorithm::Aes256Gcm16 => 2,
-        // 3 and 4 are ciphers of IKE's own.
+        // 3 and 4 are the CBC ciphers of IKE SAs.
         AeadAlgorithm::Aes192Gcm16 => 5,
         AeadAlgorithm::ChaCha20Poly1305 => 6,
         AeadAlgorithm::Aes128Gmac => 7,
@@ -506,7 +515,7 @@ impl<'a> In<'a> {
         Ok(())
     }
 
-    /// The peer's SPI and identity, with whether we began the first exchange between them.
+    /// Reads the peer's SPI, the original initiator flag and the peer's identity.
     pub(crate) fn peer(&mut self) -> Read<((u64, bool), Identity)> {
         Ok(((self.cursor.u64()?, self.flag()?), Identity::parse(self.bytes()?)?))
     }
@@ -696,13 +705,16 @@ impl<'a> In<'a> {
             9 => self.child_follow_up()?,
             _ => return Err(Malformed::Value),
         };
-        // Whether it was ever sent is unknown here: attempt 0, due now, sends it and waits afresh.
+        // The request may never have been sent, so send it now and restart the retransmission
+        // schedule.
         Ok(Some(Outstanding { message_id, messages, attempt: 0, deadline: self.now, pending }))
     }
 
-    /// Message IDs are out of step until the peer has answered: it may act upon the request at any
-    /// time, even long after. So a successor asks anew, with a higher M1. By how much the peer's numbers
-    /// are to be counted on is for the successor to say.
+    /// Reads an outstanding synchronization request.
+    ///
+    /// Message IDs are out of sync until the peer answers, and the peer may process the request at
+    /// any later time. The new owner therefore sends a new request with a higher M1, and chooses
+    /// the sequence number delta itself.
     fn synchronisation(&mut self) -> Read<Outstanding> {
         let sync = MessageIdSync::parse(self.cursor.take(MessageIdSync::LEN)?)?;
         let pending = Pending::Synchronise { sync, delta: None };
@@ -745,7 +757,7 @@ impl<'a> In<'a> {
     }
 }
 
-/// The additional key exchange in the upper octet of a group's number.
+/// Extracts the additional key exchange from the high byte of a stored group number.
 fn additional_of(numbers: u16) -> Read<Option<Kem>> {
     match numbers >> 8 {
         0 => Ok(None),
@@ -753,7 +765,7 @@ fn additional_of(numbers: u16) -> Read<Option<Kem>> {
     }
 }
 
-/// What a predecessor meant to ask next follows from where the SAs are in their lives.
+/// Rebuilds the previous owner's queued tasks from the lifecycle states of the SAs.
 fn resume_tasks(sa: &mut IkeSa) {
     let under_way = match sa.outstanding.as_deref() {
         Some(Outstanding { pending: Pending::CloseChildren(spis), .. }) => spis.clone(),
@@ -761,7 +773,7 @@ fn resume_tasks(sa: &mut IkeSa) {
             pending: Pending::RekeyChild { .. } | Pending::FollowUpChild(_),
             ..
         }) => {
-            // Nothing but a Child SA that ended meanwhile can have been rekeyed there.
+            // A rekey without any Child SA means that the old SA expired during the rekey.
             sa.bereft = sa.children.is_empty();
             Vec::new()
         }
@@ -775,7 +787,8 @@ fn resume_tasks(sa: &mut IkeSa) {
     let wants_close = match sa.phase {
         Phase::Established => false,
         Phase::Closing => true,
-        // The side that rekeyed deletes; without a moment set, that is us.
+        // The side that initiated the rekey deletes the old SA. If no timer is set, that side is
+        // us.
         Phase::Replaced => sa.rekey_at.is_none(),
     };
     if wants_close && !closing_ike {

@@ -1,5 +1,5 @@
-//! An IKE SA whose peer is about to prove itself by EAP, as octets: with every answer that leaves, a successor must be
-//! able to go on.
+//! Serialization of a half-open IKE SA during EAP authentication, so that a new owner can continue
+//! the login after any response.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -18,15 +18,17 @@ use crate::job::Computed;
 use crate::nat::Nat;
 use crate::state::{In, KIND_EAP, KIND_SA, Out, Read, RecordFormat, VERSION, VERSION_1};
 
-/// Writes one, and the time it has left; `None` for one that is not recorded. Its connection comes first. `common` is the
-/// first common address of its version of IP.
+/// Serializes an EAP login with its remaining time, and returns the connection name and the record.
+/// Returns `None` if the login is not replicated. `common` is the first cluster VIP of the peer's
+/// IP version.
 pub(crate) fn encode_rounds(
     now: Nanos,
     (half_open, common): (&HalfOpen, IpAddr),
     known: RecordFormat,
 ) -> Option<(String, SecretBytes)> {
     let rounds = half_open.rounds.as_ref().filter(|rounds| rounds.is_recorded)?;
-    // Room for all of it, so that the buffer never grows and leaves copies of keys behind.
+    // Reserve the full size, so that the buffer never reallocates and leaves copies of keys in
+    // freed memory.
     let answer: usize = rounds.answer.iter().map(|message| message.len() + 8).sum();
     let messages = half_open.request.len() + half_open.response.len() + rounds.first.1.len();
     let path = rounds.success().map_or(0, |success| success.terms.certificate_path.len());
@@ -65,14 +67,15 @@ pub(crate) fn encode_rounds(
             out.bytes(success.save(format).as_bytes());
         }
     }
-    // At the end, and only where every member may come to own it.
+    // Optional last field. Additional VIPs are only used once every member can read it.
     if half_open.own != common {
         out.host(half_open.own);
     }
     Some((rounds.connection.clone(), SecretBytes::new(out.writer.into_bytes())))
 }
 
-/// Who the peer of a recorded IKE SA proved to be; `None` while it has not.
+/// Returns the authenticated peer identity in an IKE SA record, or `None` if the SA is not
+/// established yet.
 #[must_use]
 pub fn identity_of(record: &[u8]) -> Option<Identity> {
     let mut input = In { now: Nanos::ZERO, cursor: Cursor::new(record) };
@@ -80,10 +83,11 @@ pub fn identity_of(record: &[u8]) -> Option<Identity> {
     if is_sa { input.peer().ok().map(|(_, identity)| identity) } else { None }
 }
 
-/// The name that the peer of a recorded IKE SA proved, if it is one that users have.
+/// Returns the authenticated peer identity in an IKE SA record if it can be a user name, that is,
+/// an FQDN or an email address.
 #[must_use]
 pub fn user_of(record: &[u8]) -> Option<String> {
-    // That version is from before there were users.
+    // Format 1 predates user logins.
     match identity_of(record).filter(|_| !record.starts_with(&VERSION_1.to_be_bytes()))? {
         Identity::Fqdn(name) | Identity::Email(name) => Some(name),
         _ => None,
@@ -91,7 +95,7 @@ pub fn user_of(record: &[u8]) -> Option<String> {
 }
 
 impl In<'_> {
-    /// Reads one back. Our address is left out where it is the first common one.
+    /// Reads an EAP login. The local address is left unspecified if it is the first cluster VIP.
     pub(crate) fn rounds(&mut self, spi_r: IkeSpi) -> Read<HalfOpen> {
         let until = self.now.plus_ms(self.cursor.u64()?);
         let mut half_open = HalfOpen {
@@ -110,7 +114,7 @@ impl In<'_> {
             fragmentation: self.flag()?,
             sealed: self.cursor.u64()?,
             intermediate: Intermediate::from_record(self.bytes()?),
-            // It had our proof already.
+            // The peer already has our AUTH payload, so its signature hashes are no longer needed.
             hashes: Hashes::NONE,
             fragments: None,
             asked_by: None,

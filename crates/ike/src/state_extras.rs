@@ -1,5 +1,5 @@
-//! What only some IKE SAs have, at the end of their records: each with a number of its own, so that the format stays as
-//! it is when there is something new for a few. A number is never used again.
+//! Optional fields at the end of an IKE SA record. Each field has its own tag, so that adding a
+//! field does not need a new format version. Tags are never reused.
 
 use holdfast_eap::radius::Traffic;
 
@@ -10,19 +10,19 @@ use crate::codec::Malformed;
 use crate::sa::IkeSa;
 use crate::state::{In, Out, Read, RecordFormat};
 
-/// How far the search for the peer's place has come.
+/// The tag for the progress of the Message ID search.
 const SEARCH: u16 = 1;
-/// The addresses that the peer has from a pool.
+/// The tag for the peer's pool addresses.
 const LEASE: u16 = 2;
-/// The peer tells when it changes its address; nothing follows.
+/// The tag that marks MOBIKE as negotiated. It has no data.
 const MOBIKE: u16 = 3;
-/// The session of a user that a RADIUS server let in. Not where a member may not know it: such a successor ends nothing
-/// in time and tells the server nothing.
+/// The tag for the session of a RADIUS-authenticated user. It is omitted unless every member can
+/// read it. Without it, a new owner enforces no session timeouts and sends no accounting messages.
 const ACCOUNT: u16 = 4;
-/// The address of ours that the peer talks to, where that is not the first common one. There are such IKE SAs only once
-/// every member knows it.
+/// The tag for our address, if it is not the first cluster VIP. Such IKE SAs exist only once every
+/// member can read this tag.
 const OWN_ADDRESS: u16 = 5;
-/// The evidence of the peer's login. Only logins from cluster level 15 on have it.
+/// The tag for the evidence of the peer's login. Only logins from cluster level 15 on have it.
 const LOGIN: u16 = 6;
 
 impl Out {

@@ -1,5 +1,5 @@
-//! An IKE SA that we have begun, as octets: from the moment our IKE_AUTH request may leave, a successor
-//! must be able to repeat it and to understand the answer.
+//! Serialization of an IKE SA that we are initiating. Once our IKE_AUTH request may have been sent,
+//! a new owner must be able to retransmit it and to process the response.
 
 use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::Selectors;
@@ -13,10 +13,12 @@ use crate::nat::Nat;
 use crate::sa::Path;
 use crate::state::{In, KIND_BEGUN, Out, Read, VERSION};
 
-/// Writes one whose IKE_AUTH request is under way; before that there is nothing to keep.
+/// Serializes an initiation. Returns `None` before the IKE_AUTH stage, when there is nothing to
+/// replicate.
 pub(crate) fn encode_begun(begun: &Initiation) -> Option<SecretBytes> {
     let Stage::Auth(auth) = &begun.stage else { return None };
-    // Room for all of it, so that the buffer never grows and leaves copies of keys behind.
+    // Reserve the full size, so that the buffer never reallocates and leaves copies of keys in
+    // freed memory.
     let messages: usize = auth.messages.iter().map(|message| message.len() + 8).sum();
     let selectors = begun.dial.selectors.local.len() + begun.dial.selectors.remote.len();
     let room = 4_096 + messages + auth.response.len() + 16 * selectors;
@@ -26,7 +28,7 @@ pub(crate) fn encode_begun(begun: &Initiation) -> Option<SecretBytes> {
     out.writer.u16(begun.path.local_port);
     out.endpoint(begun.path.remote);
     out.auth(auth);
-    // At the end, and only where every member may come to own it.
+    // Optional last field. Additional VIPs are only used once every member can read it.
     if let Some(own) = begun.path.local {
         out.host(own);
     }
@@ -68,7 +70,7 @@ impl Out {
 }
 
 impl In<'_> {
-    /// Reads one back; its request is due at once.
+    /// Reads an initiation. Its request is due for retransmission immediately.
     pub(crate) fn begun(&mut self) -> Read<Initiation> {
         let mut dial = self.dial()?;
         let local_port = self.cursor.u16()?;
@@ -77,7 +79,7 @@ impl In<'_> {
         let local = if self.cursor.is_empty() { None } else { Some(self.host()?) };
         let path = Path { local, local_port, remote };
         dial.local = local;
-        // Should the peer refuse this key, every one is tried.
+        // The key index is not recorded, so all keys are tried if the peer refuses this request.
         let (attempt, at, given_up) = (0, self.now, false);
         Ok(Initiation {
             dial,

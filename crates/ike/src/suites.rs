@@ -1,19 +1,19 @@
-//! Choosing algorithms at IKE_SA_INIT, when it is not known yet which connection the peer will use.
+//! Algorithm selection in IKE_SA_INIT, before the peer's connection is known.
 //!
 //! ```text
-//!   connections --> suites: those that more of them allow first, then in the order they are preferred
-//!   offer --------> the first of them that is in it
+//!   connections --> suites, ranked by how many connections allow them, then by preference
+//!   offer --------> the highest-ranked suite that the peer offers
 //! ```
 //!
-//! So a peer that offers much is not led into a suite that its own connection forbids, wherever there is one
-//! that all allow.
+//! If the peer offers a suite that all connections allow, it therefore never gets a suite that its
+//! own connection forbids.
 
 use crate::algorithm::IkeSuite;
 use crate::codec::Proposal;
 use crate::config::Connection;
 use crate::{IkeEncryption, IkeProposal};
 
-/// What may be chosen, best first.
+/// The allowed IKE suites, best first.
 #[derive(Debug, Default)]
 pub(crate) struct Suites {
     ranked: Vec<Ranked>,
@@ -22,7 +22,7 @@ pub(crate) struct Suites {
 #[derive(Clone, Copy, Debug)]
 struct Ranked {
     suite: IkeSuite,
-    /// How many connections allow it.
+    /// The number of connections that allow the suite.
     connections: usize,
 }
 
@@ -46,14 +46,17 @@ impl Suites {
             let connections = allowing.map(|(_, count)| count).sum();
             ranked.push(Ranked { suite, connections });
         }
-        // The order among equals stays.
+        // The sort is stable, so ties keep the configured order.
         ranked.sort_by_key(|ranked| std::cmp::Reverse(ranked.connections));
         Self { ranked }
     }
 
-    /// The best suite that is offered, and the number of the offer it is from. Of several groups it takes that
-    /// of the KE payload: another would cost a round trip. But a round trip costs us less than an exchange with
-    /// a long prime, which anybody may ask for, where the peer has a curve as well.
+    /// Returns the best offered suite and its proposal number.
+    ///
+    /// Among equally ranked groups, the group of the KE payload is preferred, because any other
+    /// costs a round trip. The exception is an expensive MODP group when the peer also offers an
+    /// elliptic curve: a round trip costs us less than that computation, which any unauthenticated
+    /// client could request.
     pub(crate) fn choose(&self, offers: &[Proposal], ke_group: u16) -> Option<(IkeSuite, u8)> {
         let offered = |ranked: &Ranked| {
             let offer = offers.iter().find(|offer| ranked.suite.is_in(offer))?;
@@ -71,7 +74,7 @@ impl Suites {
     }
 }
 
-/// Every suite of a proposal, in the order it is preferred.
+/// Returns every suite of a proposal, in order of preference.
 pub(crate) fn suites_of(proposal: &IkeProposal) -> Vec<IkeSuite> {
     let mut suites = Vec::new();
     for encryption in proposal.encryption.iter().copied() {
@@ -105,7 +108,7 @@ mod tests {
         connection
     }
 
-    /// Everything there is, as strongSwan offers it.
+    /// Returns an offer of all default proposals, similar to strongSwan's.
     fn everything() -> Vec<Proposal> {
         (1..).zip(IkeProposal::defaults()).map(|(n, own)| own.offer(n, Vec::new())).collect()
     }
@@ -116,13 +119,13 @@ mod tests {
     }
 
     #[test]
-    fn what_more_connections_allow_comes_first_in_whatever_order_they_stand() {
+    fn suite_allowed_by_most_connections_wins_regardless_of_connection_order() {
         let (any, old) = (connection(&[]), connection(&["aes256-sha256-modp2048"]));
         for connections in [[any.clone(), old.clone()], [old.clone(), any]] {
             let suite = chosen(&connections, Group::Curve25519);
             assert!(old.ike_proposals[0].allows(&suite), "{suite:?}");
         }
-        // It is nobody's first choice.
+        // The shared suite is the first choice of neither connection.
         let first = connection(&["aes256gcm16-prfsha256-x25519", "aes128-sha512-ecp256"]);
         let second = connection(&["aes128gcm16-prfsha256-ecp384", "aes128-sha512-ecp256"]);
         let suite = chosen(&[first.clone(), second], Group::Curve25519);
@@ -130,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn among_equals_the_operators_order_counts_and_the_group_of_the_peer() {
+    fn suite_ties_are_broken_by_configured_order_and_the_peers_ke_group() {
         let connections = [connection(&[]), connection(&[])];
         for group in Group::STRONG {
             let suite = chosen(&connections, *group);

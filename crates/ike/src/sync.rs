@@ -1,10 +1,11 @@
-//! Bringing counters in step after a failover (RFC 6311), from both sides: as the cluster whose member
-//! took an IKE SA over, and as the peer of such a cluster.
+//! Counter synchronization after a failover (RFC 6311), both as the cluster and as the peer of a
+//! cluster.
 //!
-//! Message IDs are exact here after every takeover, because nothing is sent before it is committed, and
-//! a synchronisation that waits for its answer is part of what is committed: a successor begins it anew;
-//! the exchange is used all the same where it was negotiated, for then it carries what is needed: the
-//! peer counts its Child SAs on by a delta, beyond the numbers that became ambiguous.
+//! Holdfast's Message IDs are exact after every failover, because nothing is sent before it is
+//! committed. An outstanding synchronization is committed too, and a new owner restarts it. The
+//! Message ID exchange is still used if it was negotiated, because it also carries the delta by
+//! which the peer advances its ESP sequence numbers past the range that the failover made
+//! ambiguous.
 
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -18,22 +19,23 @@ use crate::exchange::INFORMATIONAL;
 use crate::sa::{IkeSa, Outstanding, Path, Pending, Phase, Task};
 use crate::{Datagram, Ike, IkeError, IkeSpi, Outcome, Refusal};
 
-/// What both ends of an IKE SA said they can (RFC 6311 section 5): part of the IKE SA's state.
+/// The synchronization capabilities that both ends of an IKE SA announced (RFC 6311 section 5).
+/// They are part of the IKE SA's state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SyncSupport {
-    /// IKEV2_MESSAGE_ID_SYNC_SUPPORTED.
+    /// Whether IKEV2_MESSAGE_ID_SYNC_SUPPORTED was announced.
     pub message_id: bool,
-    /// IPSEC_REPLAY_COUNTER_SYNC_SUPPORTED.
+    /// Whether IPSEC_REPLAY_COUNTER_SYNC_SUPPORTED was announced.
     pub replay_counter: bool,
 }
 
 impl SyncSupport {
-    /// Neither.
+    /// No synchronization support.
     pub const NONE: Self = Self { message_id: false, replay_counter: false };
-    /// Both.
+    /// Support for both Message ID and replay counter synchronization.
     pub const BOTH: Self = Self { message_id: true, replay_counter: true };
 
-    /// What a message of IKE_AUTH asserts.
+    /// Returns the capabilities that an IKE_AUTH message announces.
     pub(crate) fn asserted(contents: &Contents<'_>) -> Self {
         let says = |kind| contents.notify(kind).is_some();
         Self {
@@ -42,7 +44,7 @@ impl SyncSupport {
         }
     }
 
-    /// Asserts it.
+    /// Appends the notifications that announce these capabilities.
     pub(crate) fn append(self, chain: &mut Chain) {
         if self.message_id {
             chain.notify(&Notify::new(NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED, &[]));
@@ -52,7 +54,8 @@ impl SyncSupport {
         }
     }
 
-    /// What both assert: a responder says nothing its initiator did not say.
+    /// Returns the capabilities that both sides have. A responder announces only what the initiator
+    /// announced.
     pub(crate) const fn and(self, other: Self) -> Self {
         Self {
             message_id: self.message_id && other.message_id,
@@ -65,14 +68,14 @@ impl SyncSupport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MessageIdSync {
     pub(crate) nonce: [u8; 4],
-    /// EXPECTED_SEND_REQ_MESSAGE_ID: of the sender's next request.
+    /// EXPECTED_SEND_REQ_MESSAGE_ID: the Message ID of the sender's next request.
     pub(crate) send: u32,
-    /// EXPECTED_RECV_REQ_MESSAGE_ID: of the request the sender awaits.
+    /// EXPECTED_RECV_REQ_MESSAGE_ID: the Message ID of the next request that the sender expects.
     pub(crate) receive: u32,
 }
 
 impl MessageIdSync {
-    /// Octets it is written as.
+    /// The encoded length in bytes.
     pub(crate) const LEN: usize = 12;
 
     pub(crate) fn parse(data: &[u8]) -> Result<Self, Malformed> {
@@ -95,15 +98,17 @@ impl MessageIdSync {
 }
 
 impl IkeSa {
-    /// Whether all Child SAs have extended numbers, or none has; `None` when they are mixed, for then
-    /// one delta cannot serve them (RFC 6311 section 6.4).
+    /// Returns whether the Child SAs use extended sequence numbers (ESN). Returns `None` if there
+    /// are no Child SAs, or if they are mixed, because one delta cannot serve both kinds (RFC 6311
+    /// section 6.4).
     fn uniform_esn(&self) -> Option<bool> {
         let mut widths = self.children.values().map(|child| child.parameters.esn);
         let first = widths.next()?;
         widths.all(|esn| esn == first).then_some(first)
     }
 
-    /// The delta of an IPSEC_REPLAY_COUNTER_SYNC notification, if that can be used.
+    /// Encodes `delta` for an IPSEC_REPLAY_COUNTER_SYNC notification, or returns `None` if this SA
+    /// cannot use it.
     fn delta_data(&self, delta: u64) -> Option<Vec<u8>> {
         let esn = self.sync.replay_counter.then(|| self.uniform_esn()).flatten()?;
         match (esn, u32::try_from(delta)) {
@@ -113,29 +118,33 @@ impl IkeSa {
         }
     }
 
-    /// The highest Message ID of a request seen from the peer, earlier synchronisations included.
+    /// Returns the highest Message ID seen in a request from the peer, including earlier
+    /// synchronizations.
     fn highest_seen(&self) -> Option<u32> {
         self.expected_request.checked_sub(1).max(self.sync_seen)
     }
 }
 
 impl Ike {
-    /// Asks the peer to bring its counters in step after a takeover: to count each of its Child SAs on
-    /// by `delta` numbers, together with the Message IDs where that was negotiated. At most once per
-    /// takeover. [`Outcome::Synchronised`] tells how it came out.
+    /// Asks the peer to advance the sequence numbers of each Child SA by `delta` after a failover.
+    /// Message IDs are synchronized too if that was negotiated. Call this at most once per
+    /// failover. The result is reported as [`Outcome::Synchronised`].
     ///
-    /// A peer whose Message IDs are synchronised gives up the request it waits for (section 9). Should
-    /// that have made an SA here, the peer would not know of it. So Message IDs, which are exact, are
-    /// left alone while the peer may wait for such an answer: it repeats the request and is answered.
+    /// A Message ID synchronization makes the peer abandon its outstanding request (RFC 6311
+    /// section 9). If that request created an SA here, the peer would never learn of the SA. Our
+    /// Message IDs are exact anyway, so they are not synchronized while the peer may be waiting for
+    /// such a response. The peer then retransmits its request and gets the response.
     ///
-    /// A synchronisation that a predecessor did not see answered is begun anew by [`Ike::restore`], for
-    /// the peer may have acted upon it or may yet. It becomes this one.
+    /// [`Ike::restore`] restarts a synchronization that the previous owner left unanswered, because
+    /// the peer may have processed it or may still do so. This call replaces that restarted
+    /// request.
     ///
     /// # Errors
-    /// [`IkeError::NoIkeSa`], [`IkeError::Busy`] when it is being replaced or closed,
-    /// [`IkeError::CannotSync`] when the peer did not negotiate the counters' synchronisation, or
-    /// Child SAs with and without extended numbers are mixed. Where it negotiated that of Message IDs
-    /// alone, these are synchronised all the same, unless it may wait for an SA.
+    /// * [`IkeError::NoIkeSa`] if the IKE SA does not exist.
+    /// * [`IkeError::Busy`] if it is being replaced or closed.
+    /// * [`IkeError::CannotSync`] if the peer did not negotiate replay counter synchronization, or
+    ///   if Child SAs with and without ESN are mixed. Message IDs are still synchronized if that
+    ///   was negotiated, unless the peer may be waiting for a new SA.
     pub fn synchronise(&mut self, now: Nanos, spi: IkeSpi, delta: u64) -> Result<(), IkeError> {
         let sa = self.sas.get(&spi).ok_or(IkeError::NoIkeSa(spi))?;
         let counters = sa.delta_data(delta).is_some();
@@ -150,8 +159,8 @@ impl Ike {
         if counters { Ok(()) } else { Err(IkeError::CannotSync(spi)) }
     }
 
-    /// A synchronisation is under way: this takes its place. Nothing else may be asked before one is
-    /// answered, for until then the peer may await another Message ID.
+    /// Replaces the outstanding synchronization request. No other request may be sent until a
+    /// synchronization is answered, because the peer may expect a different Message ID.
     fn synchronise_instead(&mut self, now: Nanos, spi: IkeSpi, delta: u64) {
         if let Some(mut sa) = self.sas.remove(&spi) {
             let data = sa.delta_data(delta);
@@ -161,21 +170,23 @@ impl Ike {
         }
     }
 
-    /// The window is free: sends the request.
+    /// Sends a synchronization request. The request window must be free.
     pub(crate) fn start_sync(&mut self, now: Nanos, sa: &mut IkeSa, delta: u64) {
         let data = sa.delta_data(delta);
         if sa.sync.message_id && !sa.made_sa_last() {
             self.request_sync(now, sa, data);
         } else if let Some(data) = data {
-            // Without Message IDs it is a request like any other (section 5, case 2).
+            // Without Message ID synchronization, this is an ordinary request (RFC 6311 section 5,
+            // case 2).
             let mut chain = Chain::new();
             chain.notify(&Notify::new(NotifyType::IPSEC_REPLAY_COUNTER_SYNC, &data));
             self.request(now, sa, (INFORMATIONAL, &chain), Pending::CounterSync);
         }
     }
 
-    /// A request with Message ID zero. M1 is higher than any Message ID used, by the window of one,
-    /// and becomes the next to be used at once, so that no successor repeats it (section 5.1).
+    /// Sends a synchronization request with Message ID zero. M1 exceeds every used Message ID by
+    /// the window size of 1. It immediately becomes our next Message ID, so that a new owner never
+    /// repeats it (RFC 6311 section 5.1).
     fn request_sync(&mut self, now: Nanos, sa: &mut IkeSa, delta: Option<Vec<u8>>) {
         let mut nonce = [0; 4];
         self.random.fill_bytes(&mut nonce);
@@ -204,8 +215,9 @@ impl Ike {
         self.step.dirty.insert(sa.local_spi);
     }
 
-    /// No answer came: the same octets would be dropped as a replay, so the request is made anew with
-    /// a higher M1. Returns whether the outstanding request is such a one.
+    /// Retries an unanswered synchronization with a higher M1, because the peer would drop an
+    /// identical retransmission as a replay. Returns `false` if the outstanding request is not a
+    /// synchronization.
     pub(crate) fn repeat_sync(&mut self, now: Nanos, sa: &mut IkeSa, wait_ms: u64) -> bool {
         let Some(Outstanding { pending: Pending::Synchronise { delta, .. }, attempt, .. }) =
             sa.outstanding.as_deref()
@@ -221,7 +233,8 @@ impl Ike {
         true
     }
 
-    /// The peer has shown another place: asks it there at once, and as patiently as the first time.
+    /// Retries the synchronization immediately at the peer's new address, and restarts the
+    /// retransmission schedule.
     pub(crate) fn repeat_sync_there(&mut self, now: Nanos, sa: &mut IkeSa) {
         if let Some(outstanding) = sa.outstanding.as_mut().filter(|_| sa.phase != Phase::Closing) {
             outstanding.attempt = 0;
@@ -230,8 +243,8 @@ impl Ike {
         self.repeat_sync(now, sa, wait_ms);
     }
 
-    /// Whether an answer may be taken for that to our synchronisation; one with another nonce is
-    /// silently dropped.
+    /// Returns whether a response is consistent with our outstanding synchronization or Message ID
+    /// search, if any. A response with the wrong nonce is dropped silently.
     pub(crate) fn fits_sync(sa: &IkeSa, contents: &Contents<'_>) -> bool {
         match sa.outstanding.as_deref() {
             Some(Outstanding { pending: Pending::Synchronise { sync, .. }, .. }) => {
@@ -241,7 +254,8 @@ impl Ike {
                         && answer.send >= sync.receive
                 })
             }
-            // All synchronisations have Message ID zero: their answers show no place.
+            // All synchronizations use Message ID zero, so their responses do not reveal the ID
+            // that the peer expects.
             Some(Outstanding { pending: Pending::Search, .. }) => {
                 MessageIdSync::of(contents).is_none()
             }
@@ -249,7 +263,8 @@ impl Ike {
         }
     }
 
-    /// The peer answered our synchronisation: both go on from the values it names.
+    /// Handles the response to our synchronization request. Both sides continue from the Message
+    /// IDs in it.
     pub(crate) fn synchronised(
         &mut self,
         sa: &mut IkeSa,
@@ -268,7 +283,8 @@ impl Ike {
         self.outcomes.push_back(Outcome::Synchronised { ike: sa.local_spi, counters });
     }
 
-    /// Answers a synchronisation of a cluster whose peer we are. `None` when the message is no such.
+    /// Answers a synchronization request from a peer that is a cluster. Returns `None` if the
+    /// message is not such a request.
     pub(crate) fn answer_sync(
         &mut self,
         now: Nanos,
@@ -293,12 +309,12 @@ impl Ike {
         let expected = 1 + usize::from(delta.is_some());
         let stale = sa.highest_seen().is_some_and(|seen| sync.send <= seen);
         if stale || contents.notifies.len() != expected || !contents.deletes.is_empty() {
-            // A replay would set the counters back: not a word (section 5.1).
+            // A replay would roll the counters back, so drop it silently (RFC 6311 section 5.1).
             self.counters.count(Refusal::MessageId);
             return Some(Fate::Keep);
         }
         self.heard(now, sa);
-        // Behind what a search has used, too: it may still be under way.
+        // Also skip the IDs used by a Message ID search, whose requests may still be in flight.
         let unused = sa.searched.map_or(0, |last| last.saturating_add(1)).max(sa.next_request);
         let answer =
             MessageIdSync { nonce: sync.nonce, send: sync.receive.max(unused), receive: sync.send };
@@ -319,7 +335,7 @@ impl Ike {
         Some(Fate::Keep)
     }
 
-    /// A request of ours under way has a Message ID that is not awaited any more: it is made anew.
+    /// Requeues our outstanding request, because the peer no longer expects its Message ID.
     pub(crate) fn ask_anew(&mut self, sa: &mut IkeSa) {
         let Some(outstanding) = sa.outstanding.take() else { return };
         match outstanding.pending {
@@ -341,7 +357,7 @@ impl Ike {
         }
     }
 
-    /// The cluster asks for its peer's outbound numbers to be counted on (section 5.2).
+    /// Handles a cluster's request to advance our outbound sequence numbers (RFC 6311 section 5.2).
     pub(crate) fn count_on(&mut self, sa: &IkeSa, contents: &Contents<'_>) {
         let Some(notify) = contents.notify(NotifyType::IPSEC_REPLAY_COUNTER_SYNC) else { return };
         let packets = match (sa.uniform_esn(), notify.data.len()) {
@@ -363,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_notification_reads_back_what_was_written() {
+    fn message_id_sync_notification_round_trips() {
         let sync = MessageIdSync { nonce: [1, 2, 3, 4], send: 7, receive: 9 };
         let octets = sync.emit();
         assert_eq!(octets, [1, 2, 3, 4, 0, 0, 0, 7, 0, 0, 0, 9]);

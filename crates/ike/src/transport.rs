@@ -1,9 +1,9 @@
-//! Transport mode (RFC 7296 section 1.3.1): the Child SA protects what two hosts say to each other, and
-//! its selectors are their two addresses.
+//! Transport mode (RFC 7296 section 1.3.1), in which a Child SA protects the traffic between two
+//! hosts and its selectors are their two addresses.
 //!
-//! A NAT changes these addresses on the way, but not in Traffic Selector payloads. So each end puts the
-//! addresses it sees in place of those it is told (section 2.23.1), and keeps by how much the checksums
-//! of what the other sends are off.
+//! A NAT rewrites these addresses in IP headers, but not in Traffic Selector payloads. Each end
+//! therefore substitutes the addresses that it observes for the addresses in the payloads (section
+//! 2.23.1), and stores the resulting checksum correction for inbound packets.
 //!
 //! ```text
 //!   client IP1 --- NAT --- IPN1 ----------------- IP2 server
@@ -24,17 +24,19 @@ use crate::sa::{IkeSa, Path};
 use crate::state::{In, Out, Read};
 use crate::{Ike, IkeSpi};
 
-/// What a Child SA protects.
+/// The mode and the traffic selectors of a Child SA.
 pub(crate) type Coverage = (Mode, Selectors);
 
-/// The selectors of one side as they are seen from here, and the address the peer has for them.
+/// One side's selectors after NAT address substitution, and the original address that the peer sent
+/// for that side.
 struct Side {
     selectors: Vec<TrafficSelector>,
     meant: IpAddr,
 }
 
 impl Side {
-    /// `None` when the selectors are not those of the host that is seen as `seen`.
+    /// Maps the peer's selectors to the observed address `seen`. Returns `None` if they do not
+    /// describe that host.
     fn of(told: &[TrafficSelector], translated: bool, seen: IpAddr) -> Option<Self> {
         if !translated {
             let host = TrafficSelector::any_of(AddressRange::only(seen));
@@ -54,8 +56,8 @@ impl Side {
 }
 
 impl Ike {
-    /// What a Child SA in transport mode would protect, when the peer asks for one, the connection allows
-    /// it, and the selectors are those of two hosts. Otherwise tunnel mode is negotiated.
+    /// Negotiates transport mode if the peer requests it, the connection allows it, and the
+    /// selectors match the two hosts. Returns `None` if tunnel mode must be used instead.
     pub(crate) fn agree_transport(
         &self,
         sa: &IkeSa,
@@ -77,8 +79,9 @@ impl Ike {
         Ok(agreed.then_some((mode, selectors)))
     }
 
-    /// What the peer accepted of a Child SA that we asked for, to protect what it has in `asked`. One that does
-    /// not want transport mode makes a tunnel.
+    /// Returns the mode and selectors that the peer accepted for a Child SA that we requested with
+    /// the remote selectors `asked`. A peer that declines transport mode creates the SA in tunnel
+    /// mode.
     pub(crate) fn accepted_coverage(
         &self,
         sa: &IkeSa,
@@ -87,7 +90,7 @@ impl Ike {
         asked: &[TrafficSelector],
     ) -> Result<Coverage, Malformed> {
         let coverage = self.chosen_coverage(sa, connection, contents)?;
-        // A peer that answers with more than was asked, or with other addresses, gets nobody else's.
+        // A response with wider or different selectors must not claim another peer's addresses.
         let remote = &coverage.1.remote;
         let left = self.left_for(sa, connection, remote.clone(), asked);
         if left == *remote { Ok(coverage) } else { Err(Malformed::Value) }
@@ -110,7 +113,8 @@ impl Ike {
         if allowed { Ok((mode, told)) } else { Err(Malformed::Value) }
     }
 
-    /// Both sides with the addresses seen here; `None` when one of them is more than a host.
+    /// Returns the selectors of both sides with the observed addresses, or `None` if a side cannot
+    /// be mapped to a single host.
     fn sides(
         &self,
         sa: &IkeSa,
@@ -125,8 +129,9 @@ impl Ike {
         Some((mode, Selectors { local: local.selectors, remote: remote.selectors }))
     }
 
-    /// Whether another peer behind the same NAT has a Child SA in transport mode for some of this
-    /// traffic. It would get the answers, or this one its (RFC 3948 section 5.2).
+    /// Returns whether another peer behind the same NAT has a transport mode Child SA that overlaps
+    /// `wanted`. One of the two peers would then receive the other's replies (RFC 3948 section
+    /// 5.2).
     fn belongs_to_neighbour(&self, sa: &IkeSa, wanted: &Selectors) -> bool {
         let overlap = |a: &[TrafficSelector], b: &[TrafficSelector]| {
             a.iter().any(|a| b.iter().any(|b| a.intersect(b).is_some()))
@@ -145,7 +150,8 @@ impl Ike {
                 })
     }
 
-    /// Whether selectors are those of both ends of a way, so that transport mode can serve them.
+    /// Returns whether the selectors cover only the two endpoints of `path`, so that transport mode
+    /// can be used.
     pub(crate) fn is_between_hosts(&self, selectors: &Selectors, path: Path) -> bool {
         let all = |side: &[TrafficSelector], host| {
             side.iter().all(|selector| selector.addresses == AddressRange::only(host))
@@ -155,18 +161,18 @@ impl Ike {
     }
 }
 
-/// Whether a message asks for transport mode or, being an answer, grants it.
+/// Returns whether a request asks for transport mode, or a response accepts it.
 pub(crate) fn asks_for_transport(contents: &Contents<'_>) -> bool {
     contents.notify(NotifyType::USE_TRANSPORT_MODE).is_some()
 }
 
-/// Asks for transport mode, or grants it.
+/// Appends a USE_TRANSPORT_MODE notification, which requests or accepts transport mode.
 pub(crate) fn use_transport(chain: &mut Chain) {
     chain.notify(&Notify::new(NotifyType::USE_TRANSPORT_MODE, &[]));
 }
 
 impl Out {
-    /// The modes of the Child SAs of an IKE SA, in their order; written where one has transport mode.
+    /// Writes the mode of each Child SA, in SPI order.
     pub(crate) fn modes(&mut self, sa: &IkeSa) {
         for child in sa.children.values() {
             match child.parameters.mode {
@@ -178,7 +184,7 @@ impl Out {
 }
 
 impl In<'_> {
-    /// What [`Out::modes`] has written.
+    /// Reads the modes written by [`Out::modes`].
     pub(crate) fn modes(&mut self, sa: &mut IkeSa) -> Read<()> {
         for child in sa.children.values_mut() {
             child.parameters.mode = if self.flag()? {

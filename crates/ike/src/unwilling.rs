@@ -1,7 +1,9 @@
-//! Peers whose SAs nobody rekeys but themselves: Windows behind a NAT refuses it, and others do not even answer.
+//! Remote access clients that do not accept rekeys from the gateway. Windows refuses them behind a
+//! NAT, and some other clients do not answer at all.
 //!
-//! Their SAs stay in use. Each refusal begins another life, at whose end the peer is asked once more; its own rekey comes
-//! first. What may be carried in one life is bounded all the same, by whoever counts it.
+//! The SAs of these clients stay in use. Each refusal starts a new lifetime, at the end of which we
+//! try again unless the client has rekeyed first. Limits on the traffic volume of an SA still
+//! apply, and are enforced outside this crate.
 
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -13,15 +15,17 @@ use crate::sa::{IkeSa, Pending, Phase};
 use crate::{Ike, Outcome};
 
 impl Ike {
-    /// Whether the peer is somebody's device, which connects to us and never we to it: with an address of ours, or a
-    /// user's name. Others lose an SA that ends, and get a new one.
+    /// Returns whether the peer is a remote access client, meaning that it has a pool address or
+    /// uses EAP. We never initiate to such a peer. For other peers, an expired SA is removed and a
+    /// new SA is created.
     fn is_client(&self, sa: &IkeSa) -> bool {
         let connection = self.connection_of(sa);
         !sa.lease.is_empty()
             || connection.is_some_and(|known| matches!(known.remote_auth, RemoteAuth::Eap(_)))
     }
 
-    /// A client is asked to have a Child SA or the IKE SA replaced: neither ends before it is known to refuse.
+    /// Extends the lifetime of a client's Child SA or IKE SA, so that it does not expire before our
+    /// rekey request is answered or times out.
     pub(crate) fn outlast_rekey(&self, now: Nanos, sa: &mut IkeSa, child: Option<Spi>) {
         if !self.is_client(sa) {
             return;
@@ -36,7 +40,8 @@ impl Ike {
         }
     }
 
-    /// Leaves a Child SA to a client that does not have it rekeyed; tells whether the peer is one.
+    /// Restarts the lifetime of a Child SA whose rekey a client refused. Returns `false` and does
+    /// nothing if the peer is not a client.
     pub(crate) fn leave_child(&mut self, now: Nanos, sa: &mut IkeSa, spi: Spi) -> bool {
         if !self.is_client(sa) {
             return false;
@@ -50,7 +55,8 @@ impl Ike {
         true
     }
 
-    /// Leaves the IKE SA to it, likewise.
+    /// Restarts the lifetime of an IKE SA whose rekey a client refused. Returns `false` and does
+    /// nothing if the peer is not a client.
     pub(crate) fn leave_ike(&mut self, now: Nanos, sa: &mut IkeSa) -> bool {
         if !self.is_client(sa) {
             return false;
@@ -60,8 +66,9 @@ impl Ike {
         true
     }
 
-    /// A request was repeated again and again. Where it was a rekey, and the peer has been heard meanwhile, this is a
-    /// refusal too: the peer has not taken the request in, so the next one has its number. Tells whether it is so.
+    /// Treats a timed-out rekey request as refused if the peer has shown signs of life in the
+    /// meantime. The peer has not consumed the Message ID, so the next request reuses it. Returns
+    /// whether the request was treated this way.
     pub(crate) fn take_silence_for_refusal(&mut self, now: Nanos, sa: &mut IkeSa) -> bool {
         let asked_ms_ago = self.config.retransmit.patience_ms();
         let is_rekey = |pending: &Pending| {

@@ -1,6 +1,8 @@
-//! Several ways to one network: connections with the same `remote_ts` and a metric each. What leaves for the network
-//! goes through the lowest that is up; this is what makes one go down in time, and keeps flows together that change
-//! from one to the other.
+//! Backup tunnels: connections with the same `remote_ts` and different metrics.
+//!
+//! Traffic to the remote network uses the established tunnel with the lowest metric. This module
+//! detects a failed tunnel early, and keeps all tunnels to one network on one worker so that flows
+//! survive a switch between them.
 
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -9,19 +11,21 @@ use crate::config::Connection;
 use crate::sa::{IkeSa, Phase};
 use crate::{Ike, IkeSpi};
 
-/// Repetitions of an unanswered request after which other ways are asked whether they are open.
+/// The number of retransmissions of an unanswered request after which the backup tunnels are
+/// probed.
 const ASKED_AFTER: u32 = 3;
 
 impl Connection {
-    /// Whether both lead to one network, and one of them is preferred.
+    /// Returns whether both connections lead to the same network with different metrics.
     pub(crate) fn is_beside(&self, other: &Self) -> bool {
         self.metric != other.metric && self.remote_ts == other.remote_ts
     }
 }
 
 impl Ike {
-    /// Whether an IKE SA whose peer leaves a request unanswered is given up early, because a way in reserve is known to
-    /// be open. Where nobody answers, the fault is here and nothing is gained.
+    /// Returns whether to give up early on an IKE SA with an unanswered request, because a backup
+    /// tunnel is known to work. If no backup answers either, the fault is local and giving up would
+    /// not help.
     pub(crate) fn gives_way(&mut self, now: Nanos, sa: &IkeSa) -> bool {
         let attempt = sa.outstanding.as_ref().map_or(0, |asked| asked.attempt);
         if attempt != ASKED_AFTER && !sa.is_unanswered() || sa.phase != Phase::Established {
@@ -43,7 +47,8 @@ impl Ike {
         reserve.iter().filter_map(|spi| self.sas.get(spi)).any(|other| is_open(other))
     }
 
-    /// The IKE SAs with a Child SA to the same network that are less preferred.
+    /// Returns the backups of `sa`: the IKE SAs with a higher metric and a Child SA to the same
+    /// network.
     fn in_reserve(&self, sa: &IkeSa) -> Vec<IkeSpi> {
         let Some(own) = self.connection_of(sa) else { return Vec::new() };
         let connections = self.config.connections.iter();
@@ -60,8 +65,9 @@ impl Ike {
         self.config.connections.iter().any(|other| other.is_beside(connection))
     }
 
-    /// A fresh inbound SPI for a Child SA of a connection that is one of several ways: on the worker that all of them
-    /// have, which knows the connections that change from one to the other. `None` where there is one way.
+    /// Returns a fresh inbound SPI on the worker that is shared by all tunnels to this connection's
+    /// remote network, so that flows keep their state when they switch tunnels. Returns `None` if
+    /// there is no other tunnel to that network.
     pub(crate) fn draw_spi_of_ways(&mut self, connection: &Connection) -> Option<Spi> {
         if !self.has_other_ways(connection) {
             return None;

@@ -1,19 +1,20 @@
-//! How close a look the packets of an SA need: kept in the line that each of them reads anyway.
+//! Selects the processing path for the packets of an SA. The value is stored in the cache line that
+//! is read for every packet anyway.
 
 use holdfast_crypto::AeadKey;
 
 use crate::Mode;
 
-/// What is not usual about an SA.
+/// The processing path that an SA requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Care {
-    /// A tunnel under an AEAD, without limits.
+    /// Tunnel mode with an AEAD and no limits.
     Usual,
-    /// Separate integrity, and nothing else.
+    /// Tunnel mode with a separate integrity algorithm and no limits.
     Composed,
-    /// Transport mode, and nothing else.
+    /// Transport mode with an AEAD and no limits.
     Transport,
-    /// Limits, or both of these.
+    /// An SA with limits, or transport mode with a separate integrity algorithm.
     General,
 }
 

@@ -1,11 +1,11 @@
-//! Every reason the data plane drops a packet for: counter, metric label, trace word and manual
-//! entry at once.
+//! The reasons for which the data plane drops a packet. Each reason defines a counter, a metric
+//! label, a name in traces and an entry in the manual.
 
 use std::fmt;
 
 holdfast_packet::counted! {
-    /// Why a packet went no further. The value is its place in a table of [`DropReason::COUNT`]
-    /// counters.
+    /// The reason why a packet was dropped. The discriminant is an index into a table of
+    /// [`DropReason::COUNT`] counters.
     #[non_exhaustive]
     pub enum DropReason {
         // Frames and outer headers.
@@ -40,7 +40,7 @@ holdfast_packet::counted! {
         ForwardedTwice, "forwarded_twice", "Another member relayed the frame here after a change of owner, but this member is not the owner either, and a frame is relayed only once.";
         HoldFull, "hold_full", "The queue that holds frames while this member becomes the owner or loads SAs is full.";
         HoldExpired, "hold_expired", "The frame was queued until this member became the owner or loaded the frame's SA, and the wait timed out.";
-        // From outside: ESP.
+        // Inbound ESP.
         EspMalformed, "esp_malformed", "The ESP packet is too short, or its encrypted part does not end on a 4-byte boundary.";
         UnknownSpi, "unknown_spi", "The SPI of the ESP packet does not belong to any inbound SA.";
         Replayed, "replayed", "The ESP packet is a replay: its sequence number has already been accepted.";
@@ -56,13 +56,13 @@ holdfast_packet::counted! {
         EcnCongested, "ecn_congested", "The outer header signals congestion, but the inner packet is not ECN-capable (RFC 6040 section 4.2).";
         FragmentAlone, "fragment_alone", "An inner IP fragment timed out while waiting for the first fragment of its datagram, whose ports identify the flow.";
         FragmentsFull, "fragments_full", "The queue of inner IP fragments that wait for the first fragment of their datagram is full.";
-        // Between: forwarding and distribution.
+        // Forwarding and load balancing.
         TtlExpired, "ttl_expired", "The packet's TTL or hop limit has expired.";
         TooBig, "too_big", "The packet exceeds the MTU of the outgoing link or tunnel.";
         NoTarget, "no_target", "No target (backend server) is in service to receive the packet.";
         NeighbourUnresolved, "neighbour_unresolved", "ARP or neighbour discovery has not yet resolved the MAC address of the next hop or target.";
         MarkKeyMissing, "mark_key_missing", "The target uses GUE delivery, and the key with which the current owner authenticates GUE packets is not available yet.";
-        // From inside.
+        // Outbound traffic.
         IpOptions, "ip_options", "The packet has IP options, which are not supported in transport mode.";
         NoPolicy, "no_policy", "The outbound packet matches the traffic selectors of no Child SA, and packets are never sent to peers unencrypted.";
         NoSa, "no_sa", "The Child SA for the outbound packet is not installed on this worker thread.";
@@ -75,7 +75,7 @@ holdfast_packet::counted! {
         HandoffFull, "handoff_full", "The queue to the worker thread that handles the packet's SA is full.";
         PuntFull, "punt_full", "The queue from the worker thread to the controller thread, which handles IKE and other control traffic, is full.";
         RateLimited, "rate_limited", "The packet is an ICMP error about the path MTU, and its sender exceeded the per-sender share of the rate limit for such errors.";
-        // A statistics segment has them in this order, so what comes later stands here.
+        // The statistics segment stores the counters in this order, so add new reasons at the end.
         CutByPort, "cut_by_port", "The frame is shorter than its IPv4 header states, because the network port or a link before it truncated the frame.";
         NoRoute, "no_route", "The packet's destination is beyond the inside network, and no inside gateway is configured for it.";
         NewIkeLimit, "new_ike_limit", "The sender exceeded its share of the rate limit for IKE messages that belong to no established SA.";
@@ -87,16 +87,17 @@ holdfast_packet::counted! {
 }
 
 impl DropReason {
-    /// How many reasons there are.
+    /// The number of drop reasons.
     pub const COUNT: usize = Self::ALL.len();
 
-    /// The reason's place in a table of counters, below [`COUNT`](Self::COUNT).
+    /// Returns the reason's index in a table of counters, which is less than
+    /// [`COUNT`](Self::COUNT).
     #[must_use]
     pub const fn index(self) -> usize {
         self as usize
     }
 
-    /// The reason at a place in a table of counters.
+    /// Returns the reason with the given index, if there is one.
     #[must_use]
     pub fn from_index(index: usize) -> Option<Self> {
         Self::ALL.get(index).copied()
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn indices_are_dense_and_lead_back() {
+    fn drop_reason_indices_are_consecutive_and_round_trip() {
         for (index, &reason) in DropReason::ALL.iter().enumerate() {
             assert_eq!(reason.index(), index);
             assert_eq!(DropReason::from_index(index), Some(reason));
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_distinct_and_the_variants_in_snake_case() {
+    fn drop_reason_names_are_unique_and_match_their_variants() {
         let names: BTreeSet<&str> = DropReason::ALL.iter().map(|reason| reason.name()).collect();
         assert_eq!(names.len(), DropReason::COUNT);
         for reason in DropReason::ALL {

@@ -1,20 +1,21 @@
-//! What can be wrong with SA parameters, by who is at fault.
+//! Errors in SA parameters.
 
-/// Why values do not make SA parameters. Packets never cause one: they have
-/// [`DropReason`](crate::DropReason)s.
+/// An error in the parameters of an SA. Invalid packets are reported as a
+/// [`DropReason`](crate::DropReason) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IpsecError {
-    /// The peer (or a damaged record) names an SPI of the reserved values 0 to 255
-    /// (RFC 4303 section 2.1).
+    /// The peer, or a corrupt record, gave an SPI in the reserved range 0 to 255 (RFC 4303 section
+    /// 2.1).
     #[error("SPI {0} is one of the reserved values 0 to 255")]
     ReservedSpi(u32),
-    /// Our own key derivation (or a damaged record) made a key of the wrong length.
+    /// The local key derivation, or a corrupt record, gave a key of the wrong length.
     #[error("the key and salt have a length of {got}, but the algorithm needs {wanted} bytes")]
     KeyLength {
-        /// Octets the algorithm takes, salt included (RFC 4106 section 8.1).
+        /// The length that the algorithm requires in bytes, including the salt (RFC 4106 section
+        /// 8.1).
         wanted: usize,
-        /// Octets that were given.
+        /// The actual length, in bytes.
         got: usize,
     },
 }

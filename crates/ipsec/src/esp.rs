@@ -1,6 +1,8 @@
-//! The layout of an ESP packet (RFC 4303 section 2), under AES-GCM (RFC 4106 sections 3 to 6) and
-//! what has the same shape; that of a cipher with separate integrity differs in the lengths of IV and
-//! ICV, in the boundary, and in what is authenticated ([`Layout`]).
+//! The layout of an ESP packet (RFC 4303 section 2).
+//!
+//! The diagram shows AES-GCM (RFC 4106 sections 3 to 6) and the algorithms with the same layout. A
+//! cipher with a separate integrity algorithm differs in the IV and ICV lengths, the alignment, and
+//! which bytes are authenticated (see [`Layout`]).
 //!
 //! ```text
 //!    0                8              16                              len-16        len
@@ -13,17 +15,19 @@ use holdfast_crypto::{Composition, NONCE_LEN, TAG_LEN};
 use crate::parameters::SALT_LEN;
 use crate::{Spi, Width};
 
-/// SPI, sequence number and IV.
+/// The length of the SPI, sequence number and IV with an AEAD, in bytes.
 pub const ESP_HEADER_LEN: usize = 16;
-/// The ICV, a full GCM tag (RFC 4106 section 6).
+/// The length of the ICV in bytes, which is a full GCM tag (RFC 4106 section 6).
 pub const ICV_LEN: usize = TAG_LEN;
-/// Pad length and next header.
+/// The length of the Pad Length and Next Header fields, in bytes.
 pub(crate) const TRAILER_LEN: usize = 2;
-/// The trailer ends on a 4-octet boundary (RFC 4303 section 2.4); AES-GCM asks for nothing more.
+/// The trailer must end on a 4-byte boundary (RFC 4303 section 2.4). AES-GCM needs no further
+/// alignment.
 pub(crate) const ALIGNMENT: usize = 4;
-/// Most octets ESP adds around an inner packet: header, padding, trailer, ICV.
+/// The maximum number of bytes that ESP with an AEAD adds to a packet: header, padding, trailer and
+/// ICV.
 pub const ESP_OVERHEAD_MAX: usize = ESP_HEADER_LEN + (ALIGNMENT - 1) + TRAILER_LEN + ICV_LEN;
-/// The shortest packet that can be right: nothing but padding, as a dummy may be.
+/// The length of the shortest valid packet, such as a dummy packet that contains only padding.
 pub(crate) const ESP_LEN_MIN: usize = ESP_HEADER_LEN + ALIGNMENT + ICV_LEN;
 const _: () = assert!((ESP_HEADER_LEN + ICV_LEN).is_multiple_of(ALIGNMENT));
 
@@ -34,20 +38,20 @@ pub(crate) const NEXT_HEADER_IPV6: u8 = 41;
 /// Next header of a dummy packet, to be discarded (RFC 4303 section 2.6).
 pub(crate) const NEXT_HEADER_NONE: u8 = 59;
 
-/// The lengths of an algorithm's packets.
+/// The field lengths and alignment of ESP packets for one algorithm.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Layout {
-    /// SPI, sequence number and IV.
+    /// The length of the SPI, sequence number and IV.
     pub(crate) header_len: usize,
     pub(crate) icv_len: usize,
     pub(crate) alignment: usize,
 }
 
-/// SPI and the half of the sequence number that is in the packet.
+/// The length of the SPI and the transmitted low half of the sequence number, in bytes.
 pub(crate) const NUMBERS_LEN: usize = 8;
 
 impl Layout {
-    /// That of the algorithms which are one transform.
+    /// The layout for AEAD algorithms.
     pub(crate) const AEAD: Self =
         Self { header_len: ESP_HEADER_LEN, icv_len: ICV_LEN, alignment: ALIGNMENT };
 
@@ -59,10 +63,11 @@ impl Layout {
         }
     }
 
-    /// SPI and number, and what is encrypted; `None` when the packet cannot be one by its length.
+    /// Splits a packet into its SPI and sequence number, and its encrypted part. Returns `None` if
+    /// the length is invalid.
     pub(crate) fn split(self, esp: &mut [u8]) -> Option<Parts<'_>> {
         let encrypted = esp.len().checked_sub(self.header_len + self.icv_len)?;
-        // Boundaries are powers of two.
+        // The alignment is always a power of two.
         if encrypted == 0 || encrypted & (self.alignment - 1) != 0 {
             return None;
         }
@@ -72,13 +77,14 @@ impl Layout {
     }
 }
 
-/// Trailers without their next header, by their padding octets: which of a packet's last sixteen octets they are, and
-/// what they must be. The first octet is the lowest, so that a packet's need not be turned.
+/// A mask and the expected value for the last 16 encrypted bytes of a packet, indexed by padding
+/// length. The value leaves Next Header zero. Both are little-endian, so that the packet's bytes
+/// need no swapping.
 pub(crate) static LONG_TRAILERS: [(u128, u128); 15] = {
     let mut trailers = [(0, 0); 15];
     let mut padding = 0;
     while padding < 15 {
-        // RFC 4303 section 2.4: 1, 2, 3, and how many there are.
+        // The padding 1, 2, 3 and so on, followed by Pad Length (RFC 4303 section 2.4).
         let (mut octets, mut number) = (0, 1);
         while number <= padding {
             octets = octets << 8 | number as u128;
@@ -92,23 +98,23 @@ pub(crate) static LONG_TRAILERS: [(u128, u128); 15] = {
     trailers
 };
 
-/// A packet taken apart.
+/// The SPI and sequence number of an ESP packet, and its encrypted part.
 #[derive(Debug)]
 pub(crate) struct Parts<'a> {
     pub(crate) numbers: &'a mut [u8; NUMBERS_LEN],
     pub(crate) data: &'a mut [u8],
 }
 
-/// The half of an extended number that is authenticated though it is not in the packet (RFC 4303
-/// section 2.2.1); nothing without ESN.
+/// Returns the high half of an extended sequence number, which is authenticated but not transmitted
+/// (RFC 4303 section 2.2.1). Returns `None` without ESN.
 pub(crate) fn implicit_half(sequence: u64, width: Width) -> Option<[u8; 4]> {
     (width == Width::Esn).then(|| ((sequence >> 32) as u32).to_be_bytes())
 }
 
-/// Salt and IV (RFC 4106 section 4).
+/// Builds the nonce from the salt and IV (RFC 4106 section 4).
 #[inline]
 pub(crate) fn nonce(salt: [u8; SALT_LEN], iv: [u8; 8]) -> [u8; NONCE_LEN] {
-    // Word by word, not octet by octet: this is done for each packet.
+    // Copy whole words instead of single bytes, because this runs for every packet.
     let mut nonce = [0; NONCE_LEN];
     if let Some((front, rest)) = nonce.split_first_chunk_mut() {
         *front = salt;
@@ -117,8 +123,8 @@ pub(crate) fn nonce(salt: [u8; SALT_LEN], iv: [u8; 8]) -> [u8; NONCE_LEN] {
     nonce
 }
 
-/// What is authenticated but not encrypted (RFC 4106 section 5): SPI and sequence number, with ESN the whole
-/// number. All that is to be remembered of a packet while its AEAD is at work.
+/// The additional authenticated data (RFC 4106 section 5): the SPI and the sequence number, which
+/// has 64 bits with ESN. This is the only per-packet state kept while the AEAD runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Aad {
     octets: [u8; 12],
@@ -137,14 +143,14 @@ impl Aad {
         Self { octets, width }
     }
 
-    /// Its octets.
+    /// Returns the AAD bytes.
     #[inline]
     pub(crate) fn octets(&self) -> &[u8] {
         let len = if self.width == Width::Esn { 12 } else { 8 };
         self.octets.get(..len).unwrap_or_default()
     }
 
-    /// The sequence number.
+    /// Returns the sequence number.
     #[inline]
     pub(crate) fn sequence(&self) -> u64 {
         let number = self.octets.last_chunk().map_or(0, |number| u64::from_be_bytes(*number));
@@ -152,7 +158,7 @@ impl Aad {
     }
 }
 
-/// A received packet taken apart.
+/// The header fields of a received ESP packet.
 #[derive(Debug)]
 pub(crate) struct Fields {
     pub(crate) spi: u32,
@@ -160,11 +166,10 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    /// Reads the fields in front; `None` when the packet cannot be an AES-GCM ESP packet by its
-    /// length.
+    /// Parses the header. Returns `None` if the length is invalid for an AES-GCM ESP packet.
     #[inline]
     pub(crate) fn parse(esp: &[u8]) -> Option<Self> {
-        // What is around the encrypted part is aligned, too.
+        // The header and ICV lengths are aligned, so the total length must be aligned too.
         if esp.len() < ESP_LEN_MIN || !esp.len().is_multiple_of(ALIGNMENT) {
             return None;
         }
@@ -174,10 +179,10 @@ impl Fields {
     }
 }
 
-/// IV, the encrypted part, and the ICV behind it.
+/// The IV, the encrypted part and the ICV of a packet.
 pub(crate) type Split<'a> = (&'a [u8; 8], &'a mut [u8], &'a mut [u8; ICV_LEN]);
 
-/// Takes a packet apart, to change the encrypted part in place.
+/// Splits a packet so that the encrypted part can be modified in place.
 #[inline]
 pub(crate) fn split_mut(esp: &mut [u8]) -> Option<Split<'_>> {
     let (iv, rest) = esp.get_mut(NUMBERS_LEN..)?.split_first_chunk_mut()?;
@@ -185,13 +190,13 @@ pub(crate) fn split_mut(esp: &mut [u8]) -> Option<Split<'_>> {
     Some((iv, data, icv))
 }
 
-/// The encrypted part.
+/// Returns the encrypted part of a packet.
 #[inline]
 pub(crate) fn encrypted(esp: &[u8]) -> Option<&[u8]> {
     esp.get(ESP_HEADER_LEN..esp.len().checked_sub(ICV_LEN)?)
 }
 
-/// Octets of padding so that the trailer ends on the boundary, and no more (RFC 4106 section 3.2).
+/// Returns the minimum padding length that aligns the end of the trailer (RFC 4106 section 3.2).
 #[inline]
 pub(crate) const fn padding_len(inner_len: usize) -> usize {
     (ALIGNMENT - (inner_len + TRAILER_LEN) % ALIGNMENT) % ALIGNMENT

@@ -1,11 +1,11 @@
-//! The inbound SA: which numbers are acceptable, and the inner packet out of the ESP packet
-//! (RFC 4303 section 3.4).
+//! The inbound SA, which checks sequence numbers and decapsulates ESP packets (RFC 4303 section
+//! 3.4).
 //!
 //! ```text
-//!   numbers    0 ........... floor .............. right edge ......... horizon ...........
-//!              a predecessor may  | accepted by us, as the  | ours to  | authentic perhaps,
-//!              have accepted them | replay window tells     | accept   | but not committed
-//!   verdict    Ambiguous, TooOld  | Replayed, TooOld, fine  | fine     | HorizonExceeded
+//!   sequence   0 ........... floor .............. right edge ......... horizon ...........
+//!              a previous owner   | tracked by the          | new      | possibly authentic,
+//!              may have accepted  | replay window           |          | but not committed
+//!   result     Ambiguous, TooOld  | Replayed, TooOld, OK    | OK       | HorizonExceeded
 //! ```
 
 use std::net::IpAddr;
@@ -24,41 +24,47 @@ use crate::{
 };
 pub use usual::{AeadShape, ComposedShape, OpenedUsual, Shape, TransportShape, UsualRun};
 
-/// One inbound SA on the worker that owns it.
+/// An inbound SA, owned by one worker.
 ///
-/// Opening takes three steps, so that a worker can have many packets decrypted in one go:
-/// [`prepare`](Self::prepare) each packet, collect an [`Opening::job`] for each, run
-/// [`AeadBurst::open`](holdfast_crypto::AeadBurst::open) over all, [`finish`](Self::finish) each.
+/// Opening takes three steps, so that a worker can decrypt packets in batches:
+/// 1. Call [`prepare`](Self::prepare) for each packet.
+/// 2. Collect an [`Opening::job`] for each packet and run
+///    [`AeadBurst::open`](holdfast_crypto::AeadBurst::open) on all jobs.
+/// 3. Call [`finish`](Self::finish) for each packet.
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub struct InboundSa {
-    // What each packet touches comes first; the window's bitmap and the expanded key are behind pointers.
+    // Fields used for every packet come first. The window's bitmap and the expanded key are behind
+    // pointers.
     spi: Spi,
     salt: [u8; SALT_LEN],
-    /// The highest number that may have been used before this SA was here. Packets up to there need a closer look.
+    /// The highest sequence number that may have been used before this SA was installed here.
+    /// Packets up to this number take the slow path.
     begun_at: u64,
     horizon: u64,
     window: ReplayWindow,
     width: Width,
     mode: Mode,
     care: Care,
-    /// Whether `pair_v6` says anything.
+    /// Whether `pair_v6` is valid.
     v6: PairV6,
     packets: u64,
     bytes: u64,
-    /// The selectors, when there is one for each side; else they are looked up in `selectors`.
+    /// The fast-path form of the IPv4 selectors, if there is exactly one per side. Otherwise the
+    /// full selector lists are searched.
     pair: Option<PairOfSelectors>,
     key: AeadKey,
-    /// The same for IPv6, in a line of its own.
+    /// The fast-path form of the IPv6 selectors, in its own cache line.
     pair_v6: PairOfPrefixes,
-    // What hardly a packet touches.
+    // Rarely used fields.
     above_horizon: u64,
     floor: u64,
-    /// Packets accepted with numbers up to `begun_at`: late ones.
+    /// The number of late packets accepted, that is, with sequence numbers up to `begun_at`.
     from_before: u64,
-    /// Empty where `networks` has them.
+    /// The traffic selectors. Empty if they are stored in `networks` instead.
     selectors: Selectors,
-    /// The selectors of a tunnel to whole networks, in which others may have addresses of their own.
+    /// The selectors of a tunnel to remote networks, which may contain addresses that belong to
+    /// other peers.
     networks: Option<Box<Selectors>>,
     local: IpAddr,
     remote: IpAddr,
@@ -70,27 +76,29 @@ const _: () = assert!(std::mem::offset_of!(InboundSa, width) < 64);
 const _: () = assert!(std::mem::offset_of!(InboundSa, packets) == 64);
 const _: () = assert!(std::mem::offset_of!(InboundSa, pair_v6) == 128);
 
-/// Which selectors an SA has as pairs for one look.
+/// The IP versions for which an SA has fast-path selectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PairV6 {
-    /// None of IPv6.
+    /// There are no IPv6 fast-path selectors.
     Missing,
-    /// Those of IPv6 only, so that all packets are of that.
+    /// There are only IPv6 fast-path selectors, so packets are expected to be IPv6.
     Alone,
-    /// Those of both versions.
+    /// There are fast-path selectors for both IPv4 and IPv6.
     BesideV4,
 }
 
 impl InboundSa {
-    /// The SA of a pair that receives. Numbers at or below `floor` may have been accepted by a
-    /// predecessor (0 for a new SA); numbers above `horizon` are not committed.
+    /// Creates the inbound SA of a Child SA.
+    ///
+    /// `floor` is the highest sequence number that a previous owner may have accepted (0 for a new
+    /// SA). `horizon` is the highest sequence number that the cluster has committed as acceptable.
     #[must_use]
     pub fn new(parameters: &ChildSaParameters, floor: u64, horizon: u64) -> Self {
         Self::resume(parameters, floor, &ReplayEdge::at(floor), horizon)
     }
 
-    /// The SA of a pair that receives, with exactly the replay window that its predecessor ended with. `floor` and
-    /// `horizon` are those of [`new`](Self::new).
+    /// Creates an inbound SA that continues with the previous owner's final replay window, `edge`.
+    /// For `floor` and `horizon`, see [`new`](Self::new).
     #[must_use]
     pub fn resume(
         parameters: &ChildSaParameters,
@@ -135,27 +143,30 @@ impl InboundSa {
         }
     }
 
-    /// Keeps its key in half the room, for an SA among more than [`WHOLE_KEY_PAIRS`](crate::WHOLE_KEY_PAIRS) pairs; see
-    /// [`AeadKey::halve`].
+    /// Halves the memory used by the expanded key. Intended for use with more than
+    /// [`WHOLE_KEY_PAIRS`](crate::WHOLE_KEY_PAIRS) SA pairs. See [`AeadKey::halve`].
     pub fn halve_key(&mut self) {
         self.key.halve();
     }
 
-    /// Whether it has neither separate integrity nor transport mode nor limits: then its packets need no closer look.
+    /// Returns whether the SA qualifies for the standard fast path: it uses an AEAD in tunnel mode
+    /// and has no limits.
     #[must_use]
     #[inline]
     pub const fn is_usual(&self) -> bool {
         matches!(self.care, Care::Usual)
     }
 
-    /// Whether separate integrity is all that is not [usual](Self::is_usual) about it.
+    /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in having
+    /// a separate integrity algorithm.
     #[must_use]
     #[inline]
     pub fn is_only_composed(&self) -> bool {
         self.care == Care::Composed
     }
 
-    /// Whether transport mode is all that is not [usual](Self::is_usual) about it, without a NAT in between.
+    /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in using
+    /// transport mode, with no NAT on the path.
     #[must_use]
     #[inline]
     pub fn is_only_transport(&self) -> bool {
@@ -164,23 +175,25 @@ impl InboundSa {
             && self.encapsulation == Encapsulation::Esp
     }
 
-    /// Limits what the peer may send, from nothing used on.
+    /// Sets the limits for traffic from the peer and resets the recorded usage.
     pub fn limit(&mut self, limits: Limits) {
         self.limiter = (!limits.are_none()).then(|| Box::new(Limiter::new(limits)));
         self.care = Care::of(&self.key, self.mode, self.limiter.is_some());
     }
 
-    /// What limits the peer, if anything does.
+    /// Returns the limiter for traffic from the peer, if limits are set.
     pub fn limiter(&mut self) -> Option<&mut Limiter> {
         self.limiter.as_deref_mut()
     }
 
-    /// The peer is at this address now, as [`OutboundSa::redirect`](crate::OutboundSa::redirect) is told.
+    /// Changes the peer's address and encapsulation, like
+    /// [`OutboundSa::redirect`](crate::OutboundSa::redirect).
     pub const fn redirect(&mut self, remote: IpAddr, encapsulation: Encapsulation) {
         (self.remote, self.encapsulation) = (remote, encapsulation);
     }
 
-    /// As if it had been made anew with these numbers: forgets every packet, keeps the key.
+    /// Resets the SA to a new floor, replay window and horizon. Clears the counters and keeps the
+    /// key.
     pub fn restart(&mut self, floor: u64, edge: &ReplayEdge, horizon: u64) {
         (self.floor, self.begun_at) = (floor, floor.max(edge.right_edge));
         self.horizon = horizon.max(floor).max(edge.right_edge);
@@ -188,13 +201,15 @@ impl InboundSa {
         (self.packets, self.bytes, self.above_horizon, self.from_before) = (0, 0, 0, 0);
     }
 
-    /// Judges a received packet as far as that goes without decrypting it. Changes nothing: it may
-    /// be forged. Numbers that are only *perhaps* bad (ambiguous, or above the horizon) pass here
-    /// and are refused by [`finish`](Self::finish), which knows whether the packet is authentic.
+    /// Runs the checks that are possible before decryption. Does not change the SA, because the
+    /// packet may be forged.
+    ///
+    /// Sequence numbers at or below the floor or above the horizon can pass this step.
+    /// [`finish`](Self::finish) rejects them once it is known whether the packet is authentic.
     ///
     /// # Errors
-    /// [`DropReason::EspMalformed`], [`DropReason::UnknownSpi`] (the packet is another SA's),
-    /// [`DropReason::Replayed`], [`DropReason::TooOld`].
+    /// Returns [`DropReason::EspMalformed`], [`DropReason::UnknownSpi`] (the packet belongs to
+    /// another SA), [`DropReason::Replayed`] or [`DropReason::TooOld`].
     #[inline]
     pub fn prepare(&self, esp: &[u8]) -> Result<Opening, DropReason> {
         let fields = Fields::parse(esp).ok_or(DropReason::EspMalformed)?;
@@ -202,14 +217,14 @@ impl InboundSa {
         Ok(Opening(Aad::new(self.spi, sequence, self.width)))
     }
 
-    /// The number of a packet that is worth a look.
+    /// Checks the SPI and the replay window, and returns the packet's full sequence number.
     #[inline]
     fn judge(&self, spi: u32, sequence_low: u32) -> Result<u64, DropReason> {
         if spi != self.spi.get() {
             return Err(DropReason::UnknownSpi);
         }
         let sequence = self.sequence(sequence_low)?;
-        // No sender uses number 0, so there is nothing ambiguous about it.
+        // No sender uses sequence number 0, so it is never ambiguous.
         if sequence > self.begun_at || sequence == 0 {
             self.window.check(sequence).map_err(refusal)?;
         } else {
@@ -218,7 +233,8 @@ impl InboundSa {
         Ok(sequence)
     }
 
-    /// Judges a number that may have been used before this SA was here. One that is only perhaps bad passes.
+    /// Checks a sequence number that may have been used before this SA was installed here. An
+    /// ambiguous number passes, and is rejected after authentication.
     #[cold]
     fn judge_late(&self, sequence: u64) -> Result<(), DropReason> {
         if sequence > self.floor {
@@ -227,11 +243,14 @@ impl InboundSa {
         if self.has_left_the_floor(sequence) { Err(DropReason::TooOld) } else { Ok(()) }
     }
 
-    /// Judges a packet whose job has run; `authentic` is the job's `ok`. Moves the replay window,
-    /// strips padding (also the one behind the inner packet) and checks the selectors.
+    /// Completes the processing of a packet after its job has run. `authentic` is the job's `ok`
+    /// field.
+    ///
+    /// Updates the replay window, strips ESP and TFC padding, and checks the traffic selectors.
     ///
     /// # Errors
-    /// A [`DropReason`]; everything behind the ESP header has then been zeroed.
+    /// Returns a [`DropReason`] if the packet is rejected. Everything after the ESP header is then
+    /// zeroed.
     #[inline]
     pub fn finish(
         &mut self,
@@ -251,19 +270,22 @@ impl InboundSa {
         judged
     }
 
-    /// All three steps for a single IPv4 packet.
+    /// Checks, decrypts and decapsulates a single ESP packet that carries IPv4.
     ///
     /// # Errors
-    /// A [`DropReason`]; if the packet was decrypted, everything behind the ESP header has then been zeroed.
+    /// Returns a [`DropReason`] if the packet is rejected. If the packet was decrypted, everything
+    /// after the ESP header is zeroed.
     pub fn open(&mut self, esp: &mut [u8]) -> Result<Opened, DropReason> {
         let (opening, authentic) = self.open_first(esp)?;
         self.finish_v4(opening, authentic, esp)
     }
 
-    /// All three steps for a single packet of either version of IP: where the inner packet is, and its flow.
+    /// Checks, decrypts and decapsulates a single ESP packet that carries IPv4 or IPv6. Returns the
+    /// inner packet's byte range and flow key.
     ///
     /// # Errors
-    /// A [`DropReason`]; if the packet was decrypted, everything behind the ESP header has then been zeroed.
+    /// Returns a [`DropReason`] if the packet is rejected. If the packet was decrypted, everything
+    /// after the ESP header is zeroed.
     pub fn open_either(&mut self, esp: &mut [u8]) -> Result<(Range<usize>, Flow), DropReason> {
         let (opening, authentic) = self.open_first(esp)?;
         if authentic && self.carries_v6(esp) {
@@ -274,7 +296,7 @@ impl InboundSa {
         Ok((opened.inner, Flow::V4(opened.flow)))
     }
 
-    /// The last step for an IPv4 packet, as a worker takes it.
+    /// Finishes an IPv4 packet with the same method that a worker uses for the SA's algorithm.
     fn finish_v4(
         &mut self,
         opening: Opening,
@@ -288,7 +310,7 @@ impl InboundSa {
         }
     }
 
-    /// The first two steps for a single packet, and whether it is authentic.
+    /// Prepares and decrypts a single packet. Also returns whether the packet is authentic.
     fn open_first(&self, esp: &mut [u8]) -> Result<(Opening, bool), DropReason> {
         if self.has_separate_integrity() {
             let opening = self.prepare_separate(ComposedShape::of(self), esp)?;
@@ -303,63 +325,67 @@ impl InboundSa {
         Ok((opening, authentic))
     }
 
-    /// Raises the horizon to a committed one; it never sinks.
+    /// Raises the horizon to a newly committed value. The horizon never decreases.
     pub fn extend_horizon(&mut self, horizon: u64) {
         self.horizon = self.horizon.max(horizon);
     }
 
-    /// An authentic packet had this number, which is above the horizon: it counts as
-    /// [authenticated](Self::highest_authenticated).
+    /// Records the sequence number of an authentic packet above the horizon, for
+    /// [`highest_authenticated`](Self::highest_authenticated).
     pub fn note_ahead(&mut self, sequence: u64) {
         self.above_horizon = self.above_horizon.max(sequence);
     }
 
-    /// The highest number accepted, or the floor while there is none.
+    /// Returns the highest accepted sequence number, or the floor if none has been accepted.
     #[must_use]
     pub const fn right_edge(&self) -> u64 {
         self.window.right_edge()
     }
 
-    /// What was accepted, exactly, for a successor to carry on with.
+    /// Exports the replay window, so that the next owner can continue with it.
     #[must_use]
     pub fn replay_edge(&self) -> ReplayEdge {
         self.window.export()
     }
 
-    /// The highest number that may be accepted.
+    /// Returns the horizon: the highest sequence number that may be accepted.
     #[must_use]
     pub const fn horizon(&self) -> u64 {
         self.horizon
     }
 
-    /// The highest number a predecessor may have accepted.
+    /// Returns the floor: the highest sequence number that a previous owner may have accepted.
     #[must_use]
     pub const fn floor(&self) -> u64 {
         self.floor
     }
 
-    /// The highest number an authentic packet had, accepted or above the horizon; the floor while
-    /// there is none. A peer that jumped ahead gets through once the horizon has been raised to
-    /// this.
+    /// Returns the highest sequence number of any authentic packet, whether it was accepted or
+    /// above the horizon, or the floor if there was none.
+    ///
+    /// If a peer's sequence numbers jump ahead, its packets pass again once the horizon has been
+    /// raised to this value.
     #[must_use]
     pub const fn highest_authenticated(&self) -> u64 {
         if self.above_horizon > self.right_edge() { self.above_horizon } else { self.right_edge() }
     }
 
-    /// The expanded key.
+    /// Returns the expanded key.
     #[must_use]
     pub const fn key(&self) -> &AeadKey {
         &self.key
     }
 
-    /// Asks for what [`prepare`](Self::prepare) and [`finish`](Self::finish) will read of the SA itself, so that
-    /// the misses of many SAs overlap: a worker calls this for all packets of a burst before it begins.
+    /// Prefetches the fields that [`prepare`](Self::prepare) and [`finish`](Self::finish) read. A
+    /// worker calls this for every packet of a burst before processing the burst, so that the cache
+    /// misses overlap.
     #[inline]
     pub fn prefetch(&self) {
         holdfast_crypto::prefetch(self, 2);
     }
 
-    /// Asks for the replay window, once [`prefetch`](Self::prefetch) has brought the SA itself.
+    /// Prefetches the replay window. Call this after [`prefetch`](Self::prefetch) has loaded the SA
+    /// itself.
     #[inline]
     pub fn prefetch_behind(&self) {
         if self.v6 == PairV6::Alone {
@@ -368,84 +394,88 @@ impl InboundSa {
         self.window.prefetch();
     }
 
-    /// Asks for what a short packet needs of the key; see [`AeadKey::approach`].
+    /// Prefetches the part of the key that a short packet needs. See [`AeadKey::approach`].
     #[inline]
     pub fn approach_key(&self) {
         self.key.approach();
     }
 
-    /// The SPI we gave this SA.
+    /// Returns the SPI, which was chosen locally.
     #[must_use]
     pub const fn spi(&self) -> Spi {
         self.spi
     }
 
-    /// Traffic that may come out of this SA; see [`networks`](Self::networks).
+    /// Returns the traffic selectors that decapsulated packets must match. See also
+    /// [`networks`](Self::networks).
     #[must_use]
     pub fn selectors(&self) -> &Selectors {
         self.networks().unwrap_or(&self.selectors)
     }
 
-    /// The selectors of a tunnel to whole networks. Others may have addresses of their own in these: whoever
-    /// [finishes](Self::finish) packets is to ask whose their sources are.
+    /// Returns the selectors if the SA is a tunnel to remote networks.
+    ///
+    /// These networks may contain addresses that belong to other peers, so the caller of
+    /// [`finish`](Self::finish) must check which peer owns each packet's source address.
     #[must_use]
     pub fn networks(&self) -> Option<&Selectors> {
         self.networks.as_deref()
     }
 
-    /// Our tunnel end.
+    /// Returns the local tunnel endpoint.
     #[must_use]
     pub const fn local(&self) -> IpAddr {
         self.local
     }
 
-    /// The peer's tunnel end.
+    /// Returns the peer's tunnel endpoint.
     #[must_use]
     pub const fn remote(&self) -> IpAddr {
         self.remote
     }
 
-    /// Whether ESP packets come in UDP, and between which ports.
+    /// Returns the encapsulation: plain ESP, or UDP with its ports.
     #[must_use]
     pub const fn encapsulation(&self) -> Encapsulation {
         self.encapsulation
     }
 
-    /// Packets accepted as authentic and new.
+    /// Returns the number of packets that passed the integrity and replay checks.
     #[must_use]
     pub const fn packets(&self) -> u64 {
         self.packets
     }
 
-    /// Packets that the peer sent since this SA is here and that were not accepted: lost on their way, or late
-    /// and to come yet.
+    /// Returns the number of packets that the peer has sent since this SA was installed here but
+    /// that have not been accepted. They are either lost or delayed.
     #[must_use]
     pub const fn missing(&self) -> u64 {
         let sent = self.right_edge().saturating_sub(self.begun_at);
         sent.saturating_sub(self.packets.saturating_sub(self.from_before))
     }
 
-    /// Octets of the inner packets that were delivered.
+    /// Returns the total length of the delivered inner packets, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The number behind the 32 bits on the wire.
+    /// Returns the full sequence number for the transmitted low 32 bits.
     #[inline]
     fn sequence(&self, low: u32) -> Result<u64, DropReason> {
         match self.width {
             Width::Bits32 => Ok(u64::from(low)),
-            // The number nearest to the edge rather than RFC 4303 appendix A2.2 with the window's
-            // own size: right of the window both agree up to a jump of 2^31, which no horizon
-            // allows; left of it, an old packet is told from a forged one, and after a takeover the
-            // true number may be further below the edge than the window is wide.
+            // Choose the number nearest to the right edge, instead of applying RFC 4303 appendix
+            // A2.2 with the actual window size. To the right of the window, both methods agree for
+            // jumps of up to 2^31, which is more than any horizon allows. To the left, this method
+            // distinguishes an old packet from a forged one. Also, after a failover the real number
+            // may be more than one window below the edge.
             Width::Esn => self.window.infer_nearest(low).ok_or(DropReason::TooOld),
         }
     }
 
-    /// Whether a number at or below the floor needs no second look: the peer has long passed the
-    /// floor.
+    /// Returns whether a sequence number at or below the floor can be dropped as too old without
+    /// decryption: the right edge has passed the floor, and the number is outside the window.
     #[inline]
     fn has_left_the_floor(&self, sequence: u64) -> bool {
         let edge = self.window.right_edge();
@@ -470,7 +500,8 @@ impl InboundSa {
         Ok(())
     }
 
-    /// The inner packet in what was encrypted, which begins `start` octets into the ESP packet.
+    /// Validates and locates the inner packet in the decrypted `data`, which begins at offset
+    /// `start` in the ESP packet.
     #[inline]
     fn decapsulate<F: IpFlow>(
         &mut self,
@@ -487,22 +518,22 @@ impl InboundSa {
         if !self.allows(&flow, &packet) {
             return Err(DropReason::SelectorMismatch);
         }
-        // The inner header says where the packet ends; what follows hides its length
-        // (RFC 4303 section 2.7).
+        // The inner header gives the packet's length. Any remaining bytes are TFC padding (RFC 4303
+        // section 2.7).
         let inner_len = F::total_len(&packet);
         self.bytes += inner_len as u64;
         let inner = start..start + inner_len;
         Ok(Opened { inner, flow, sequence: opening.sequence() })
     }
 
-    /// The selectors of IPv6, when there is one prefix for each side.
+    /// Returns the IPv6 fast-path selectors, if each side has exactly one prefix.
     #[inline]
     fn pair_v6(&self) -> Option<&PairOfPrefixes> {
         if self.v6 == PairV6::Missing { None } else { Some(&self.pair_v6) }
     }
 
-    /// Whether a packet of this flow may come out of the SA (RFC 4301 section 5.2, step 4). An ICMP error may too
-    /// where answers to the packet it is about may (section 6.2).
+    /// Returns whether a decapsulated packet matches the selectors (RFC 4301 section 5.2, step 4).
+    /// An ICMP error also matches if replies to the packet it quotes would match (section 6.2).
     #[inline]
     fn allows<F: IpFlow>(&self, flow: &F, packet: &F::View<'_>) -> bool {
         let selected = |flow: &F| match (&self.pair, flow.as_v4()) {
@@ -513,7 +544,7 @@ impl InboundSa {
     }
 }
 
-/// The payload without padding, pad length and next header, and that next header.
+/// Strips the padding and trailer from `data`. Returns the payload and the Next Header value.
 #[inline]
 fn split_trailer(data: &[u8]) -> Result<(&[u8], u8), DropReason> {
     let (rest, &[pad_len, next_header]) =
@@ -526,8 +557,7 @@ fn split_trailer(data: &[u8]) -> Result<(&[u8], u8), DropReason> {
         .checked_sub(usize::from(pad_len))
         .and_then(|payload_len| rest.split_at_checked(payload_len))
         .ok_or(DropReason::BadPadding)?;
-    // RFC 4303 section 2.4: the receiver should inspect the padding where its contents are
-    // prescribed.
+    // The receiver should inspect the padding if its contents are specified (RFC 4303 section 2.4).
     if padding.iter().zip(1..).any(|(&octet, expected): (&u8, u8)| octet != expected) {
         return Err(DropReason::BadPadding);
     }
@@ -541,20 +571,20 @@ const fn refusal(replay: Replay) -> DropReason {
     }
 }
 
-/// A packet between being received and being judged.
+/// The state of a received packet that has been prepared but not yet finished.
 #[derive(Debug)]
 pub struct Opening(Aad);
 
 impl Opening {
-    /// The packet's sequence number, if it is authentic.
+    /// Returns the packet's sequence number, which can only be trusted if the packet is authentic.
     #[must_use]
     #[inline]
     pub fn sequence(&self) -> u64 {
         self.0.sequence()
     }
 
-    /// What the AEAD has to do. `esp` is the whole ESP packet that `sa` prepared; `None` when it is
-    /// too short to be that.
+    /// Returns the AEAD job that decrypts the packet. `esp` is the complete ESP packet that `sa`
+    /// prepared. Returns `None` if `esp` is too short.
     #[inline]
     #[must_use]
     pub fn job<'a>(&'a self, sa: &'a InboundSa, esp: &'a mut [u8]) -> Option<OpenJob<'a>> {
@@ -570,14 +600,15 @@ impl Opening {
     }
 }
 
-/// An authentic, new, well-formed packet that its SA allows.
+/// A decrypted packet that is authentic, not replayed, well-formed and allowed by its SA's
+/// selectors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opened<F = FlowKey> {
-    /// Where the inner packet is in the ESP packet.
+    /// The byte range of the inner packet within the ESP packet.
     pub inner: Range<usize>,
-    /// What connection it belongs to.
+    /// The inner packet's flow key.
     pub flow: F,
-    /// Its sequence number.
+    /// The ESP sequence number.
     pub sequence: u64,
 }
 

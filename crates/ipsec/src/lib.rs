@@ -1,39 +1,45 @@
-//! RFC 4301 and RFC 4303 without the machinery around them: selectors, policies, and the state of
-//! one Child SA in each direction.
+//! IPsec packet processing (RFC 4301 and RFC 4303) without I/O: traffic selectors, policies, and
+//! the inbound and outbound state of a Child SA.
 //!
-//! What it is: traffic selectors and the outbound policy database, the parameters of a Child SA as
-//! IKE negotiates them and the cluster replicates them, the inbound SA with its replay window and
-//! horizon, the outbound SA with its granted sequence numbers, and the names of every reason a
-//! packet is dropped for. What it is not: it has no socket, no clock, no thread, and does not know
-//! IKE, Raft or NICs.
+//! This crate provides:
+//! * traffic selectors and the outbound security policy database;
+//! * the parameters of a Child SA, which IKE negotiates and the cluster replicates;
+//! * the inbound SA, with its anti-replay window;
+//! * the outbound SA, with the range of sequence numbers that the cluster has granted to it;
+//! * the list of reasons for dropping a packet.
+//!
+//! The crate uses no sockets, clocks or threads, and does not depend on IKE, Raft or NICs.
 //!
 //! ```text
 //!   inner packet                                   ESP packet
 //!     │ Spd::lookup(flow)                            │ lookup by SPI
 //!     ▼                                              ▼
 //!   OutboundSa::begin_seal                         InboundSa::prepare
-//!     │ a number from the granted range              │ length, window
+//!     │ assign a granted sequence number             │ check length and replay window
 //!     ▼                                              ▼
 //!   AeadBurst::seal                                AeadBurst::open
-//!     │ many packets at once                         │ many packets at once
+//!     │ encrypt a batch                              │ decrypt a batch
 //!     ▼                                              ▼
 //!   ESP packet                                     InboundSa::finish
-//!                                                    │ horizon, floor, window again,
-//!                                                    ▼ padding, selectors
+//!                                                    │ check horizon, floor, replay window,
+//!                                                    ▼ padding and selectors
 //!                                                  inner packet
 //! ```
 //!
-//! In transport mode ([`Mode`]) the packet's own header stays in front of ESP, and what goes through
-//! these steps is the rest of it.
+//! In transport mode ([`Mode`]), the packet's IP header stays in front of the ESP header, and only
+//! the payload goes through these steps.
 //!
-//! Contract:
-//! * a sequence number (and so an IV) leaves [`OutboundSa`] at most once, and only out of a range
-//!   that was granted to it; without ESN it stops at 2^32 - 1 and never wraps (RFC 4303 section
-//!   3.3.3);
-//! * [`InboundSa`] delivers no number twice, none at or below its floor and none above its horizon;
-//! * the inner octets of a refused packet are gone: they are zeroed before the caller gets them
-//!   back;
-//! * no function panics, whatever octets it is given.
+//! Two limits provide replay protection across a failover. The *horizon* is the highest inbound
+//! sequence number that the cluster has committed as acceptable. The *floor* is the highest
+//! sequence number that a previous owner (active node) may have accepted.
+//!
+//! Guarantees:
+//! * [`OutboundSa`] uses each sequence number, and therefore each IV, at most once, and only from a
+//!   granted range. Without ESN, it stops at 2^32 - 1 and never wraps (RFC 4303 section 3.3.3).
+//! * [`InboundSa`] never delivers a sequence number twice, at or below its floor, or above its
+//!   horizon.
+//! * The plaintext of a rejected packet is zeroed before the buffer is returned to the caller.
+//! * No function panics, whatever bytes it is given.
 #![forbid(unsafe_code)]
 
 mod care;

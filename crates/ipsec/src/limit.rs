@@ -1,51 +1,52 @@
-//! What one SA may use of a member, so that no peer takes what others need.
+//! Per-SA limits, which prevent one peer from starving the others on a member.
 //!
-//! ```text
-//!   rate    paid_until grows with every octet; a packet passes while it is at most a burst ahead of now
-//!   share   counts in the polls of a busy worker: a worker with less to do serves whoever comes
-//! ```
+//! * The rate limit advances `paid_until` for every byte. A packet passes if `paid_until` is at
+//!   most one burst ahead of the current time.
+//! * The share limit caps the SA's share of the packets in each poll of a busy worker. It does not
+//!   apply while the worker has spare capacity.
 
 use holdfast_packet::Nanos;
 
-/// What an SA may use in each direction. Nothing is limited by default.
+/// The limits of an SA in each direction. The default is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Octets of inner packets a second; 0 for as many as come.
+    /// The maximum rate of inner packets in bytes per second, or 0 for no limit.
     pub bytes_per_s: u64,
-    /// Octets that may come at once, beyond that rate.
+    /// The number of bytes that may arrive in a burst above the rate.
     pub burst_bytes: u64,
-    /// Per cent of a busy worker's packets; 0 for all of them.
+    /// The maximum percentage of a busy worker's packets, or 0 for no limit.
     pub share_percent: u8,
 }
 
 impl Limits {
-    /// Whether anything is limited.
+    /// Returns true if no limit is set.
     #[must_use]
     pub const fn are_none(&self) -> bool {
         self.bytes_per_s == 0 && self.share_percent == 0
     }
 }
 
-/// The limits of one SA in one direction, and how much of them is used.
+/// The limits of one SA in one direction, and the current usage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limiter {
     limits: Limits,
-    /// The rate is used up to this moment.
+    /// The time up to which the rate allowance has been spent.
     paid_until: Nanos,
-    /// The poll that `taken` counts the packets of.
+    /// The timestamp of the poll whose packets are counted in `taken`.
     poll: Nanos,
     taken: usize,
 }
 
 impl Limiter {
-    /// Nothing is used yet.
+    /// Creates a limiter with no usage recorded.
     #[must_use]
     pub const fn new(limits: Limits) -> Self {
         Self { limits, paid_until: Nanos::ZERO, poll: Nanos::ZERO, taken: 0 }
     }
 
-    /// Returns whether one more packet may pass in the poll at `now`. If the worker is busy, `load` is the number of
-    /// packets in this poll, of which the SA gets its share, rounded up. Call [`spend`](Self::spend) for the rate.
+    /// Returns whether one more packet may pass in the poll at `now`. If the worker is busy, `load`
+    /// is the number of packets in this poll, of which the SA gets its share, rounded up. Call
+    /// [`spend`](Self::spend) for the rate.
     pub fn admits(&mut self, now: Nanos, load: Option<usize>) -> bool {
         let ahead_ns = self.paid_until.0.saturating_sub(now.0);
         if self.limits.bytes_per_s > 0 && ahead_ns > self.time_of(self.limits.burst_bytes) {
@@ -60,7 +61,7 @@ impl Limiter {
         is_within_share
     }
 
-    /// A packet of so many octets has passed.
+    /// Charges a packet of `bytes` bytes against the rate limit.
     pub fn spend(&mut self, now: Nanos, bytes: u64) {
         if self.limits.bytes_per_s > 0 {
             let from = self.paid_until.0.max(now.0);
@@ -68,7 +69,7 @@ impl Limiter {
         }
     }
 
-    /// Nanoseconds in which so many octets may pass.
+    /// Returns the time that `bytes` bytes take at the configured rate, in nanoseconds.
     fn time_of(&self, bytes: u64) -> u64 {
         bytes.saturating_mul(1_000_000_000) / self.limits.bytes_per_s.max(1)
     }
@@ -78,7 +79,8 @@ impl Limiter {
 mod tests {
     use super::*;
 
-    /// Octets that pass within a second, in packets of this length that come as fast as they can.
+    /// Returns the number of bytes admitted in one second when packets of `packet_bytes` bytes
+    /// arrive much faster than the limit.
     fn passed_in_a_second(limits: Limits, packet_bytes: u64) -> u64 {
         let mut limiter = Limiter::new(limits);
         let mut passed = 0;
@@ -93,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_holds_whatever_the_length_of_packets() {
+    fn rate_limit_holds_for_any_packet_length() {
         let limits = Limits { bytes_per_s: 1_000_000, burst_bytes: 50_000, share_percent: 0 };
         for packet_bytes in [40, 576, 1_400] {
             let passed = passed_in_a_second(limits, packet_bytes);
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_passes_after_a_pause_and_no_more() {
+    fn only_one_burst_is_admitted_after_an_idle_period() {
         let limits = Limits { bytes_per_s: 1_000, burst_bytes: 3_000, share_percent: 0 };
         let mut limiter = Limiter::new(limits);
         for second in [100, 1_000] {
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_counts_only_where_others_have_to_wait() {
+    fn share_limit_applies_only_when_the_worker_is_busy() {
         let mut limiter = Limiter::new(Limits { share_percent: 25, ..Limits::default() });
         let mut admitted =
             |ms, load| (0..64).filter(|_| limiter.admits(Nanos::from_ms(ms), load)).count();

@@ -1,5 +1,5 @@
-//! The outbound SA: numbers out of a granted range, and the ESP packet around the inner one
-//! (RFC 4303 section 3.3).
+//! The outbound SA, which assigns sequence numbers from a granted range and encapsulates packets in
+//! ESP (RFC 4303 section 3.3).
 
 use std::net::IpAddr;
 
@@ -18,16 +18,17 @@ use crate::{
 
 pub use separate_integrity::Composer;
 
-/// One outbound SA on the worker that owns it.
+/// An outbound SA, owned by one worker.
 ///
-/// Sealing takes three steps, so that a worker can have many packets encrypted in one go:
-/// [`begin_seal`](Self::begin_seal) each packet, collect a [`Sealing::job`] for each, run
-/// [`AeadBurst::seal`](holdfast_crypto::AeadBurst::seal) over all. Where packets of one SA come in a row,
-/// [`take_numbers`](Self::take_numbers) for all of them and [`enclose`](Self::enclose) each is cheaper.
+/// Sealing takes three steps, so that a worker can encrypt packets in batches: call
+/// [`begin_seal`](Self::begin_seal) for each packet, collect a [`Sealing::job`] for each packet,
+/// and run [`AeadBurst::seal`](holdfast_crypto::AeadBurst::seal) on all jobs. For consecutive
+/// packets of one SA, it is cheaper to call [`take_numbers`](Self::take_numbers) once and then
+/// [`enclose`](Self::enclose) for each packet.
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub struct OutboundSa {
-    // What each packet touches comes first; the expanded key is behind a pointer.
+    // Fields used for every packet come first. The expanded key is behind a pointer.
     range: SequenceRange,
     packets: u64,
     bytes: u64,
@@ -37,7 +38,7 @@ pub struct OutboundSa {
     mode: Mode,
     care: Care,
     key: AeadKey,
-    // What hardly a packet touches.
+    // Rarely used fields.
     encapsulation: Encapsulation,
     local: IpAddr,
     remote: IpAddr,
@@ -47,8 +48,8 @@ pub struct OutboundSa {
 
 const _: () = assert!(std::mem::offset_of!(OutboundSa, encapsulation) == 64);
 
-/// For each number of padding octets these (RFC 4303 section 2.4: they count 1, 2, 3), pad length
-/// and next header, and zeros.
+/// The ESP trailer for each padding length: the padding 1, 2, 3 (RFC 4303 section 2.4), Pad Length
+/// and Next Header, followed by zeros.
 const TRAILERS: [[u8; 8]; ALIGNMENT] = [
     [0, NEXT_HEADER_IPV4, 0, 0, 0, 0, 0, 0],
     [1, 1, NEXT_HEADER_IPV4, 0, 0, 0, 0, 0],
@@ -58,7 +59,7 @@ const TRAILERS: [[u8; 8]; ALIGNMENT] = [
 const _: () = assert!(TRAILER_LEN + ICV_LEN >= 8);
 
 impl OutboundSa {
-    /// The SA of a pair that sends, with the first numbers granted to it.
+    /// Creates the outbound SA of a Child SA with its first granted range of sequence numbers.
     #[must_use]
     pub fn new(parameters: &ChildSaParameters, mut range: SequenceRange) -> Self {
         let (key, salt) = parameters.outbound_key.expand();
@@ -82,78 +83,84 @@ impl OutboundSa {
         }
     }
 
-    /// Keeps its key in half the room, for an SA among more than [`WHOLE_KEY_PAIRS`](crate::WHOLE_KEY_PAIRS) pairs; see
-    /// [`AeadKey::halve`].
+    /// Halves the memory used by the expanded key. Intended for use with more than
+    /// [`WHOLE_KEY_PAIRS`](crate::WHOLE_KEY_PAIRS) SA pairs. See [`AeadKey::halve`].
     pub fn halve_key(&mut self) {
         self.key.halve();
     }
 
-    /// Whether it has neither separate integrity nor transport mode nor limits: then its packets need no closer look.
+    /// Returns whether the SA qualifies for the standard fast path: it uses an AEAD in tunnel mode
+    /// and has no limits.
     #[must_use]
     #[inline]
     pub const fn is_usual(&self) -> bool {
         matches!(self.care, Care::Usual)
     }
 
-    /// Whether separate integrity is all that is not [usual](Self::is_usual) about it.
+    /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in having
+    /// a separate integrity algorithm.
     #[must_use]
     #[inline]
     pub fn is_only_composed(&self) -> bool {
         self.care == Care::Composed
     }
 
-    /// Whether transport mode is all that is not [usual](Self::is_usual) about it.
+    /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in using
+    /// transport mode.
     #[must_use]
     #[inline]
     pub fn is_only_transport(&self) -> bool {
         self.care == Care::Transport
     }
 
-    /// Limits what is sent to the peer, from nothing used on.
+    /// Sets the limits for traffic to the peer and resets the recorded usage.
     pub fn limit(&mut self, limits: Limits) {
         self.limiter = (!limits.are_none()).then(|| Box::new(Limiter::new(limits)));
         self.care = Care::of(&self.key, self.mode, self.limiter.is_some());
     }
 
-    /// Sets how many numbers at the end of the range are a reserve: more are requested before these are needed.
+    /// Sets how many sequence numbers at the end of the range are a reserve. More numbers are
+    /// requested before the reserve is needed.
     pub const fn set_reserve(&mut self, packets: u32) {
         self.reserve = packets;
     }
 
-    /// Returns the value of [`Self::set_reserve`].
+    /// Returns the value set with [`Self::set_reserve`].
     #[must_use]
     pub const fn reserve(&self) -> u32 {
         self.reserve
     }
 
-    /// What limits the way to the peer, if anything does.
+    /// Returns the limiter for traffic to the peer, if limits are set.
     pub fn limiter(&mut self) -> Option<&mut Limiter> {
         self.limiter.as_deref_mut()
     }
 
-    /// From now on packets go to this address, in UDP or not: the peer is there now. Numbers and key go on.
+    /// Changes the peer's address and encapsulation after the peer has moved. The sequence numbers
+    /// and the key are unaffected.
     pub const fn redirect(&mut self, remote: IpAddr, encapsulation: Encapsulation) {
         (self.remote, self.encapsulation) = (remote, encapsulation);
     }
 
-    /// As if it had been made anew with these numbers, which must not have been used: forgets every
-    /// packet, keeps the key.
+    /// Resets the SA to a new range of sequence numbers, which must not have been used before.
+    /// Clears the counters and keeps the key.
     pub fn restart(&mut self, mut range: SequenceRange) {
         range.limit(self.width);
         self.range = range;
         (self.packets, self.bytes) = (0, 0);
     }
 
-    /// Makes an ESP packet, still in clear, of the bare inner packet in `buf`: header and IV in
-    /// front, the shortest possible padding, trailer and room for the ICV behind. Takes a sequence
-    /// number.
+    /// Assigns a sequence number and frames the inner packet in `buf` as an unencrypted ESP packet.
+    /// Prepends the header and IV, and appends minimal padding, the trailer and space for the ICV.
     ///
-    /// The packet must then be sealed with the [`Sealing`] returned, or be thrown away.
+    /// The caller must then either seal the packet with the returned [`Sealing`] or discard it.
     ///
     /// # Errors
-    /// [`DropReason::RangeExhausted`] until more is granted, [`DropReason::SequenceEnd`] for good,
-    /// [`DropReason::NoRoom`] when the buffer is too small; `buf` is unchanged and no number is
-    /// used up.
+    /// * [`DropReason::RangeExhausted`] until more sequence numbers are granted.
+    /// * [`DropReason::SequenceEnd`] once the SA has used its last possible sequence number.
+    /// * [`DropReason::NoRoom`] if the buffer is too small.
+    ///
+    /// On error, `buf` is unchanged and no sequence number is consumed.
     #[inline]
     pub fn begin_seal<B: PacketBuf>(&mut self, buf: &mut B) -> Result<Sealing, DropReason> {
         if self.range.is_empty() {
@@ -166,15 +173,16 @@ impl OutboundSa {
         self.enclose::<FlowKey>(&mut number, esp, inner_len).ok_or(DropReason::NoRoom)
     }
 
-    /// Octets of the ESP packet around an inner one of `inner_len` octets.
+    /// Returns the length of the ESP packet for an inner packet of `inner_len` bytes.
     #[inline]
     #[must_use]
     pub const fn sealed_len(inner_len: usize) -> usize {
         ESP_HEADER_LEN + inner_len + padding_len(inner_len) + TRAILER_LEN + ICV_LEN
     }
 
-    /// The numbers of so many packets, to [`enclose`](Self::enclose) them with; their inner packets have `bytes`
-    /// octets together. `None`, and nothing has changed, when fewer numbers are left.
+    /// Reserves sequence numbers for `packets` packets, for use with [`enclose`](Self::enclose).
+    /// `bytes` is the total length of the inner packets. Returns `None` and changes nothing if too
+    /// few numbers remain.
     #[inline]
     pub fn take_numbers(&mut self, packets: u64, bytes: u64) -> Option<SequenceRange> {
         if self.range.len() < packets {
@@ -185,7 +193,8 @@ impl OutboundSa {
         Some(self.range.take_up_to(packets))
     }
 
-    /// Takes back what is left of the numbers that were taken last. Those of others are given up.
+    /// Returns unused sequence numbers to the SA. Only the remainder of the most recent reservation
+    /// can be reused; other numbers are discarded.
     pub fn give_back(&mut self, mut numbers: SequenceRange) {
         if numbers.end() == self.range.next() {
             self.packets = self.packets.saturating_sub(numbers.len());
@@ -194,11 +203,14 @@ impl OutboundSa {
         }
     }
 
-    /// Makes an ESP packet, still in clear, of the inner packet that lies in `esp` already, behind the first
-    /// [`ESP_HEADER_LEN`] octets; `esp` has [`sealed_len`](Self::sealed_len) octets. Takes the first of `numbers`,
-    /// which came from [`take_numbers`](Self::take_numbers) of this SA: those of another could repeat a nonce.
+    /// Writes the ESP header and trailer around an inner packet, without encrypting it.
     ///
-    /// `None` when there is no number, or `esp` has another length.
+    /// `esp` must be [`sealed_len`](Self::sealed_len) bytes long and hold the inner packet at
+    /// offset [`ESP_HEADER_LEN`]. The packet gets the first number in `numbers`, which must come
+    /// from this SA's [`take_numbers`](Self::take_numbers): numbers from another SA could repeat a
+    /// nonce.
+    ///
+    /// Returns `None` if `numbers` is empty or `esp` has the wrong length.
     #[inline]
     pub fn enclose<F: IpFlow>(
         &self,
@@ -217,7 +229,8 @@ impl OutboundSa {
         Some(Sealing(Aad::new(self.spi, sequence, self.width)))
     }
 
-    /// Does the same with a payload that `next_header` names, as in transport mode.
+    /// Works like [`enclose`](Self::enclose) for a payload of protocol `next_header`, as needed in
+    /// transport mode.
     #[inline]
     pub fn enclose_payload(
         &self,
@@ -231,18 +244,23 @@ impl OutboundSa {
         Some(sealing)
     }
 
-    /// Makes an ESP packet, still in clear, of the bare packet in `buf`, whatever the SA's mode and algorithm, and takes a
-    /// sequence number. What seals it is [`Sealing::composed`] if the SA
-    /// [has separate integrity](Self::has_separate_integrity), else [`Sealing::job`].
+    /// Assigns a sequence number and frames the IP packet in `buf` as an unencrypted ESP packet,
+    /// for any mode and algorithm. Seal the packet with [`Sealing::composed`] if the SA [has a
+    /// separate integrity algorithm](Self::has_separate_integrity), and with [`Sealing::job`]
+    /// otherwise.
     ///
-    /// In [transport mode](Self::is_transport) the packet's header is taken off, for the caller to put in front again
-    /// with the protocol changed.
+    /// In [transport mode](Self::is_transport), the IP header is removed. The caller must prepend
+    /// it again with the protocol changed.
     ///
     /// # Errors
-    /// [`DropReason::RangeExhausted`] until more is granted, [`DropReason::SequenceEnd`] for good,
-    /// [`DropReason::NoRoom`] when the buffer is too small. In transport mode also [`DropReason::InnerMalformed`],
-    /// [`DropReason::IpOptions`], and [`DropReason::Fragment`], because only whole packets are protected this way (RFC
-    /// 4303 section 3.3.4). `buf` is unchanged and no number is used up.
+    /// * [`DropReason::RangeExhausted`] until more sequence numbers are granted.
+    /// * [`DropReason::SequenceEnd`] once the SA has used its last possible sequence number.
+    /// * [`DropReason::NoRoom`] if the buffer is too small.
+    /// * In transport mode, also [`DropReason::InnerMalformed`], [`DropReason::IpOptions`] and
+    ///   [`DropReason::Fragment`]. Transport mode only applies to unfragmented packets (RFC 4303
+    ///   section 3.3.4).
+    ///
+    /// On error, `buf` is unchanged and no sequence number is consumed.
     pub fn begin<F: IpFlow, B: PacketBuf>(&mut self, buf: &mut B) -> Result<Sealing, DropReason> {
         if self.is_transport() {
             self.begin_transport::<F, B>(buf)
@@ -251,7 +269,8 @@ impl OutboundSa {
         }
     }
 
-    /// Makes an ESP packet of the payload in `buf`, which `next_header` names; see [`begin`](Self::begin).
+    /// Frames the payload in `buf`, of protocol `next_header`, as an ESP packet. See
+    /// [`begin`](Self::begin).
     #[inline]
     fn begin_around<B: PacketBuf>(
         &mut self,
@@ -268,26 +287,29 @@ impl OutboundSa {
         Ok(sealing)
     }
 
-    /// Makes a sealed ESP packet of the bare IPv4 packet in `buf`; returns its number.
+    /// Encapsulates and encrypts the IPv4 packet in `buf`. Returns its sequence number.
     ///
     /// # Errors
-    /// [`DropReason::RangeExhausted`] until more is granted, [`DropReason::SequenceEnd`] for good,
-    /// [`DropReason::NoRoom`] when the buffer is too small; `buf` is unchanged and no number is used up.
+    /// * [`DropReason::RangeExhausted`] until more sequence numbers are granted.
+    /// * [`DropReason::SequenceEnd`] once the SA has used its last possible sequence number.
+    /// * [`DropReason::NoRoom`] if the buffer is too small.
+    ///
+    /// In these cases, `buf` is unchanged and no sequence number is consumed.
     pub fn seal<B: PacketBuf>(&mut self, buf: &mut B) -> Result<u64, DropReason> {
         let sealing = self.begin_around(buf, NEXT_HEADER_IPV4)?;
         self.seal_begun(&sealing, buf)
     }
 
-    /// Makes a sealed ESP packet of the bare IPv6 packet in `buf`; returns its number.
+    /// Encapsulates and encrypts the IPv6 packet in `buf`. Returns its sequence number.
     ///
     /// # Errors
-    /// As [`seal`](Self::seal).
+    /// Returns the same errors as [`seal`](Self::seal).
     pub fn seal_v6<B: PacketBuf>(&mut self, buf: &mut B) -> Result<u64, DropReason> {
         let sealing = self.begin_around(buf, NEXT_HEADER_IPV6)?;
         self.seal_begun(&sealing, buf)
     }
 
-    /// Seals a packet that has its number; returns the number.
+    /// Encrypts a packet that has already been framed. Returns its sequence number.
     fn seal_begun<B: PacketBuf>(&self, sealing: &Sealing, buf: &mut B) -> Result<u64, DropReason> {
         if self.has_separate_integrity() {
             let packet = sealing.composed(self, buf.bytes_mut()).ok_or(DropReason::NoRoom)?;
@@ -304,8 +326,10 @@ impl OutboundSa {
         Ok(sealing.sequence())
     }
 
-    /// Adds a committed grant. What it overlaps with earlier grants is not gained twice; numbers
-    /// below a gap are given up, so that numbers only ever rise.
+    /// Adds a range of sequence numbers that the cluster has committed.
+    ///
+    /// Numbers that overlap earlier grants are not added twice. If there is a gap before the new
+    /// range, the remaining lower numbers are discarded, so that sequence numbers only increase.
     pub fn grant(&mut self, mut granted: SequenceRange) {
         granted.limit(self.width);
         if granted.end() <= self.range.end() {
@@ -316,74 +340,76 @@ impl OutboundSa {
         self.range = SequenceRange::new(next, granted.end());
     }
 
-    /// Asks for what [`take_numbers`](Self::take_numbers) will read, so that the misses of many SAs overlap.
+    /// Prefetches the fields that [`take_numbers`](Self::take_numbers) reads, so that the cache
+    /// misses of several SAs overlap.
     #[inline]
     pub fn prefetch(&self) {
         holdfast_crypto::prefetch(self, 1);
     }
 
-    /// How many numbers are left of what was granted.
+    /// Returns how many granted sequence numbers remain.
     #[must_use]
     pub const fn remaining(&self) -> u64 {
         self.range.len()
     }
 
-    /// The numbers left of what was granted.
+    /// Returns the range of granted sequence numbers that remain.
     #[must_use]
     pub const fn range(&self) -> &SequenceRange {
         &self.range
     }
 
-    /// The expanded key.
+    /// Returns the expanded key.
     #[must_use]
     pub const fn key(&self) -> &AeadKey {
         &self.key
     }
 
-    /// The SPI the peer gave this SA.
+    /// Returns the SPI, which the peer chose.
     #[must_use]
     pub const fn spi(&self) -> Spi {
         self.spi
     }
 
-    /// How wide the sequence numbers are.
+    /// Returns the width of the sequence numbers.
     #[must_use]
     pub const fn width(&self) -> Width {
         self.width
     }
 
-    /// Source of the outer header.
+    /// Returns the source address of the outer header.
     #[must_use]
     pub const fn local(&self) -> IpAddr {
         self.local
     }
 
-    /// Destination of the outer header.
+    /// Returns the destination address of the outer header.
     #[must_use]
     pub const fn remote(&self) -> IpAddr {
         self.remote
     }
 
-    /// Whether the ESP packet goes into UDP, and between which ports.
+    /// Returns the encapsulation: plain ESP, or UDP with its ports.
     #[must_use]
     pub const fn encapsulation(&self) -> Encapsulation {
         self.encapsulation
     }
 
-    /// Packets that got a number from this SA.
+    /// Returns the number of packets that were assigned a sequence number.
     #[must_use]
     pub const fn packets(&self) -> u64 {
         self.packets
     }
 
-    /// Octets of the inner packets among them.
+    /// Returns the total length of the inner packets that were assigned a sequence number, in
+    /// bytes.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Why no number is left, when [`range`](Self::range) is empty: [`DropReason::SequenceEnd`] or
-    /// [`DropReason::RangeExhausted`].
+    /// Returns the drop reason to use when [`range`](Self::range) is empty:
+    /// [`DropReason::SequenceEnd`] or [`DropReason::RangeExhausted`].
     #[must_use]
     pub const fn why_empty(&self) -> DropReason {
         if self.range.end() > self.width.last() {
@@ -396,11 +422,11 @@ impl OutboundSa {
     #[inline]
     fn write_around(&self, esp: &mut [u8], inner_len: usize, sequence: u64) {
         let Some((header, data)) = esp.split_first_chunk_mut::<ESP_HEADER_LEN>() else { return };
-        // The lower half of the number, and all of it as IV.
+        // The header holds the low 32 bits of the sequence number, and the IV holds all 64 bits.
         let numbers = u64::from(self.spi.get()) << 32 | sequence & u64::from(u32::MAX);
         *header = (u128::from(numbers) << 64 | u128::from(sequence)).to_be_bytes();
-        // Whole words are cheaper than the right number of octets; what is too much lies where the
-        // ICV will be.
+        // Writing a whole word is cheaper than writing the exact length. The extra bytes fall in
+        // the space for the ICV.
         let behind = data.get_mut(inner_len..).and_then(|behind| behind.first_chunk_mut());
         if let (Some(behind), Some(trailer)) = (behind, TRAILERS.get(padding_len(inner_len))) {
             *behind = *trailer;
@@ -408,7 +434,7 @@ impl OutboundSa {
     }
 }
 
-/// Room in front and behind, or nothing at all; gives all octets.
+/// Grows the packet at both ends and returns its bytes. Changes nothing on error.
 #[inline]
 fn grow<B: PacketBuf>(
     buf: &mut B,
@@ -420,7 +446,7 @@ fn grow<B: PacketBuf>(
     buf.reframe(start, len).map_err(|_| DropReason::NoRoom)
 }
 
-/// Writes the next header into the trailer of an ESP packet still in clear.
+/// Sets the Next Header field in the trailer of an ESP packet that is not yet encrypted.
 #[inline]
 fn name_payload(esp: &mut [u8], next_header: u8) {
     let at = esp.len().saturating_sub(ICV_LEN + 1);
@@ -429,21 +455,21 @@ fn name_payload(esp: &mut [u8], next_header: u8) {
     }
 }
 
-/// A packet between getting its number and being sealed.
+/// The state of a packet that has a sequence number but is not yet encrypted.
 #[derive(Debug)]
 #[must_use = "a packet with a header in clear must be sealed or thrown away"]
 pub struct Sealing(Aad);
 
 impl Sealing {
-    /// The packet's sequence number.
+    /// Returns the packet's sequence number.
     #[must_use]
     #[inline]
     pub fn sequence(&self) -> u64 {
         self.0.sequence()
     }
 
-    /// What the AEAD has to do. `esp` is the whole ESP packet that `sa` began to seal; `None` when
-    /// it is too short to be that.
+    /// Returns the AEAD job that encrypts the packet. `esp` is the complete ESP packet that `sa`
+    /// framed. Returns `None` if `esp` is too short.
     #[inline]
     #[must_use]
     pub fn job<'a>(&'a self, sa: &'a OutboundSa, esp: &'a mut [u8]) -> Option<SealJob<'a>> {

@@ -1,4 +1,4 @@
-//! A Child SA as IKE negotiates it and as the cluster replicates it.
+//! The parameters of a Child SA, which IKE negotiates and the cluster replicates.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,43 +10,44 @@ use zeroize::Zeroizing;
 
 use crate::{IpsecError, Selectors, Spi};
 
-/// Octets of salt behind the key in KEYMAT (RFC 4106 section 8.1, RFC 7634 section 2, RFC 4543
-/// section 5.2).
+/// The length in bytes of the salt that follows the key in KEYMAT (RFC 4106 section 8.1, RFC 7634
+/// section 2, RFC 4543 section 5.2).
 pub(crate) const SALT_LEN: usize = 4;
-/// Most octets of key and salt of an algorithm that is one transform.
+/// The maximum length of an AEAD key and its salt, in bytes.
 const AEAD_KEYMAT_LEN_MAX: usize = 32 + SALT_LEN;
 
-/// How ESP travels to the peer.
+/// The encapsulation of ESP packets between the gateway and the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Encapsulation {
-    /// As IP protocol 50.
+    /// Plain ESP, as IP protocol 50.
     Esp,
-    /// In UDP, because a NAT is on the way (RFC 3948 section 2.1).
+    /// ESP in UDP, for NAT traversal (RFC 3948 section 2.1).
     Udp {
-        /// Our port.
+        /// The local UDP port.
         local_port: u16,
-        /// The peer's port as seen from here, so behind its NAT.
+        /// The peer's UDP port as seen by the gateway, that is, after NAT.
         remote_port: u16,
     },
 }
 
-/// What of a packet ESP protects (RFC 4301 section 4.1).
+/// The IPsec mode, which determines the part of a packet that ESP protects (RFC 4301 section 4.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Mode {
-    /// All of it, in a packet between the two ends.
+    /// Tunnel mode: ESP protects the whole packet, inside a new packet between the tunnel
+    /// endpoints.
     #[default]
     Tunnel,
-    /// What is behind its header, which stays in front.
+    /// Transport mode: ESP protects the payload, and the IP header stays in front.
     Transport {
-        /// What to add to the checksums of TCP and UDP that the peer sends, because a NAT changed
-        /// addresses they cover (RFC 3948 section 3.1.2); 0 without one.
+        /// The correction to add to the peer's TCP and UDP checksums, because NAT changed addresses
+        /// that they cover (RFC 3948 section 3.1.2). It is 0 without NAT.
         checksum_change: u16,
     },
 }
 
 impl Mode {
-    /// Transport mode with a peer whose checksums cover the addresses `meant`, while its packets
-    /// arrive here with those in `seen`.
+    /// Returns transport mode with the checksum correction for NAT. The peer computes checksums
+    /// with the addresses in `meant`, and its packets arrive with the addresses in `seen`.
     #[must_use]
     pub fn transport(meant: [IpAddr; 2], seen: [IpAddr; 2]) -> Self {
         let without = |sum: Sum, address: &IpAddr| match address {
@@ -58,19 +59,19 @@ impl Mode {
             IpAddr::V6(address) => sum.with(&address.octets()),
         };
         let sum = seen.iter().fold(meant.iter().fold(Sum::new(), without), with);
-        // All ones are the other zero.
+        // In one's complement arithmetic, all ones also represents zero.
         let checksum_change = if sum.is_valid() { 0 } else { !sum.finish() };
         Self::Transport { checksum_change }
     }
 
-    /// Whether it is transport mode.
+    /// Returns whether this is transport mode.
     #[must_use]
     #[inline]
     pub const fn is_transport(self) -> bool {
         matches!(self, Self::Transport { .. })
     }
 
-    /// Its name in answers.
+    /// Returns `tunnel` or `transport`, as shown in API responses.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -80,15 +81,17 @@ impl Mode {
     }
 }
 
-/// Key and salt of one direction (RFC 4106 section 8.1), wiped when dropped, printed never.
+/// The key and salt for one direction (RFC 4106 section 8.1). They are zeroed on drop and never
+/// printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SaKey {
     algorithm: AeadAlgorithm,
-    /// As many as the algorithm takes.
+    /// The key material, with the length that the algorithm requires.
     octets: Octets,
 }
 
-/// The common ones without a way to another place: there are two for each of many SAs.
+/// Storage for key material. Short keys are stored inline to avoid a heap allocation, because there
+/// can be many SA pairs with two keys each.
 #[derive(Clone, PartialEq, Eq)]
 enum Octets {
     Few(Zeroizing<ArrayVec<u8, AEAD_KEYMAT_LEN_MAX>>),
@@ -113,8 +116,10 @@ impl Octets {
 }
 
 impl SaKey {
-    /// Octets of KEYMAT an algorithm takes: the key, then the salt. With separate integrity it is the cipher's key
-    /// (with AES-CTR its nonce), then the integrity algorithm's.
+    /// Returns the number of KEYMAT bytes that `algorithm` needs.
+    ///
+    /// An AEAD takes the key and then the salt. A cipher with a separate integrity algorithm takes
+    /// the cipher key (including the nonce for AES-CTR) and then the integrity key.
     #[must_use]
     pub const fn keymat_len(algorithm: AeadAlgorithm) -> usize {
         match algorithm {
@@ -123,10 +128,11 @@ impl SaKey {
         }
     }
 
-    /// Splits KEYMAT into key and salt.
+    /// Creates a key from KEYMAT.
     ///
     /// # Errors
-    /// [`IpsecError::KeyLength`] unless there are exactly [`keymat_len`](Self::keymat_len) octets.
+    /// Returns [`IpsecError::KeyLength`] unless `key_and_salt` has exactly
+    /// [`keymat_len`](Self::keymat_len) bytes.
     pub fn new(algorithm: AeadAlgorithm, key_and_salt: &[u8]) -> Result<Self, IpsecError> {
         let (wanted, got) = (Self::keymat_len(algorithm), key_and_salt.len());
         if got != wanted {
@@ -135,19 +141,19 @@ impl SaKey {
         Ok(Self { algorithm, octets: Octets::new(key_and_salt) })
     }
 
-    /// The algorithm the key is for.
+    /// Returns the key's algorithm.
     #[must_use]
     pub const fn algorithm(&self) -> AeadAlgorithm {
         self.algorithm
     }
 
-    /// Key and salt joined, as [`new`](Self::new) takes them: for the replicated record.
+    /// Returns the key and salt in the form that [`new`](Self::new) takes, for replication.
     #[must_use]
     pub fn key_and_salt(&self) -> SecretBytes {
         SecretBytes::from(self.octets.as_slice())
     }
 
-    /// Expands the key.
+    /// Returns the expanded key and the salt.
     pub(crate) fn expand(&self) -> (AeadKey, [u8; SALT_LEN]) {
         let octets = self.octets.as_slice();
         let (key, salt) = match self.algorithm {
@@ -164,40 +170,42 @@ impl fmt::Debug for SaKey {
     }
 }
 
-/// Up to so many pairs of SAs, keys are made whole: 24 MiB, about what a processor's caches hold. Among more they
-/// mostly come from memory, and then half of one serves as fast.
+/// The number of SA pairs up to which expanded keys are stored in full. These keys take 24 MiB,
+/// which roughly fits in a CPU's caches. With more pairs, keys are mostly loaded from main memory,
+/// and a halved key is as fast as a full one.
 ///
-/// A halved key is completed for packets of more than 96 bytes, once for consecutive packets of one SA. With 100,000
-/// SAs that is within 5% of fetching the whole key. With 1,000 SAs, which fit the cache, it costs up to 33% more at
-/// 256 bytes and 10% more at 1420 bytes.
+/// For packets of more than 96 bytes, the other half of a halved key is recomputed, once for
+/// consecutive packets of one SA. With 100,000 SAs that is within 5% of fetching the whole key.
+/// With 1,000 SAs, which fit the cache, it costs up to 33% more at 256 bytes and 10% more at 1420
+/// bytes.
 pub const WHOLE_KEY_PAIRS: usize = 16_384;
 
-/// Everything two SAs, one in each direction, need to process packets. Sequence numbers are not
-/// here: they change, and are granted by the cluster.
+/// The parameters that the inbound and outbound SAs of a Child SA need to process packets. Sequence
+/// numbers are not included, because they change and are granted by the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChildSaParameters {
-    /// SPI the peer puts into packets to us; the pair of SAs goes by it.
+    /// The SPI of packets from the peer. It also identifies the SA pair.
     pub inbound_spi: Spi,
-    /// SPI we put into packets to the peer.
+    /// The SPI of packets to the peer.
     pub outbound_spi: Spi,
-    /// Key of packets to us.
+    /// The key for packets from the peer.
     pub inbound_key: SaKey,
-    /// Key of packets to the peer.
+    /// The key for packets to the peer.
     pub outbound_key: SaKey,
     /// Whether sequence numbers are extended to 64 bits (RFC 4303 section 2.2.1).
     pub esn: bool,
-    /// Size of the replay window; rounded up to a multiple of 64 and limited to 64..=131072 when
-    /// used.
+    /// The size of the replay window, in packets. When used, it is rounded up to a multiple of 64
+    /// and clamped to 64..=131072.
     pub window_packets: u32,
-    /// Our tunnel end.
+    /// The local tunnel endpoint.
     pub local: IpAddr,
-    /// The peer's tunnel end, an address of the same version.
+    /// The peer's tunnel endpoint, which has the same IP version as `local`.
     pub remote: IpAddr,
-    /// How ESP travels between the two.
+    /// The encapsulation: plain ESP or ESP in UDP.
     pub encapsulation: Encapsulation,
-    /// What of a packet is protected.
+    /// The mode: tunnel or transport.
     pub mode: Mode,
-    /// Traffic that may use the pair.
+    /// The traffic selectors.
     pub selectors: Selectors,
     /// Name of the configured connection.
     pub connection: String,

@@ -1,48 +1,50 @@
-//! The anti-replay window (RFC 4303 section 3.4.3 and appendix A2), kept as blocks (RFC 6479).
+//! The anti-replay window (RFC 4303 section 3.4.3 and appendix A2), stored as blocks (RFC 6479).
 //!
-//! The bitmap is a ring of 64-bit blocks, a power of two of them and at least one more than the
-//! window spans, so that moving the right edge clears whole blocks and never shifts a bit.
+//! The bitmap is a ring of 64-bit blocks. The number of blocks is a power of two and at least one
+//! more than the window spans, so advancing the right edge clears whole blocks and never shifts
+//! bits.
 
 mod edge;
 
 pub use edge::{ReplayEdge, UNSEEN_RUNS_MAX};
 
-/// The smallest window; RFC 4303 section 3.4.3 asks for 32 and recommends 64.
+/// The minimum window size, in packets. RFC 4303 section 3.4.3 requires 32 and recommends 64.
 pub const WINDOW_PACKETS_MIN: u32 = 64;
-/// The largest window: 16 KiB of bitmap, enough for tens of milliseconds of reordering at line
-/// rate.
+/// The maximum window size, in packets. The window spans 16 KiB of bitmap, which is enough for tens
+/// of milliseconds of reordering at line rate.
 pub const WINDOW_PACKETS_MAX: u32 = 131_072;
 
 const BLOCK_BITS: u64 = u64::BITS as u64;
 
-/// Why a sequence number is refused.
+/// The reason why the replay window rejects a sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replay {
-    /// The number was accepted before.
+    /// The number has already been accepted.
     Seen,
-    /// The number is left of the window, so nobody can know.
+    /// The number is to the left of the window, so it is unknown whether it was accepted.
     TooOld,
 }
 
-/// Which sequence numbers were accepted.
+/// A sliding window that records which sequence numbers have been accepted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ReplayWindow {
     right_edge: u64,
     packets: u64,
-    /// Storing the blocks inside the SA instead, or aligning to pairs of cache lines, was measured and is no faster.
+    /// Storing the blocks inside the SA instead, or aligning to pairs of cache lines, was measured
+    /// and is no faster.
     blocks: Box<[u64]>,
 }
 
 impl ReplayWindow {
-    /// The window of a new SA: number 0 counts as seen, since no sender uses it.
+    /// Creates the window of a new SA. The number 0 counts as seen, because no sender uses it.
     #[must_use]
     pub fn new(window_packets: u32) -> Self {
         Self::with_edge(window_packets, 0)
     }
 
-    /// A window in which every number up to and including `edge` counts as seen.
+    /// Creates a window in which every number up to and including `edge` counts as seen.
     ///
-    /// The size is limited to [`WINDOW_PACKETS_MIN`]..=[`WINDOW_PACKETS_MAX`] and rounded up to
+    /// The size is clamped to [`WINDOW_PACKETS_MIN`]..=[`WINDOW_PACKETS_MAX`] and rounded up to
     /// whole blocks.
     #[must_use]
     pub fn with_edge(window_packets: u32, edge: u64) -> Self {
@@ -57,32 +59,34 @@ impl ReplayWindow {
         window
     }
 
-    /// Every number up to and including `edge` counts as seen, and none behind it.
+    /// Marks every number up to and including `edge` as seen, and all higher numbers as unseen.
     fn set_edge(&mut self, edge: u64) {
         self.right_edge = edge;
         self.blocks.fill(u64::MAX);
-        // Numbers right of the edge share its block; they have not been seen.
+        // Higher numbers in the same block as the edge must be marked as unseen.
         if let Some(block) = self.block_mut(edge) {
             *block = u64::MAX >> (BLOCK_BITS - 1 - edge % BLOCK_BITS);
         }
     }
 
-    /// The highest number accepted (T of RFC 4303 appendix A2).
+    /// Returns the highest accepted sequence number (T in RFC 4303 appendix A2).
     #[must_use]
     pub const fn right_edge(&self) -> u64 {
         self.right_edge
     }
 
-    /// The size of the window (W of RFC 4303 appendix A2).
+    /// Returns the window size in packets (W in RFC 4303 appendix A2).
     #[must_use]
     pub const fn packets(&self) -> u64 {
         self.packets
     }
 
-    /// Whether a number may still be accepted. Changes nothing: the packet may be forged.
+    /// Checks whether a sequence number can be accepted. Does not change the window, because the
+    /// packet may be forged.
     ///
     /// # Errors
-    /// [`Replay`] tells a duplicate from a number that has left the window.
+    /// Returns [`Replay::Seen`] for a duplicate and [`Replay::TooOld`] for a number to the left of
+    /// the window.
     #[inline]
     pub fn check(&self, sequence: u64) -> Result<(), Replay> {
         if sequence > self.right_edge {
@@ -98,7 +102,7 @@ impl ReplayWindow {
         }
     }
 
-    /// Asks for the block at the right edge, where the next numbers go.
+    /// Prefetches the block at the right edge, where the next sequence numbers are recorded.
     #[inline]
     pub(crate) fn prefetch(&self) {
         if let Some(block) = self.blocks.get(self.index(self.right_edge)) {
@@ -106,11 +110,12 @@ impl ReplayWindow {
         }
     }
 
-    /// Accepts the number of a packet that has authenticated.
+    /// Records the sequence number of an authenticated packet.
     ///
     /// # Errors
-    /// [`Replay::Seen`] for a duplicate, [`Replay::TooOld`] left of the window. Of two copies in one burst both pass
-    /// [`check`](Self::check) first, and only one passes here.
+    /// Returns [`Replay::Seen`] for a duplicate and [`Replay::TooOld`] for a number to the left of
+    /// the window. Two copies of a packet in one burst both pass [`check`](Self::check), but only
+    /// one is accepted here.
     #[inline]
     pub fn accept(&mut self, sequence: u64) -> Result<(), Replay> {
         self.check(sequence)?;
@@ -129,7 +134,8 @@ impl ReplayWindow {
         }
     }
 
-    /// Accepts all numbers between the right edge and `next`, which becomes the first one behind it.
+    /// Accepts all numbers above the right edge and below `next`, which moves the right edge to
+    /// `next - 1`.
     #[inline]
     pub(crate) fn accept_below(&mut self, next: u64) {
         let (first, last) = (self.right_edge.saturating_add(1), next.saturating_sub(1));
@@ -140,7 +146,7 @@ impl ReplayWindow {
             return;
         }
         self.advance(last);
-        // Of what lies more than the ring back nothing is kept.
+        // Skip numbers that are too old to be stored in the ring.
         let kept = last.saturating_sub((self.blocks.len() as u64 - 1) * BLOCK_BITS);
         let mut at = first.max(kept / BLOCK_BITS * BLOCK_BITS);
         while at <= last {
@@ -154,12 +160,13 @@ impl ReplayWindow {
         }
     }
 
-    /// The 64-bit number behind the 32 bits on the wire: the one nearest to the right edge, which is what
-    /// RFC 4303 appendix A2.2 finds with the widest window it allows. `None` when there is no such number,
-    /// at the end of all 64 bits.
+    /// Infers a 64-bit sequence number from the transmitted low 32 bits.
+    ///
+    /// Returns the candidate nearest to the right edge, which is the result of RFC 4303 appendix
+    /// A2.2 with the largest window it allows. Returns `None` if the number would exceed 64 bits.
     ///
     /// Before the first wrap there is no lower subspace, so a number that case B would place there
-    /// is taken to be ahead.
+    /// is treated as being ahead of the window.
     #[must_use]
     pub fn infer_nearest(&self, low: u32) -> Option<u64> {
         let (low, edge_low, edge_high) =
@@ -176,7 +183,7 @@ impl ReplayWindow {
         (high <= LOW_HALF).then_some(high << 32 | low)
     }
 
-    /// Moves the right edge and clears the blocks it moves over.
+    /// Moves the right edge to `to` and clears the blocks that it enters.
     #[inline]
     fn advance(&mut self, to: u64) {
         let (old, new) = (self.right_edge / BLOCK_BITS, to / BLOCK_BITS);
@@ -207,7 +214,7 @@ impl ReplayWindow {
 }
 
 const LOW_HALF: u64 = u32::MAX as u64;
-/// W of RFC 4303 appendix A2.2 where the upper half is inferred: half of a subspace.
+/// The window size W used to infer the high 32 bits (RFC 4303 appendix A2.2): half of a subspace.
 const INFERENCE_WINDOW: u64 = 1 << 31;
 
 impl std::fmt::Debug for ReplayWindow {

@@ -5,18 +5,19 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use holdfast_packet::{FlowKey, FlowKeyV6, IpFlow, PackedFlow};
 
-/// Protocols whose packets carry ports a [`FlowKey`] knows.
+/// The protocols whose ports a selector can match in a [`FlowKey`].
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// How many selectors [`narrow`] returns at most: a TS payload counts them in one octet
-/// (RFC 7296 section 3.13).
+/// The maximum number of selectors that [`narrow`] returns. The count in a TS payload is a single
+/// byte (RFC 7296 section 3.13).
 pub const NARROWED_MAX: usize = 255;
 
-/// One selector: a protocol, a range of ports and a range of addresses, all inclusive.
+/// A traffic selector: a protocol, an inclusive port range and an inclusive address range.
 ///
-/// Protocol 0 is any protocol. Ports `(0, 65535)` are any ports, also those a packet does not have;
-/// `(65535, 0)` is OPAQUE: ports that cannot be seen (RFC 7296 section 3.13.1).
+/// Protocol 0 matches any protocol. The port range `(0, 65535)` matches any port, including packets
+/// without ports. `(65535, 0)` is OPAQUE, which means that the ports are not available (RFC 7296
+/// section 3.13.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TrafficSelector {
     /// IP protocol; 0 for any.
@@ -27,17 +28,17 @@ pub struct TrafficSelector {
     pub addresses: AddressRange,
 }
 
-/// The first and the last of some addresses, of one version of IP.
+/// An inclusive range of IPv4 or IPv6 addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AddressRange {
-    /// Of IPv4.
+    /// The first and last IPv4 address.
     V4(Ipv4Addr, Ipv4Addr),
-    /// Of IPv6.
+    /// The first and last IPv6 address.
     V6(Ipv6Addr, Ipv6Addr),
 }
 
 impl AddressRange {
-    /// All IPv6 addresses of a prefix; lengths above 128 count as 128.
+    /// Returns the range of an IPv6 prefix. Lengths above 128 are treated as 128.
     #[must_use]
     pub fn prefix_v6(address: Ipv6Addr, length: u8) -> Self {
         let host_bits = u128::MAX.checked_shr(u32::from(length)).unwrap_or(0);
@@ -45,7 +46,7 @@ impl AddressRange {
         Self::V6(Ipv6Addr::from_bits(first), Ipv6Addr::from_bits(first | host_bits))
     }
 
-    /// The length of the prefix that is exactly these addresses, when there is one.
+    /// Returns the prefix length if the range is exactly one CIDR prefix.
     #[must_use]
     pub fn prefix_length(&self) -> Option<u8> {
         let (bits, first, last) = match self {
@@ -58,7 +59,7 @@ impl AddressRange {
         is_prefix.then(|| bits.saturating_sub(host_bits as u8))
     }
 
-    /// One address.
+    /// Returns the range that contains only `address`.
     #[must_use]
     pub const fn only(address: IpAddr) -> Self {
         match address {
@@ -67,7 +68,7 @@ impl AddressRange {
         }
     }
 
-    /// The first of them.
+    /// Returns the first address.
     #[must_use]
     pub const fn first(&self) -> IpAddr {
         match self {
@@ -76,7 +77,7 @@ impl AddressRange {
         }
     }
 
-    /// The first and the last one as numbers.
+    /// Returns the first and last address as integers.
     #[must_use]
     pub fn ends(&self) -> (u128, u128) {
         match self {
@@ -85,24 +86,24 @@ impl AddressRange {
         }
     }
 
-    /// How many there are behind the first one.
+    /// Returns the last address minus the first, which is 0 for a single address.
     #[must_use]
     pub fn span(&self) -> u128 {
         let (first, last) = self.ends();
         last.saturating_sub(first)
     }
 
-    /// Whether all of the others are among them.
+    /// Returns whether this range contains all of `other`.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         self.intersect(other).is_some_and(|common| common == *other)
     }
 
-    /// Whether the address is one of them.
+    /// Returns whether the range contains `address`.
     #[must_use]
     #[inline]
     pub fn contains(&self, address: IpAddr) -> bool {
-        // As numbers: addresses of IPv6 are compared octet by octet else.
+        // Compare as integers, because IPv6 addresses would otherwise be compared byte by byte.
         match (self, address) {
             (Self::V4(first, last), IpAddr::V4(address)) => {
                 (first.to_bits()..=last.to_bits()).contains(&address.to_bits())
@@ -114,7 +115,7 @@ impl AddressRange {
         }
     }
 
-    /// Whether the last address is before the first: then there are none.
+    /// Returns whether the range is empty, that is, the last address is lower than the first.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         match self {
@@ -123,7 +124,7 @@ impl AddressRange {
         }
     }
 
-    /// The addresses both have, when there are any.
+    /// Returns the intersection of the two ranges, or `None` if it is empty.
     #[must_use]
     pub fn intersect(&self, other: &Self) -> Option<Self> {
         let common = match (*self, *other) {
@@ -135,7 +136,7 @@ impl AddressRange {
     }
 }
 
-/// An address, a prefix such as `10.77.0.0/16`, or the two ends.
+/// Formats the range as a single address, a prefix such as `10.77.0.0/16`, or `first-last`.
 impl fmt::Display for AddressRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let last: IpAddr = match self {
@@ -151,30 +152,30 @@ impl fmt::Display for AddressRange {
 }
 
 impl TrafficSelector {
-    /// Every port, and also no port.
+    /// The port range that matches any port, and packets without ports.
     pub const ANY_PORT: (u16, u16) = (0, u16::MAX);
-    /// A port that cannot be seen, as in a fragment.
+    /// The OPAQUE port range, for ports that are not available, as in a fragment.
     pub const OPAQUE_PORT: (u16, u16) = (u16::MAX, 0);
 
-    /// All traffic of one address.
+    /// Returns a selector for all traffic of one IPv4 address.
     #[must_use]
     pub const fn host(address: Ipv4Addr) -> Self {
         Self::range(address, address)
     }
 
-    /// All traffic of a range of addresses.
+    /// Returns a selector for all traffic of an IPv4 address range.
     #[must_use]
     pub const fn range(first: Ipv4Addr, last: Ipv4Addr) -> Self {
         Self::any_of(AddressRange::V4(first, last))
     }
 
-    /// All traffic of some addresses.
+    /// Returns a selector for all traffic of `addresses`.
     #[must_use]
     pub const fn any_of(addresses: AddressRange) -> Self {
         Self { protocol: 0, ports: Self::ANY_PORT, addresses }
     }
 
-    /// All traffic of a prefix; lengths above 32 count as 32.
+    /// Returns a selector for all traffic of an IPv4 prefix. Lengths above 32 are treated as 32.
     #[must_use]
     pub fn prefix(address: Ipv4Addr, length: u8) -> Self {
         let host_bits = u32::MAX.checked_shr(u32::from(length)).unwrap_or(0);
@@ -182,8 +183,8 @@ impl TrafficSelector {
         Self::range(Ipv4Addr::from_bits(first), Ipv4Addr::from_bits(first | host_bits))
     }
 
-    /// Whether the selector takes one end of a packet. A packet of a protocol without ports is
-    /// taken only by a selector of any port.
+    /// Returns whether the selector matches one end (source or destination) of a packet. For
+    /// protocols other than TCP and UDP, only a selector for any port matches.
     #[must_use]
     #[inline]
     pub fn contains(&self, protocol: u8, address: impl Into<IpAddr>, port: u16) -> bool {
@@ -199,26 +200,26 @@ impl TrafficSelector {
             || (matches!(protocol, TCP | UDP) && (first..=last).contains(&port))
     }
 
-    /// Whether there are packets it takes: only those of TCP and UDP have ports here, so none of one type of
-    /// ICMP, of a port of SCTP, or of ports that cannot be seen.
+    /// Returns whether the selector can match any packet. Only TCP and UDP ports are supported, so
+    /// selectors for a specific ICMP type, an SCTP port or OPAQUE ports match nothing.
     fn takes_any(&self) -> bool {
         let (first, last) = self.ports;
         self.ports == Self::ANY_PORT || matches!(self.protocol, 0 | TCP | UDP) && first <= last
     }
 
-    /// Whether its addresses are of IPv6.
+    /// Returns whether the selector's addresses are IPv6.
     #[must_use]
     pub const fn is_v6(&self) -> bool {
         matches!(self.addresses, AddressRange::V6(..))
     }
 
-    /// Whether every packet `other` takes is taken by this selector too.
+    /// Returns whether this selector matches every packet that `other` matches.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         self.intersect(other).is_some_and(|common| common == *other)
     }
 
-    /// The traffic both selectors take, when there is any.
+    /// Returns the intersection of the two selectors, or `None` if it is empty.
     #[must_use]
     pub fn intersect(&self, other: &Self) -> Option<Self> {
         let protocol = match (self.protocol, other.protocol) {
@@ -244,9 +245,10 @@ fn intersect_ports(a: (u16, u16), b: (u16, u16)) -> Option<(u16, u16)> {
     }
 }
 
-/// Narrows what a peer proposes to what is configured (RFC 7296 section 2.9): every intersection,
-/// in the peer's order, without those that another one covers or that no packet here would match; at most
-/// [`NARROWED_MAX`]. Empty means TS_UNACCEPTABLE.
+/// Narrows a peer's proposed selectors to the configured ones (RFC 7296 section 2.9).
+///
+/// Returns at most [`NARROWED_MAX`] intersections, in the peer's order. Omits intersections that
+/// are covered by another or that cannot match any packet. An empty result means TS_UNACCEPTABLE.
 #[must_use]
 pub fn narrow(
     proposed: &[TrafficSelector],
@@ -269,28 +271,30 @@ pub fn narrow(
     narrowed
 }
 
-/// The selectors of a Child SA: our side's and the peer's.
+/// The local and remote traffic selectors of a Child SA.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selectors {
-    /// What is behind us.
+    /// The selectors for the gateway's side.
     pub local: Vec<TrafficSelector>,
-    /// What is behind the peer.
+    /// The selectors for the peer's side.
     pub remote: Vec<TrafficSelector>,
 }
 
 impl Selectors {
-    /// Whether a packet from our side to the peer's may use the SA.
+    /// Returns whether an outbound packet matches the selectors.
     #[must_use]
     #[inline]
     pub fn matches_outbound<F: IpFlow>(&self, flow: &F) -> bool {
-        // For IPv4 a `PairOfSelectors` answers nearly always: what is in reserve stays out of its callers.
+        // IPv4 is nearly always handled by a `PairOfSelectors`, so this fallback is not inlined
+        // into callers.
         match flow.as_v4() {
             Some(flow) => self.takes_v4(flow),
             None => self.takes(flow),
         }
     }
 
-    /// Whether a packet that came out of the SA may pass (RFC 4301 section 5.2, step 4).
+    /// Returns whether a decapsulated inbound packet matches the selectors (RFC 4301 section 5.2,
+    /// step 4).
     #[must_use]
     #[inline]
     pub fn matches_inbound<F: IpFlow>(&self, flow: &F) -> bool {
@@ -309,31 +313,34 @@ impl Selectors {
         self.takes(flow)
     }
 
-    /// The fewest remote addresses that one selector has around this one.
+    /// Returns the narrowest remote address range that contains `address`.
     #[must_use]
     pub fn remote_around(&self, address: IpAddr) -> Option<AddressRange> {
         let ranges = self.remote.iter().map(|selector| selector.addresses);
         ranges.filter(|range| range.contains(address)).min_by_key(AddressRange::span)
     }
 
-    /// The [span](AddressRange::span) of those.
+    /// Returns the [span](AddressRange::span) of the narrowest remote range that contains
+    /// `address`.
     pub(crate) fn remote_span(&self, address: IpAddr) -> Option<u128> {
         self.remote_around(address).map(|range| range.span())
     }
 
-    /// Whether more than single addresses are behind the peer: then others may have some of them.
+    /// Returns whether any remote selector has more than one address. If so, some of those
+    /// addresses may belong to other peers.
     #[must_use]
     pub fn has_remote_networks(&self) -> bool {
         self.remote.iter().any(|selector| selector.addresses.span() > 0)
     }
 
-    /// Whether there is a selector of IPv6.
+    /// Returns whether there is an IPv6 selector.
     #[must_use]
     pub fn has_v6(&self) -> bool {
         self.local.iter().chain(&self.remote).any(TrafficSelector::is_v6)
     }
 
-    /// Whether any packet could have both ends among them: one version of IP is on both sides.
+    /// Returns whether the local and remote selectors have an IP version in common, without which
+    /// no packet can match.
     #[must_use]
     pub fn pair_up(&self) -> bool {
         let local = |is_v6| self.local.iter().any(|selector| selector.is_v6() == is_v6);
@@ -341,30 +348,30 @@ impl Selectors {
     }
 }
 
-/// Selectors as an IPv4 packet meets them: the usual ones, a single selector of IPv4 for each side, in
-/// one place without a pointer.
+/// The fast-path form of the common IPv4 case: exactly one selector per side, stored inline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PairOfSelectors {
     local: Ranges,
     remote: Ranges,
 }
 
-/// One selector as two comparisons: what is not above a span from the first one on.
+/// An IPv4 selector stored as first value and span, so that the address and the port each take one
+/// comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ranges {
     first: u32,
     span: u32,
     first_port: u16,
     port_span: u16,
-    /// 0 for any.
+    /// The IP protocol, or 0 for any.
     protocol: u8,
     any_port: bool,
-    /// Any protocol and any port: addresses are all that counts.
+    /// Whether the selector matches any protocol and port, so that only the address is checked.
     any: bool,
 }
 
 impl Ranges {
-    /// `None` for a selector that takes nothing, ports that cannot be seen, or IPv6.
+    /// Returns `None` for an empty selector, OPAQUE ports or IPv6.
     fn of(selector: &TrafficSelector) -> Option<Self> {
         let AddressRange::V4(first, last) = selector.addresses else { return None };
         let (first, last) = (first.to_bits(), last.to_bits());
@@ -380,7 +387,8 @@ impl Ranges {
         })
     }
 
-    /// Whether the selector takes one end of an IPv4 packet; see [`TrafficSelector::contains`].
+    /// Returns whether the selector matches one end of an IPv4 packet. See
+    /// [`TrafficSelector::contains`].
     #[inline]
     const fn contains(&self, protocol: u8, address: Ipv4Addr, port: u16) -> bool {
         address.to_bits().wrapping_sub(self.first) <= self.span
@@ -397,8 +405,9 @@ impl Ranges {
 }
 
 impl PairOfSelectors {
-    /// Whether the pair takes whatever goes from one end of an inbound flow to the other, as most do. `false` leaves
-    /// open whether it takes this flow.
+    /// Returns true if the addresses of an inbound flow match and both selectors allow any protocol
+    /// and port, which is the common case. A result of `false` is inconclusive: the flow may still
+    /// match.
     #[inline]
     pub(crate) const fn takes_all(&self, flow: PackedFlow) -> bool {
         let [addresses, _] = flow.words();
@@ -410,20 +419,22 @@ impl PairOfSelectors {
             && destination.wrapping_sub(self.local.first) <= self.local.span
     }
 
-    /// `None` when one of the sides has more than one selector of IPv4, or none, or an odd one.
+    /// Returns `None` unless each side has exactly one IPv4 selector, which is neither empty nor
+    /// OPAQUE.
     pub(crate) fn of(selectors: &Selectors) -> Option<Self> {
         let (local, remote) = (only(&selectors.local, false)?, only(&selectors.remote, false)?);
         Some(Self { local: Ranges::of(local)?, remote: Ranges::of(remote)? })
     }
 
-    /// Whether an IPv4 packet from our side to the peer's may use the SA.
+    /// Returns whether an outbound IPv4 packet matches the selectors.
     #[inline]
     pub(crate) const fn matches_outbound(&self, flow: &FlowKey) -> bool {
         self.local.contains(flow.protocol, flow.src, flow.src_port)
             && self.remote.contains(flow.protocol, flow.dst, flow.dst_port)
     }
 
-    /// Whether an IPv4 packet that came out of the SA may pass (RFC 4301 section 5.2, step 4).
+    /// Returns whether a decapsulated inbound IPv4 packet matches the selectors (RFC 4301 section
+    /// 5.2, step 4).
     #[inline]
     pub(crate) const fn matches_inbound(&self, flow: &FlowKey) -> bool {
         self.local.contains(flow.protocol, flow.dst, flow.dst_port)
@@ -431,28 +442,28 @@ impl PairOfSelectors {
     }
 }
 
-/// The selector of one version of IP, when there is just one.
+/// Returns the selector of the given IP version, if there is exactly one.
 fn only(selectors: &[TrafficSelector], is_v6: bool) -> Option<&TrafficSelector> {
     let mut those = selectors.iter().filter(|selector| selector.is_v6() == is_v6);
     those.next().filter(|_| those.next().is_none())
 }
 
-/// Selectors as an IPv6 packet meets them: the usual ones, a single prefix for each side with any protocol and any
-/// port, in one place without a pointer.
+/// The fast-path form of the common IPv6 case: exactly one prefix per side with any protocol and
+/// port, stored inline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PairOfPrefixes {
     local: PrefixWords,
     remote: PrefixWords,
 }
 
-/// The octets of an address, as they lie there.
+/// An IPv6 address as two words in network byte order.
 type Words = [u64; 2];
 
-/// One prefix as one comparison.
+/// An IPv6 prefix that can be matched with one masked comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct PrefixWords {
     first: Words,
-    /// What all its addresses have in common.
+    /// The network mask.
     mask: Words,
 }
 
@@ -463,7 +474,7 @@ const fn words_of(address: Ipv6Addr) -> Words {
 }
 
 impl PrefixWords {
-    /// `None` for a range that is no prefix, or with a protocol or ports.
+    /// Returns `None` unless the selector is an IPv6 prefix with any protocol and port.
     fn of(selector: &TrafficSelector) -> Option<Self> {
         let AddressRange::V6(first, last) = selector.addresses else { return None };
         let is_any = selector.protocol == 0 && selector.ports == TrafficSelector::ANY_PORT;
@@ -481,19 +492,21 @@ impl PrefixWords {
 }
 
 impl PairOfPrefixes {
-    /// `None` when one of the sides has more than one selector of IPv6, or none, or one that is no such prefix.
+    /// Returns `None` unless each side has exactly one IPv6 selector, which is a prefix with any
+    /// protocol and port.
     pub(crate) fn of(selectors: &Selectors) -> Option<Self> {
         let (local, remote) = (only(&selectors.local, true)?, only(&selectors.remote, true)?);
         Some(Self { local: PrefixWords::of(local)?, remote: PrefixWords::of(remote)? })
     }
 
-    /// Whether an IPv6 packet from our side to the peer's may use the SA.
+    /// Returns whether an outbound IPv6 packet matches the selectors.
     #[inline]
     pub(crate) const fn matches_outbound(&self, flow: &FlowKeyV6) -> bool {
         self.local.contains(flow.src) && self.remote.contains(flow.dst)
     }
 
-    /// Whether an IPv6 packet that came out of the SA may pass (RFC 4301 section 5.2, step 4).
+    /// Returns whether a decapsulated inbound IPv6 packet matches the selectors (RFC 4301 section
+    /// 5.2, step 4).
     #[inline]
     pub(crate) const fn matches_inbound(&self, flow: &FlowKeyV6) -> bool {
         self.local.contains(flow.dst) && self.remote.contains(flow.src)

@@ -1,37 +1,39 @@
-//! Sequence numbers of an outbound SA: their width, and ranges of them that were granted.
+//! Outbound sequence numbers: their width, and the ranges that the cluster grants.
 
 use std::fmt;
 
-/// How wide an SA's sequence numbers are (RFC 4303 sections 2.2 and 2.2.1).
+/// The width of an SA's sequence numbers (RFC 4303 sections 2.2 and 2.2.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Width {
-    /// 32 bits, all of them on the wire.
+    /// 32-bit sequence numbers, transmitted in full.
     Bits32,
-    /// Extended sequence numbers: 64 bits, the lower half on the wire.
+    /// 64-bit extended sequence numbers, of which only the low 32 bits are transmitted.
     Esn,
 }
 
 impl Width {
-    /// The width that was negotiated.
+    /// Returns the width for an SA that has or has not negotiated ESN.
     #[must_use]
     pub const fn from_esn(esn: bool) -> Self {
         if esn { Self::Esn } else { Self::Bits32 }
     }
 
-    /// The largest number an SA of this width may use. It is used once and nothing comes after it
-    /// (RFC 4303 section 3.3.3).
+    /// Returns the largest sequence number that an SA of this width may use. The counter does not
+    /// wrap after it (RFC 4303 section 3.3.3).
     #[must_use]
     pub const fn last(self) -> u64 {
         match self {
             Self::Bits32 => u32::MAX as u64,
-            // A half-open range cannot hold u64::MAX itself; nobody lives to miss that packet.
+            // A half-open range cannot contain u64::MAX. No SA reaches that number in practice.
             Self::Esn => u64::MAX - 1,
         }
     }
 }
 
-/// Sequence numbers `next..end` that may each be used once. A range only ever shrinks, and it
-/// cannot be copied by accident: whoever holds it holds the right to its numbers.
+/// The sequence numbers `next..end`, each of which may be used once.
+///
+/// Taking a number removes it from the range. The type is not `Copy`, so that it cannot be
+/// duplicated by accident: holding a range gives the right to use its numbers.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SequenceRange {
     next: u64,
@@ -39,45 +41,45 @@ pub struct SequenceRange {
 }
 
 impl SequenceRange {
-    /// The numbers from `next` up to but excluding `end`; empty when `end` is not above `next`.
-    /// Number 0 is left out: the first packet of an SA has number 1 (RFC 4303 section 3.3.3).
+    /// Creates the range `next..end`, which is empty if `end` is not greater than `next`. The
+    /// number 0 is excluded, because an SA's first packet has number 1 (RFC 4303 section 3.3.3).
     #[must_use]
     pub fn new(next: u64, end: u64) -> Self {
         let next = next.max(1);
         Self { next, end: end.max(next) }
     }
 
-    /// A range with no number in it.
+    /// Returns an empty range.
     #[must_use]
     pub const fn empty() -> Self {
         Self { next: 1, end: 1 }
     }
 
-    /// The number that would be taken next, if the range is not empty.
+    /// Returns the next number to be taken, provided that the range is not empty.
     #[must_use]
     pub const fn next(&self) -> u64 {
         self.next
     }
 
-    /// The first number behind the range.
+    /// Returns the exclusive end of the range.
     #[must_use]
     pub const fn end(&self) -> u64 {
         self.end
     }
 
-    /// How many numbers are left.
+    /// Returns how many numbers remain.
     #[must_use]
     pub const fn len(&self) -> u64 {
         self.end.saturating_sub(self.next)
     }
 
-    /// Whether no number is left.
+    /// Returns whether no numbers remain.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Takes the lowest number out of the range.
+    /// Removes and returns the lowest number.
     #[inline]
     pub fn take(&mut self) -> Option<u64> {
         if self.is_empty() {
@@ -88,7 +90,7 @@ impl SequenceRange {
         Some(number)
     }
 
-    /// Takes the range's lowest `count` numbers out of it, or as many as there are.
+    /// Removes and returns the lowest `count` numbers, or all numbers if fewer remain.
     #[must_use]
     pub fn take_up_to(&mut self, count: u64) -> Self {
         let middle = self.next.saturating_add(count).min(self.end);
@@ -97,7 +99,8 @@ impl SequenceRange {
         taken
     }
 
-    /// Adds the numbers of a range that follows this one. Those of one that does not are given up.
+    /// Extends this range with `following` if the two are contiguous or this range is empty.
+    /// Otherwise discards `following`.
     pub fn append(&mut self, following: Self) {
         if self.is_empty() {
             *self = following;
@@ -106,7 +109,7 @@ impl SequenceRange {
         }
     }
 
-    /// Cuts off every number an SA of this width does not have.
+    /// Truncates the range to the numbers that are valid for `width`.
     pub fn limit(&mut self, width: Width) {
         self.end = self.end.min(width.last().saturating_add(1)).max(self.next);
     }
@@ -129,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_out_once_and_in_order() {
+    fn sequence_numbers_are_taken_once_and_in_order() {
         let mut range = SequenceRange::new(0, 4);
         let taken: Vec<u64> = std::iter::from_fn(|| range.take()).collect();
         assert_eq!(taken, [1, 2, 3]);
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_follows_is_added() {
+    fn append_accepts_only_contiguous_ranges() {
         let mut range = SequenceRange::empty();
         range.append(SequenceRange::new(5, 9));
         range.append(SequenceRange::new(9, 12));
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_width_cuts_a_range_off() {
+    fn range_is_truncated_to_the_sequence_number_width() {
         let mut range = SequenceRange::new(u64::from(u32::MAX), u64::from(u32::MAX) + 100);
         range.limit(Width::Bits32);
         assert_eq!(range.take(), Some(u64::from(u32::MAX)));
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_all_numbers_is_no_overflow() {
+    fn taking_the_last_64_bit_number_does_not_overflow() {
         let mut range = SequenceRange::new(u64::MAX - 1, u64::MAX);
         assert_eq!(range.take(), Some(u64::MAX - 1));
         assert_eq!(range.take(), None);

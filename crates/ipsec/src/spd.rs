@@ -1,7 +1,8 @@
 //! The outbound half of the security policy database (RFC 4301 section 4.4.1).
 //!
-//! A database is published to the workers whole, and the next one differs in a policy or two. So its
-//! parts are shared: a copy costs as much as there are shards, and a change copies one of them.
+//! The database is published to the workers as a snapshot, and each snapshot differs from the last
+//! in only a few policies. Snapshots therefore share their data: the cost of a clone is
+//! proportional to the number of shards, and a change copies one shard.
 
 mod address;
 mod policies;
@@ -17,12 +18,15 @@ use crate::{AddressRange, Selectors};
 use address::Address;
 use policies::Policies;
 
-/// Ordered outbound policies, each naming what protects its traffic. Among the policies that take a
-/// packet the one for the fewest remote addresses wins, so that who has a whole network gets what is left
-/// of it; among equals the newest, so that after a rekey traffic moves to the new SA.
+/// An ordered set of outbound policies. Each policy has a value of type `T` that identifies the SA
+/// for its traffic.
 ///
-/// Policies for remote hosts and networks are found by address, however many there are; those for
-/// ranges that are no prefixes are tried one after the other. Cloning shares what is equal.
+/// Among the policies that match a packet, the one with the narrowest remote range wins, so a peer
+/// with a whole network gets the addresses that no narrower policy claims. Ties go to the newest
+/// policy, so traffic moves to the new SA after a rekey.
+///
+/// Policies for remote hosts and prefixes are found by hash lookup, regardless of their number.
+/// Policies for other address ranges are searched linearly. Clones share unchanged data.
 #[derive(Clone, Debug)]
 pub struct Spd<T> {
     v4: Policies<Ipv4Addr, T>,
@@ -31,12 +35,13 @@ pub struct Spd<T> {
     newest: u64,
 }
 
-/// A policy for the traffic of one version of IP.
+/// A policy for the traffic of one IP version.
 #[derive(Clone, Debug)]
 struct Policy<A: Address, T> {
-    /// Its place in the order of all, and its name: no two have the same. The highest is the newest.
+    /// The policy's position in the order of all policies, which is also its unique ID. Higher is
+    /// newer.
     age: u64,
-    /// The selectors, when they are usual; else they are looked up behind the pointer.
+    /// The fast-path form of the selectors, if there is one. Otherwise `selectors` is searched.
     pair: Option<A::Pair>,
     selectors: Arc<Selectors>,
     protects: T,
@@ -48,7 +53,7 @@ impl<A: Address, T> Policy<A, T> {
         Self { age, pair: A::pair_of(&selectors), selectors, protects }
     }
 
-    /// Whether a packet from our side may use what this names.
+    /// Returns whether an outbound packet matches the policy.
     #[inline]
     fn takes(&self, flow: &A::Flow) -> bool {
         match &self.pair {
@@ -59,57 +64,61 @@ impl<A: Address, T> Policy<A, T> {
 }
 
 impl<T> Spd<T> {
-    /// A database without policies: everything is dropped.
+    /// Creates an empty database, with which all packets are dropped.
     #[must_use]
     pub fn new() -> Self {
         Self { v4: Policies::new(), v6: Policies::new(), len: 0, newest: 0 }
     }
 
-    /// What protects a packet from our side; `None` means that no policy lets it out.
+    /// Returns the value of the best policy for an outbound IPv4 packet, or `None` if no policy
+    /// matches.
     #[must_use]
     pub fn lookup(&self, flow: &FlowKey) -> Option<&T> {
         self.v4.lookup(flow).map(|policy| &policy.protects)
     }
 
-    /// What protects an IPv6 packet from our side; `None` means that no policy lets it out.
+    /// Returns the value of the best policy for an outbound IPv6 packet, or `None` if no policy
+    /// matches.
     #[must_use]
     pub fn lookup_v6(&self, flow: &FlowKeyV6) -> Option<&T> {
         self.v6.lookup(flow).map(|policy| &policy.protects)
     }
 
-    /// What [`lookup`](Self::lookup) finds, if its policy is for fewer remote addresses than `addresses`.
+    /// Returns the result of [`lookup`](Self::lookup) only if that policy's remote range is
+    /// narrower than `addresses`.
     #[must_use]
     pub fn lookup_narrower(&self, flow: &FlowKey, addresses: &AddressRange) -> Option<&T> {
         self.v4.lookup_narrower(flow, addresses).map(|policy| &policy.protects)
     }
 
-    /// What [`lookup_v6`](Self::lookup_v6) finds, if its policy is for fewer remote addresses than `addresses`.
+    /// Returns the result of [`lookup_v6`](Self::lookup_v6) only if that policy's remote range is
+    /// narrower than `addresses`.
     #[must_use]
     pub fn lookup_narrower_v6(&self, flow: &FlowKeyV6, addresses: &AddressRange) -> Option<&T> {
         self.v6.lookup_narrower(flow, addresses).map(|policy| &policy.protects)
     }
 
-    /// Asks for what [`lookup`](Self::lookup) will read for a packet to `host`, so that the misses of many
-    /// packets overlap.
+    /// Prefetches the entries that [`lookup`](Self::lookup) reads for a packet to `host`, so that
+    /// the cache misses of several packets overlap.
     #[inline]
     pub fn prefetch(&self, host: Ipv4Addr) {
         self.v4.prefetch(host);
     }
 
-    /// Asks for what [`lookup_v6`](Self::lookup_v6) will read for a packet to `host`, so that the misses of many
-    /// packets overlap.
+    /// Prefetches the entries that [`lookup_v6`](Self::lookup_v6) reads for a packet to `host`, so
+    /// that the cache misses of several packets overlap.
     #[inline]
     pub fn prefetch_v6(&self, host: Ipv6Addr) {
         self.v6.prefetch(host);
     }
 
-    /// How many policies there are.
+    /// Returns the number of policies.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there is no policy.
+    /// Returns whether the database has no policies.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
@@ -117,12 +126,13 @@ impl<T> Spd<T> {
 }
 
 impl<T: Clone> Spd<T> {
-    /// Adds a policy, newer than all others.
+    /// Adds a policy as the newest one.
     pub fn insert(&mut self, selectors: impl Into<Arc<Selectors>>, protects: T) {
         self.insert_aged(self.newest.saturating_add(1), selectors, protects);
     }
 
-    /// Adds a policy with its place in the order of all, which no other has: the highest is the newest.
+    /// Adds a policy at position `age` in the order of all policies. `age` must be unique; higher
+    /// is newer.
     pub fn insert_aged(&mut self, age: u64, selectors: impl Into<Arc<Selectors>>, protects: T) {
         let selectors = selectors.into();
         self.newest = self.newest.max(age);
@@ -131,7 +141,8 @@ impl<T: Clone> Spd<T> {
         self.v6.insert(&Policy::new(age, &selectors, protects));
     }
 
-    /// Removes the policies of these selectors that `unwanted` names; looks at no others.
+    /// Removes the policies for which `unwanted` returns true. Only examines the policies stored
+    /// under the remote addresses of `selectors`.
     pub fn remove(&mut self, selectors: &Selectors, mut unwanted: impl FnMut(&T) -> bool) {
         let mut removed = Vec::new();
         self.v4.remove(&selectors.remote, &mut unwanted, &mut removed);
@@ -139,7 +150,7 @@ impl<T: Clone> Spd<T> {
         self.count_out(removed);
     }
 
-    /// Keeps only the policies the closure wants. Looks at all of them.
+    /// Keeps only the policies for which `wanted` returns true. Examines every policy.
     pub fn retain(&mut self, mut wanted: impl FnMut(&T) -> bool) {
         let mut unwanted = |protects: &T| !wanted(protects);
         let mut removed = Vec::new();
@@ -148,7 +159,8 @@ impl<T: Clone> Spd<T> {
         self.count_out(removed);
     }
 
-    /// A policy was removed from as many places as it has remote selectors.
+    /// Updates the policy count. `removed` can list a policy several times, once for each remote
+    /// selector.
     fn count_out(&mut self, mut removed: Vec<u64>) {
         removed.sort_unstable();
         removed.dedup();
@@ -156,7 +168,7 @@ impl<T: Clone> Spd<T> {
     }
 }
 
-/// Adds a policy to others in their order, newest first.
+/// Inserts a policy into a list sorted newest first, unless the list already contains it.
 fn add_policy<A: Address, T: Clone>(policies: &mut Vec<Policy<A, T>>, policy: &Policy<A, T>) {
     let at = policies.partition_point(|other| other.age > policy.age);
     if policies.get(at).is_none_or(|other| other.age != policy.age) {

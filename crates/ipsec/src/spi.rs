@@ -8,18 +8,19 @@ use crate::IpsecError;
 /// The first value that is not reserved by IANA (RFC 4303 section 2.1).
 const FIRST_UNRESERVED: u32 = 256;
 
-/// The index that names an SA at its receiver (RFC 4303 section 2.1), never a reserved value.
+/// A security parameters index, which identifies an SA at its receiver (RFC 4303 section 2.1). It
+/// is never a reserved value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Spi(NonZeroU32);
 
 impl Spi {
-    /// The highest value.
+    /// The largest SPI.
     pub const MAX: Self = Self(NonZeroU32::MAX);
 
-    /// Takes a value that is not reserved.
+    /// Creates an SPI.
     ///
     /// # Errors
-    /// [`IpsecError::ReservedSpi`] for 0 to 255.
+    /// Returns [`IpsecError::ReservedSpi`] for the reserved values 0 to 255.
     pub fn new(value: u32) -> Result<Self, IpsecError> {
         match NonZeroU32::new(value) {
             Some(spi) if value >= FIRST_UNRESERVED => Ok(Self(spi)),
@@ -27,13 +28,14 @@ impl Spi {
         }
     }
 
-    /// The value on the wire, in host order.
+    /// Returns the SPI as a number in host byte order.
     #[must_use]
     pub const fn get(self) -> u32 {
         self.0.get()
     }
 
-    /// The worker an SPI of our own choice belongs to: its low bits under `mask`.
+    /// Returns the index of the worker that owns a locally chosen SPI, which is the SPI's low bits
+    /// selected by `mask`.
     #[must_use]
     pub const fn worker(self, mask: u32) -> u32 {
         self.get() & mask
@@ -65,14 +67,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserved_values_are_no_spis() {
+    fn reserved_spi_values_are_rejected() {
         assert_eq!(Spi::new(0), Err(IpsecError::ReservedSpi(0)));
         assert_eq!(Spi::new(255), Err(IpsecError::ReservedSpi(255)));
         assert_eq!(Spi::new(256).map(Spi::get), Ok(256));
     }
 
     #[test]
-    fn low_bits_name_the_worker() {
+    fn low_spi_bits_select_the_worker() {
         let spi = Spi::new(0xABCD_0007).expect("not reserved");
         assert_eq!(spi.worker(0b11), 3);
         assert_eq!(spi.to_string(), "abcd0007");

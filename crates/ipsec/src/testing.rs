@@ -1,4 +1,5 @@
-//! Two ends of a Child SA for tests, and packets no honest sender makes.
+//! Test fixtures: both ends of a Child SA, and builders for packets that a correct sender would not
+//! produce.
 
 use holdfast_crypto::AeadAlgorithm;
 use holdfast_packet::{HeapBuf, PacketBuf, frame};
@@ -13,7 +14,8 @@ use crate::{
 pub(crate) const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 pub(crate) const SERVICE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 
-/// Our end's parameters; both directions have the same key, so that one end serves as its own peer.
+/// Returns Child SA parameters with the same key in both directions, so that one end can act as its
+/// own peer.
 pub(crate) fn parameters(algorithm: AeadAlgorithm, esn: bool) -> ChildSaParameters {
     let keymat: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
     let key = SaKey::new(algorithm, &keymat).expect("the length fits");
@@ -36,7 +38,7 @@ pub(crate) fn parameters(algorithm: AeadAlgorithm, esn: bool) -> ChildSaParamete
     }
 }
 
-/// The client's end and ours, with every number granted and acceptable.
+/// The client's outbound SA and the gateway's inbound SA, with an unlimited grant and horizon.
 #[derive(Debug)]
 pub(crate) struct Tunnel {
     pub(crate) parameters: ChildSaParameters,
@@ -49,7 +51,7 @@ impl Tunnel {
         Self::starting_at(esn, 1)
     }
 
-    /// The sender's first number is `next`, and nothing below it was accepted.
+    /// Creates a tunnel whose first sequence number is `next`. The receiver's floor is `next - 1`.
     pub(crate) fn starting_at(esn: bool, next: u64) -> Self {
         let parameters = parameters(AeadAlgorithm::Aes128Gcm16, esn);
         Self {
@@ -59,14 +61,15 @@ impl Tunnel {
         }
     }
 
-    /// The next honest packet.
+    /// Returns the sender's next valid packet.
     pub(crate) fn packet(&mut self) -> Vec<u8> {
         let mut buf = HeapBuf::from_frame(&inner(100));
         self.sender.seal(&mut buf).expect("numbers are granted");
         buf.bytes().to_vec()
     }
 
-    /// An authentic packet of any number with any plaintext, trailer included.
+    /// Builds an authentic packet with the given sequence number and plaintext. The plaintext must
+    /// include the trailer.
     pub(crate) fn craft(&self, sequence: u64, plaintext: &[u8]) -> Vec<u8> {
         let (key, salt) = self.parameters.inbound_key.expand();
         let (spi, width) = (self.parameters.inbound_spi, Width::from_esn(self.parameters.esn));
@@ -78,19 +81,19 @@ impl Tunnel {
         [&numbers[..], &iv, &data, &tag.expect("not 64 GiB")].concat()
     }
 
-    /// An authentic, honest-looking packet of any number.
+    /// Builds an authentic, well-formed packet with the given sequence number.
     pub(crate) fn numbered(&self, sequence: u64) -> Vec<u8> {
         self.craft(sequence, &with_trailer(inner(100), 4))
     }
 }
 
-/// A packet from the client to the service of so many octets, at least 28.
+/// Builds a UDP packet of `len` bytes (at least 28) from the client to the service.
 pub(crate) fn inner(len: usize) -> Vec<u8> {
     let payload: Vec<u8> = (0_u8..=255).cycle().take(len - 28).collect();
     frame::udp_packet(CLIENT, 40_000, SERVICE, 80, &payload)
 }
 
-/// Honest padding and a next header behind a payload.
+/// Appends valid padding and an ESP trailer to `payload`.
 pub(crate) fn with_trailer(mut payload: Vec<u8>, next_header: u8) -> Vec<u8> {
     let padding = crate::esp::padding_len(payload.len()) as u8;
     payload.extend(1..=padding);

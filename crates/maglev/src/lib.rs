@@ -1,55 +1,60 @@
-//! The Maglev permutation table: a hash to a target, evenly and with little movement.
+//! Maglev consistent hashing: maps flow hashes evenly to targets (backends), and moves few of them
+//! when the set of targets changes.
 //!
-//! After D. Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load Balancer",
-//! NSDI 2016, section 3.4. Each target has its own permutation of all slots, drawn from its id
-//! alone; the targets take turns in claiming their next unclaimed slot until the table is full.
+//! The algorithm is from D. Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load
+//! Balancer", NSDI 2016, section 3.4. Each target has its own permutation of the slots, which is
+//! derived from its ID and the seed. The targets take turns claiming their next unclaimed slot
+//! until the table is full.
 //!
 //! ```text
 //!   id 7: 3 0 4 1 5 2 6 --\            slot  0 1 2 3 4 5 6
 //!   id 8: 0 2 4 6 1 3 5 ----> turns -->      8 7 8 7 7 8 7 <-- lookup(hash % 7)
 //! ```
 //!
-//! What it is not: it knows no packets, no members, and not whether a target is alive. Connections
-//! in progress are kept by the flow table of the datapath; this table decides for new ones only.
+//! This crate does not deal with packets, cluster members or target health. The datapath's flow
+//! table keeps existing flows on their targets; this table only selects targets for new flows.
 //!
-//! Contract:
-//! * the same targets, weights, size and seed give the same table on every member, in any order of
-//!   the arguments: a successor distributes exactly like its predecessor;
-//! * with size at least 100 times the number of targets, the largest share exceeds the fair one by
-//!   about one percent (the paper's figure);
-//! * removing one of `n` targets moves its own `1/n` of the slots and a small remainder of others,
-//!   which [`Table::disruption`] tells.
+//! Guarantees:
+//! * The same targets, weights, size and seed produce the same table on every member, regardless of
+//!   the order of the targets. After a failover, the new owner therefore balances load exactly like
+//!   the previous owner.
+//! * If the size is at least 100 times the number of targets, the largest share exceeds the fair
+//!   share by about one percent (according to the paper).
+//! * Removing one of `n` targets reassigns its `1/n` of the slots and a small number of other
+//!   slots. [`Table::disruption`] measures this.
 #![forbid(unsafe_code)]
 
 use std::collections::BTreeMap;
 
-/// The usual number of slots: the smallest prime above 2^16, good for some six hundred targets.
+/// The default number of slots: the smallest prime above 2^16, enough for about 600 targets.
 pub const DEFAULT_SIZE: usize = 65_537;
-/// The most slots a table may have: a bound on memory (4 MiB of indices) and on build time.
+/// The maximum number of slots, which limits memory use (4 MiB of indices) and build time.
 pub const MAX_SIZE: usize = 1 << 21;
-/// The most targets a table tells apart.
+/// The maximum number of targets in a table.
 pub const MAX_TARGETS: usize = 4096;
-/// The largest weight; greater ones count as this one.
+/// The maximum weight. Larger weights are clamped to this value.
 pub const MAX_WEIGHT: u32 = 1000;
 
-/// Slots for no target.
+/// The value of a slot that no target has claimed.
 const UNCLAIMED: u16 = u16::MAX;
 
-/// An immutable table of slots.
+/// An immutable Maglev lookup table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Table {
-    /// Ascending; a slot holds an index into it.
+    /// The target IDs in ascending order. Each slot holds an index into this list.
     ids: Vec<u64>,
     slots: Vec<u16>,
 }
 
 impl Table {
-    /// Builds the table of `size` slots for `targets`, pairs of id and weight.
+    /// Builds a table of `size` slots for `targets`, which are pairs of ID and weight.
     ///
-    /// A target's share is proportional to its weight; weight 0 takes no slots. Of two entries with
-    /// one id the later counts. `size` must be prime, else permutations would not reach every slot:
-    /// the next prime at or above it is taken, between 2 and [`MAX_SIZE`]. Targets beyond
-    /// [`MAX_TARGETS`] (by ascending id) take no slots. Building costs about
+    /// A target's share is proportional to its weight, and a target with weight 0 gets no slots. If
+    /// an ID occurs twice, the later entry is used. Only the [`MAX_TARGETS`] targets with the
+    /// lowest IDs get slots.
+    ///
+    /// `size` is clamped to between 2 and [`MAX_SIZE`] and then rounded up to a prime, because
+    /// otherwise the permutations would not reach every slot. Building takes about
     /// `size x ln(targets)` steps.
     pub fn new(targets: &[(u64, u32)], size: usize, seed: u64) -> Self {
         let weights: BTreeMap<u64, u32> = targets.iter().copied().collect();
@@ -60,28 +65,28 @@ impl Table {
         Self { ids: members.into_iter().map(|(id, _)| id).collect(), slots }
     }
 
-    /// The target for `hash`; `None` when there is no target.
+    /// Returns the ID of the target for `hash`, or `None` if the table has no targets.
     pub fn lookup(&self, hash: u64) -> Option<u64> {
         self.id_of(*self.slots.get(self.slot(hash))?)
     }
 
-    /// The slot that `hash` falls into.
+    /// Returns the slot index for `hash`.
     pub fn slot(&self, hash: u64) -> usize {
         // A usize has at most 64 bits on every platform this builds for.
         (hash % self.slots.len() as u64) as usize
     }
 
-    /// Number of slots.
+    /// Returns the number of slots.
     pub fn size(&self) -> usize {
         self.slots.len()
     }
 
-    /// True when no target takes any slot.
+    /// Returns whether the table has no targets.
     pub fn is_empty(&self) -> bool {
         self.ids.is_empty()
     }
 
-    /// Each target with the number of its slots, by ascending id.
+    /// Returns the number of slots of each target, keyed by ID.
     pub fn shares(&self) -> BTreeMap<u64, usize> {
         let mut shares: BTreeMap<u64, usize> = self.ids.iter().map(|id| (*id, 0)).collect();
         for id in self.slots.iter().filter_map(|index| self.id_of(*index)) {
@@ -90,8 +95,8 @@ impl Table {
         shares
     }
 
-    /// The fraction of slots, 0 to 1, whose target differs between the two tables. Tables of
-    /// different size share nothing: 1.
+    /// Returns the fraction of slots, from 0 to 1, whose target differs between the two tables.
+    /// Returns 1 if the tables have different sizes.
     pub fn disruption(&self, other: &Self) -> f64 {
         if self.size() != other.size() {
             return 1.0;
@@ -106,14 +111,14 @@ impl Table {
     }
 }
 
-/// One target's way through the slots: `offset, offset + skip, offset + 2 skip, ...` modulo size,
-/// which visits every slot once because the size is prime and the skip is not 0.
+/// One target's preference order of slots: `offset, offset + skip, offset + 2 skip, ...` modulo the
+/// size. The sequence visits every slot once, because the size is prime and the skip is not 0.
 struct Permutation {
     index: u16,
     next: usize,
     skip: usize,
     weight: u64,
-    /// Weight collected and not yet turned into slots.
+    /// Accumulated weight that has not yet been spent on slots.
     credit: u64,
 }
 
@@ -130,7 +135,7 @@ impl Permutation {
         }
     }
 
-    /// Claims the next unclaimed slot. The caller knows that there is one.
+    /// Claims the next unclaimed slot. The caller ensures that one exists.
     fn claim(&mut self, slots: &mut [u16]) {
         for _ in 0..slots.len() {
             let at = self.next;
@@ -143,8 +148,8 @@ impl Permutation {
     }
 }
 
-/// Fills the slots in rounds: in each a target claims as many slots as its weight relative to the
-/// heaviest one entitles it to, so that equal weights take exact turns.
+/// Fills the slots in rounds. Each target claims slots at a rate equal to its weight divided by the
+/// largest weight, so targets with equal weights take strict turns.
 fn populate(targets: &[(u64, u32)], size: usize, seed: u64) -> Vec<u16> {
     let mut slots = vec![UNCLAIMED; size];
     let mut permutations: Vec<Permutation> = (0u16..)
@@ -168,7 +173,8 @@ fn populate(targets: &[(u64, u32)], size: usize, seed: u64) -> Vec<u16> {
     slots
 }
 
-/// The finaliser of SplitMix64 (Steele, Lea and Flood, 2014): a bijection that spreads each bit.
+/// Applies the finaliser of SplitMix64 (Steele, Lea and Flood, 2014), a bijection that mixes all
+/// bits.
 fn mix(value: u64) -> u64 {
     let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -196,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn no_target_gives_no_answer() {
+    fn lookup_without_targets_returns_none() {
         assert_eq!(Table::new(&[], DEFAULT_SIZE, SEED).lookup(5), None);
         assert_eq!(Table::new(&[(1, 0)], DEFAULT_SIZE, SEED).lookup(5), None);
     }
@@ -220,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn order_of_arguments_does_not_matter() {
+    fn table_does_not_depend_on_the_order_of_targets() {
         let mut targets = equal_targets(9);
         let table = Table::new(&targets, DEFAULT_SIZE, SEED);
         targets.reverse();
@@ -236,14 +242,14 @@ mod tests {
             let disruption = before.disruption(&after);
             let own_share = 1.0 / n as f64;
             assert!(disruption >= own_share * 0.99, "{n} targets: {disruption}");
-            // Collateral movement at this size stays below 15 % of all slots even for few targets;
-            // consistent flows are pinned by the flow table anyway.
+            // At this table size, fewer than 15% of the slots move between other targets, even with
+            // few targets. The flow table pins existing flows in any case.
             assert!(disruption < own_share + 0.15, "{n} targets: {disruption}");
         }
     }
 
     #[test]
-    fn adding_one_target_takes_from_all() {
+    fn adding_one_target_moves_a_limited_share_of_slots() {
         let before = Table::new(&equal_targets(4), DEFAULT_SIZE, SEED);
         let after = Table::new(&equal_targets(5), DEFAULT_SIZE, SEED);
         assert!(before.disruption(&after) < 0.35);
@@ -251,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_sizes_become_prime() {
+    fn table_size_is_rounded_up_to_a_prime() {
         for (asked, given) in [(0, 2), (8, 11), (DEFAULT_SIZE, DEFAULT_SIZE), (65_536, 65_537)] {
             assert_eq!(Table::new(&[(1, 1)], asked, SEED).size(), given);
         }
@@ -272,7 +278,7 @@ mod tests {
         }
 
         #[test]
-        fn any_hash_is_answered(hash: u64) {
+        fn every_hash_maps_to_a_target(hash: u64) {
             prop_assert!(Table::new(&equal_targets(3), 11, SEED).lookup(hash).is_some());
         }
     }

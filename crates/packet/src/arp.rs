@@ -1,4 +1,5 @@
-//! The Address Resolution Protocol for IPv4 over Ethernet (RFC 826; probes and announcements: RFC 5227).
+//! The Address Resolution Protocol for IPv4 over Ethernet (RFC 826; probes and announcements: RFC
+//! 5227).
 //!
 //! ```text
 //!   0      2      4     5     6      8             14       18            24      28
@@ -12,7 +13,7 @@ use crate::ethernet::{self, MacAddr};
 use crate::field::{array_at, emit, put, u16_at, u32_at};
 use std::net::Ipv4Addr;
 
-/// Bytes of an ARP packet for IPv4 over Ethernet.
+/// The length of an ARP packet for IPv4 over Ethernet, in bytes.
 pub const PACKET_LEN: usize = 28;
 
 /// Hardware type 1, protocol type 0x0800, address lengths 6 and 4.
@@ -20,49 +21,51 @@ const FIXED: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
 /// Returns the sender address of health probes from a member that has no address of its own.
 ///
-/// It is link-local and in the range that no host selects for itself (RFC 3927, 2.1). The unspecified address would
-/// make a host that is just starting believe that its own address is taken (RFC 5227, 2.1.1).
+/// It is link-local and in the range that no host selects for itself (RFC 3927, 2.1). The
+/// unspecified address would make a host that is just starting believe that its own address is
+/// taken (RFC 5227, 2.1.1).
 #[must_use]
 pub const fn prober_address(member: u64) -> Ipv4Addr {
     Ipv4Addr::new(169, 254, 255, (member % 254) as u8 + 1)
 }
 
-/// Returns whether `address` is one of [`prober_address`].
+/// Returns whether `address` is in the range that [`prober_address`] uses.
 #[must_use]
 pub const fn is_prober_address(address: Ipv4Addr) -> bool {
     matches!(address.octets(), [169, 254, 255, _])
 }
 
-/// What an ARP packet asks or tells.
+/// The operation of an ARP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// Who has the target address?
+    /// A request for the MAC address of the target IP address.
     Request,
-    /// The sender has the sender address.
+    /// A reply, which maps the sender's IP address to its MAC address.
     Reply,
 }
 
-/// The meaning of an ARP packet.
+/// The parsed fields of an ARP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// Question or answer.
+    /// Request or reply.
     pub operation: Operation,
-    /// The sender's station address.
+    /// The sender's MAC address.
     pub source_mac: MacAddr,
     /// The sender's IPv4 address; unspecified in a probe.
     pub source: Ipv4Addr,
-    /// The station addressed; zero in a request.
+    /// The target's MAC address; zero in a request.
     pub target_mac: MacAddr,
-    /// The IPv4 address asked for or answered to.
+    /// The IPv4 address to resolve or, in a reply, the requester's address.
     pub target: Ipv4Addr,
 }
 
 impl Repr {
-    /// Reads the packet behind the Ethernet header; trailing padding is ignored.
+    /// Parses the ARP packet that follows the Ethernet header. Trailing padding is ignored.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] below 28 bytes, [`WireError::Unsupported`] for anything but
-    /// requests and replies for IPv4 over Ethernet.
+    /// Returns [`WireError::Truncated`] if `bytes` is shorter than 28 bytes, and
+    /// [`WireError::Unsupported`] for anything other than a request or reply for IPv4 over
+    /// Ethernet.
     pub fn parse(bytes: &[u8]) -> Result<Self, WireError> {
         let packet: &[u8; PACKET_LEN] = bytes.first_chunk().ok_or(WireError::Truncated)?;
         if array_at(packet, 0) != Some(FIXED) {
@@ -82,7 +85,7 @@ impl Repr {
         })
     }
 
-    /// A question for `target` by the station `source_mac` that has `source`.
+    /// Creates a request for `target` from the host with addresses `source_mac` and `source`.
     pub const fn request(source_mac: MacAddr, source: Ipv4Addr, target: Ipv4Addr) -> Self {
         Self {
             operation: Operation::Request,
@@ -93,19 +96,22 @@ impl Repr {
         }
     }
 
-    /// A question that claims no address, so that nobody's cache changes. To a host that is about to take
-    /// `target` it means that somebody else is, too (RFC 5227, 2.1.1).
+    /// Creates an ARP probe: a request without a sender IP address, which does not change any ARP
+    /// cache. A host that is about to configure `target` treats the probe as an address conflict
+    /// (RFC 5227, 2.1.1).
     pub const fn probe(source_mac: MacAddr, target: Ipv4Addr) -> Self {
         Self::request(source_mac, Ipv4Addr::UNSPECIFIED, target)
     }
 
-    /// A gratuitous request: sender and target address are the same (RFC 5227, 2.3).
+    /// Creates a gratuitous ARP request, whose sender and target IP addresses are equal (RFC 5227,
+    /// 2.3).
     pub const fn announcement(mac: MacAddr, address: Ipv4Addr) -> Self {
         Self::request(mac, address, address)
     }
 
-    /// A gratuitous reply, for the stations that learn from replies only (RFC 5227, 3). It names its own
-    /// station on both sides: Linux takes no other reply for a gratuitous one.
+    /// Creates a gratuitous ARP reply, for hosts that only learn from replies (RFC 5227, 3). The
+    /// sender and target MAC addresses are equal, because Linux does not treat other replies as
+    /// gratuitous.
     pub const fn announcement_reply(mac: MacAddr, address: Ipv4Addr) -> Self {
         Self {
             operation: Operation::Reply,
@@ -116,7 +122,7 @@ impl Repr {
         }
     }
 
-    /// The answer of station `mac` to this request.
+    /// Returns the reply to this request from the host with MAC address `mac`.
     #[must_use]
     pub const fn reply(&self, mac: MacAddr) -> Self {
         Self {
@@ -128,17 +134,17 @@ impl Repr {
         }
     }
 
-    /// True for both gratuitous forms.
+    /// Returns whether this is a gratuitous request or reply.
     pub fn is_announcement(&self) -> bool {
         self.source == self.target && !self.source.is_unspecified()
     }
 
-    /// Bytes [`Repr::emit`] writes.
+    /// Returns the number of bytes that [`Repr::emit`] writes.
     pub const fn buffer_len(&self) -> usize {
         PACKET_LEN
     }
 
-    /// The packet's bytes.
+    /// Returns the serialized packet.
     pub fn bytes(&self) -> [u8; PACKET_LEN] {
         let operation: u16 = match self.operation {
             Operation::Request => 1,
@@ -154,15 +160,16 @@ impl Repr {
         packet
     }
 
-    /// Writes the packet at the front of `into`.
+    /// Writes the packet to the start of `into`.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `into` is shorter than [`Repr::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         emit(into, &self.bytes())
     }
 
-    /// The whole frame from the sender's station to `destination`, padded to the shortest length.
+    /// Builds an Ethernet frame from `source_mac` to `destination`, padded to the minimum frame
+    /// length.
     pub fn frame(&self, destination: MacAddr) -> [u8; ethernet::MIN_FRAME_LEN] {
         let mut frame = [0; ethernet::MIN_FRAME_LEN];
         let header =
@@ -181,7 +188,7 @@ mod tests {
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 9]);
 
     #[test]
-    fn reply_turns_the_request_round() {
+    fn reply_swaps_sender_and_target() {
         let asker = Repr::request(MAC, Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
         let owner = MacAddr([2, 0, 0, 0, 0, 7]);
         let reply = asker.reply(owner);
@@ -191,17 +198,17 @@ mod tests {
     }
 
     #[test]
-    fn announcements_are_told_from_probes() {
+    fn announcements_are_distinguished_from_probes() {
         let address = Ipv4Addr::new(198, 51, 100, 100);
         assert!(Repr::announcement(MAC, address).is_announcement());
         assert!(Repr::announcement_reply(MAC, address).is_announcement());
         assert!(!Repr::probe(MAC, address).is_announcement());
-        // What Linux looks at (`arp_is_garp`).
+        // Linux checks this field in `arp_is_garp`.
         assert_eq!(Repr::announcement_reply(MAC, address).target_mac, MAC);
     }
 
     #[test]
-    fn the_frame_is_padded_and_reads_back() {
+    fn padded_frame_round_trips() {
         let repr = Repr::probe(MAC, Ipv4Addr::new(192, 0, 2, 2));
         let frame = repr.frame(MacAddr::BROADCAST);
         let view = ethernet::View::parse(&frame).unwrap();
@@ -224,7 +231,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let _ = Repr::parse(&bytes);
         }
     }

@@ -1,11 +1,11 @@
-//! Packet buffers: contiguous bytes with room before and behind them.
+//! Packet buffers: contiguous bytes with headroom and tailroom.
 
-/// Bytes kept free before a fresh packet. Tunnel mode ESP in UDP needs 20 + 8 + 8 + 8 in front.
+/// The headroom of a new packet, in bytes. Tunnel mode ESP in UDP needs 20 + 8 + 8 + 8.
 pub const HEADROOM: usize = 128;
-/// Bytes kept free behind a fresh packet. ESP needs at most 3 padding + 2 trailer + 16 ICV.
+/// The tailroom of a new packet, in bytes. ESP needs at most 3 padding + 2 trailer + 16 ICV.
 pub const TAILROOM: usize = 128;
 
-/// A buffer lacks the head- or tailroom asked for; the buffer is unchanged.
+/// The error for a buffer with too little headroom or tailroom. The buffer is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the packet buffer has no room for this header or trailer")]
 pub struct NoRoom;
@@ -17,37 +17,39 @@ pub struct NoRoom;
 ///   0            start          start + len
 /// ```
 ///
-/// The datapath is generic over this trait, so that a DPDK mbuf and a vector in a test take the
-/// same way. Bytes gained hold whatever was there before: the caller overwrites them.
+/// The datapath is generic over this trait, so DPDK mbufs and the heap buffers used in tests go
+/// through the same code. Bytes added to the packet are not cleared; the caller must overwrite
+/// them.
 pub trait PacketBuf: Send {
-    /// The packet's bytes.
+    /// Returns the packet's bytes.
     fn bytes(&self) -> &[u8];
-    /// The packet's bytes, to change in place.
+    /// Returns the packet's bytes for modification in place.
     fn bytes_mut(&mut self) -> &mut [u8];
-    /// How many bytes the packet has.
+    /// Returns the packet length, in bytes.
     #[inline]
     fn packet_len(&self) -> usize {
         self.bytes().len()
     }
-    /// Where the packet starts in its buffer: how far [`PacketBuf::prepend`] can go, in bytes.
+    /// Returns the packet's offset in the buffer, which is the number of bytes that
+    /// [`PacketBuf::prepend`] can add.
     fn headroom(&self) -> usize;
-    /// How far [`PacketBuf::append`] can go, in bytes.
+    /// Returns the number of bytes that [`PacketBuf::append`] can add.
     fn tailroom(&self) -> usize;
-    /// Moves both ends at once: from now on the packet is the `len` bytes from `start` on, counted from
-    /// where the buffer begins. Gives them.
+    /// Sets the packet to the `len` bytes at offset `start` from the start of the buffer, and
+    /// returns those bytes.
     ///
     /// # Errors
-    /// [`NoRoom`] when they reach beyond the buffer; nothing has changed then.
+    /// Returns [`NoRoom`] and changes nothing if the range extends beyond the buffer.
     fn reframe(&mut self, start: usize, len: usize) -> Result<&mut [u8], NoRoom>;
 
-    /// Asks for the memory that says where the packet is, if another processor may have it. Waits for nothing.
+    /// Prefetches the buffer's metadata, which may be in another core's cache. Does not block.
     #[inline]
     fn approach(&self) {}
 
     /// Grows the packet by `n` bytes at the front.
     ///
     /// # Errors
-    /// [`NoRoom`] when the headroom is smaller; nothing has changed then.
+    /// Returns [`NoRoom`] and changes nothing if the headroom is less than `n`.
     #[inline]
     fn prepend(&mut self, n: usize) -> Result<(), NoRoom> {
         let start = self.headroom().checked_sub(n).ok_or(NoRoom)?;
@@ -57,36 +59,36 @@ pub trait PacketBuf: Send {
     /// Grows the packet by `n` bytes at the back.
     ///
     /// # Errors
-    /// [`NoRoom`] when the tailroom is smaller; nothing has changed then.
+    /// Returns [`NoRoom`] and changes nothing if the tailroom is less than `n`.
     #[inline]
     fn append(&mut self, n: usize) -> Result<(), NoRoom> {
         let len = self.bytes().len().checked_add(n).ok_or(NoRoom)?;
         self.reframe(self.headroom(), len).map(|_| ())
     }
 
-    /// Removes `n` bytes at the front; all of them when there are fewer.
+    /// Removes up to `n` bytes from the front of the packet.
     #[inline]
     fn trim_front(&mut self, n: usize) {
         self.narrow(n, usize::MAX);
     }
 
-    /// Removes `n` bytes at the back; all of them when there are fewer.
+    /// Removes up to `n` bytes from the back of the packet.
     #[inline]
     fn trim_back(&mut self, n: usize) {
         self.narrow(0, self.bytes().len().saturating_sub(n));
     }
 
-    /// Leaves `len` bytes from `start` on, or as many of them as there are.
+    /// Shrinks the packet to at most `len` bytes, beginning at offset `start` in the packet.
     #[inline]
     fn narrow(&mut self, start: usize, len: usize) {
         let old = self.bytes().len();
         let start = start.min(old);
-        // What it had, it has room for.
+        // This cannot fail: the new range lies within the old one.
         let _ = self.reframe(self.headroom() + start, len.min(old - start));
     }
 }
 
-/// A packet in a vector, for tests and the simulator.
+/// A packet buffer backed by a `Vec`, for tests and the simulator.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HeapBuf {
     storage: Vec<u8>,
@@ -95,17 +97,17 @@ pub struct HeapBuf {
 }
 
 impl HeapBuf {
-    /// A copy of `frame` with [`HEADROOM`] and [`TAILROOM`] around it.
+    /// Creates a buffer with a copy of `frame`, [`HEADROOM`] and [`TAILROOM`].
     pub fn from_frame(frame: &[u8]) -> Self {
         Self::with_room(frame, HEADROOM, TAILROOM)
     }
 
-    /// `len` zero bytes with [`HEADROOM`] and [`TAILROOM`] around them.
+    /// Creates a buffer with `len` zero bytes, [`HEADROOM`] and [`TAILROOM`].
     pub fn zeroed(len: usize) -> Self {
         Self::with_room(&vec![0; len], HEADROOM, TAILROOM)
     }
 
-    /// A copy of `frame` with exactly this many bytes of room around it.
+    /// Creates a buffer with a copy of `frame` and exactly the given headroom and tailroom.
     pub fn with_room(frame: &[u8], headroom: usize, tailroom: usize) -> Self {
         let mut storage = vec![0; headroom];
         storage.extend_from_slice(frame);
@@ -113,8 +115,8 @@ impl HeapBuf {
         Self { storage, start: headroom, end: headroom + frame.len() }
     }
 
-    /// Makes it hold `frame` with [`HEADROOM`] in front, as if it were new, in the memory it has. Allocates
-    /// only when that is too small for the frame with [`TAILROOM`] behind it.
+    /// Replaces the packet with `frame` and resets the headroom to [`HEADROOM`], reusing the
+    /// buffer's memory. Allocates only if the memory is too small for the frame and [`TAILROOM`].
     pub fn refill(&mut self, frame: &[u8]) {
         let end = HEADROOM.saturating_add(frame.len());
         let needed = end.saturating_add(TAILROOM);
@@ -127,7 +129,7 @@ impl HeapBuf {
         (self.start, self.end) = (HEADROOM, end);
     }
 
-    /// Gives the packet's bytes away without the room around them.
+    /// Returns the packet's bytes, without headroom and tailroom.
     pub fn into_vec(mut self) -> Vec<u8> {
         self.storage.truncate(self.end);
         self.storage.drain(..self.start);
@@ -172,7 +174,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn prepend_and_append_stop_at_the_room() {
+    fn prepend_and_append_are_limited_by_headroom_and_tailroom() {
         let mut buf = HeapBuf::with_room(b"abc", 2, 1);
         assert_eq!(buf.prepend(3), Err(NoRoom));
         assert_eq!(buf.append(2), Err(NoRoom));
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refilled_buffer_is_like_a_new_one_in_the_same_memory() {
+    fn refill_resets_the_buffer_and_reuses_its_memory() {
         let mut buf = HeapBuf::with_room(&[1; 100], HEADROOM, TAILROOM);
         let memory = buf.storage.as_ptr();
         buf.prepend(28).unwrap();
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn trims_clamp() {
+    fn trimming_is_clamped_to_the_packet_length() {
         let mut buf = HeapBuf::from_frame(b"abcdef");
         buf.trim_front(2);
         buf.trim_back(1);
@@ -215,7 +217,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_sequence_of_operations_keeps_storage_whole(ops in prop::collection::vec((0u8..4, 0usize..300), 0..40)) {
+        fn buffer_operations_preserve_the_total_capacity(ops in prop::collection::vec((0u8..4, 0usize..300), 0..40)) {
             let mut buf = HeapBuf::from_frame(&[7; 100]);
             let whole = buf.headroom() + buf.bytes().len() + buf.tailroom();
             for (op, n) in ops {

@@ -4,20 +4,21 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// A running one's complement sum over 16-bit words.
 ///
-/// Every part but the last must have an even length, because an odd byte is padded at once.
+/// Every slice added except the last must have an even length, because a trailing odd byte is
+/// padded immediately.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sum(u64);
 
 impl Sum {
-    /// An empty sum.
+    /// Creates an empty sum.
     pub const fn new() -> Self {
         Self(0)
     }
 
-    /// Adds `bytes`, the last odd one padded with zero.
+    /// Adds `bytes`, padding a trailing odd byte with zero.
     ///
-    /// Two words at a time: 2^16 is 1 modulo 2^16 - 1, so the upper word of a pair counts as itself
-    /// once the sum is folded.
+    /// The loop adds 32 bits at a time. This is correct because 2^16 is 1 modulo 2^16 - 1, so the
+    /// upper and lower words have the same weight once the sum is folded.
     #[must_use]
     #[inline]
     pub fn with(self, bytes: &[u8]) -> Self {
@@ -39,7 +40,7 @@ impl Sum {
         Self(self.0.wrapping_add(word as u64))
     }
 
-    /// Adds the pseudo header of UDP and TCP (RFC 768, RFC 9293 3.1).
+    /// Adds the IPv4 pseudo-header of UDP and TCP (RFC 768, RFC 9293 3.1).
     #[must_use]
     pub fn with_pseudo_header(
         self,
@@ -54,7 +55,7 @@ impl Sum {
             .with(&len.to_be_bytes())
     }
 
-    /// Adds the pseudo header that upper layers have over IPv6 (RFC 8200, 8.1).
+    /// Adds the IPv6 pseudo-header (RFC 8200, 8.1).
     #[must_use]
     pub fn with_pseudo_header_v6(
         self,
@@ -69,26 +70,28 @@ impl Sum {
             .with(&[0, 0, 0, protocol])
     }
 
-    /// The checksum to store: the complement of the folded sum.
+    /// Returns the checksum to store, which is the complement of the folded sum.
     #[inline]
     pub fn finish(self) -> u16 {
         !fold(self.0)
     }
 
-    /// True when the sum included a correct stored checksum.
+    /// Returns whether the summed data, including its checksum field, has a correct checksum.
     #[inline]
     pub fn is_valid(self) -> bool {
         fold(self.0) == 0xffff
     }
 }
 
-/// What 2^16 - 1 is to be multiplied by to give 1 modulo 2^64.
+/// The multiplicative inverse of 2^16 - 1 modulo 2^64.
 const INVERSE: u64 = 0x0001_0001_0001_0001_u64.wrapping_neg();
 const _: () = assert!(INVERSE.wrapping_mul(0xffff) == 1);
 
-/// True when the checksum in an IPv4 header without options adds up. In whichever order the octets of
-/// a word are taken the sum is 0 modulo 2^16 - 1 or it is not (RFC 1071, 2B), and so for the words of
-/// a longer word.
+/// Returns whether an IPv4 header without options has a correct checksum.
+///
+/// The checksum is correct if the sum is a nonzero multiple of 2^16 - 1. This does not depend on
+/// byte order (RFC 1071, 2B) or on word size, so the header is summed as little-endian 32-bit
+/// words.
 #[inline]
 pub fn header_is_valid(header: &[u8; 20]) -> bool {
     let [a, b, c, d, e] = {
@@ -99,49 +102,53 @@ pub fn header_is_valid(header: &[u8; 20]) -> bool {
         }
         sums
     };
-    // A multiple of 2^16 - 1 times the inverse of that is the quotient, and no other number comes out as
-    // small (H. Warren, "Hacker's Delight", 10-17). 0 is taken out by the subtraction.
+    // Divisibility test (H. Warren, "Hacker's Delight", 10-17): multiplying a multiple of 2^16 - 1
+    // by the inverse gives the quotient, and any other number gives a larger result. Subtracting 1
+    // excludes a sum of 0.
     let quotient = (a + b + c + d + e).wrapping_mul(INVERSE);
     quotient.wrapping_sub(1) < u64::MAX / 0xffff
 }
 
-/// Octets at the front of an IPv4 header in which everything lies that differs between packets of one
-/// sender to one receiver, but for the checksum.
+/// The number of leading bytes of an IPv4 header that contain all fields, except the checksum, that
+/// vary between packets from one sender to one receiver.
 pub const FRONT_LEN: usize = 8;
 
-/// The checksum of these octets and others whose sum is `rest`, both in the order of the wire.
+/// Returns the checksum of a header, given its first bytes in `front` and the sum of its other
+/// bytes in `rest`. The arguments and the result are in network byte order.
 ///
-/// In which order the octets of a word are taken does not matter (RFC 1071, 2B), so they stay as they are.
+/// The sum does not depend on byte order (RFC 1071, 2B), so no bytes are swapped.
 #[inline]
 #[must_use]
 pub const fn of_front(front: [u8; FRONT_LEN], rest: [u8; 2]) -> [u8; 2] {
     let front = u64::from_ne_bytes(front);
-    // The upper half becomes the sum of both, with the carry of the lower one: each time half as many words.
+    // Adding the rotated value leaves the sum of both halves, including the carry, in the upper
+    // half. Each step halves the width.
     let sum = (front.wrapping_add(front.rotate_left(32)) >> 32) as u32;
     let sum = sum.wrapping_add(sum.rotate_left(16)) >> 16;
     let sum = sum + u16::from_ne_bytes(rest) as u32;
     (!(sum + (sum >> 16)) as u16).to_ne_bytes()
 }
 
-/// The sum of words, given in the order of the wire, as [`of_front`] takes that of the others.
+/// Folds a sum of unswapped network-order words into the form that [`of_front`] takes as `rest`.
 #[inline]
 pub(crate) const fn folded(sum: u64) -> [u8; 2] {
     fold(sum).to_ne_bytes()
 }
 
-/// The checksum of `bytes`, whose own checksum field must be zero.
+/// Returns the checksum of `bytes`. The checksum field in `bytes` must be zero.
 pub fn checksum(bytes: &[u8]) -> u16 {
     Sum::new().with(bytes).finish()
 }
 
-/// The checksum after one 16-bit word changed from `old` to `new`: RFC 1624, equation 3.
+/// Returns the checksum after one 16-bit word has changed from `old` to `new` (RFC 1624, equation
+/// 3).
 #[inline]
 pub fn update(checksum: u16, old: u16, new: u16) -> u16 {
     !fold(u64::from(!checksum) + u64::from(!old) + u64::from(new))
 }
 
-/// Adds the upper part of the sum to the lower until 16 bits are left. 64 bits become at most 33, 18,
-/// 17 and 16 of them, without a branch.
+/// Folds the sum to 16 bits without branches by repeatedly adding the upper part to the lower part.
+/// The steps leave at most 33, 18, 17 and 16 bits.
 #[inline]
 const fn fold(sum: u64) -> u16 {
     let sum = (sum >> 32) + (sum & 0xffff_ffff);
@@ -177,7 +184,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_header_is_judged_like_any_sum(mut header: [u8; 20], stored: bool) {
+        fn header_is_valid_agrees_with_the_generic_checksum(mut header: [u8; 20], stored: bool) {
             if stored {
                 header[10..12].fill(0);
                 let sum = checksum(&header);
@@ -187,7 +194,7 @@ mod tests {
         }
 
         #[test]
-        fn what_differs_is_added_to_the_sum_of_the_rest(front: [u8; FRONT_LEN], rest: [u8; 12]) {
+        fn checksum_from_a_partial_sum_equals_the_full_checksum(front: [u8; FRONT_LEN], rest: [u8; 12]) {
             let sum = (!checksum(&rest)).to_be_bytes();
             let whole = [front.as_slice(), &rest].concat();
             prop_assert_eq!(of_front(front, sum), checksum(&whole).to_be_bytes());
@@ -203,7 +210,7 @@ mod tests {
 
         #[test]
         fn update_equals_recomputation(mut words in prop::collection::vec(any::<u16>(), 3..20), new: u16) {
-            words[0] = 0x4500; // keeps the sum from being all zero, where two representations exist
+            words[0] = 0x4500; // avoids an all-zero sum, which has two representations
             let bytes = |words: &[u16]| words.iter().flat_map(|w| w.to_be_bytes()).collect::<Vec<_>>();
             let before = checksum(&bytes(&words));
             let old = std::mem::replace(&mut words[1], new);

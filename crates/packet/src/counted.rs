@@ -1,10 +1,11 @@
-//! Things that are counted by name: drop reasons, refusals, metrics.
+//! A macro for enums whose variants each have a named counter, such as drop reasons and metrics.
 
-/// Declares an enum of such things, one row each: `Variant, "name", "Sentence.";`.
+/// Declares an enum of counter names. Each row has the form `Variant, "name", "Description.";`.
 ///
-/// The name goes into counters, metrics, traces and JSON, so it never changes; the sentence goes into the manual and is the
-/// variant's documentation. Values are dense, so that an index into a row of counters is the variant itself: where counters
-/// are shared with other processes a new row comes last.
+/// The name appears in counters, metrics, traces and JSON, so it must never change. The description
+/// appears in the manual and is the variant's documentation. Discriminants are consecutive, so a
+/// variant can index an array of counters. If the counters are shared with other processes, add new
+/// rows at the end.
 #[macro_export]
 macro_rules! counted {
     (
@@ -21,10 +22,10 @@ macro_rules! counted {
         }
 
         impl $Thing {
-            /// Each of them, in the order of their values.
+            /// All variants, in discriminant order.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)+];
 
-            /// Its name in counters, metrics, traces and JSON.
+            /// Returns the name used in counters, metrics, traces and JSON.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -32,7 +33,7 @@ macro_rules! counted {
                 }
             }
 
-            /// One sentence for the manual.
+            /// Returns the one-sentence description used in the manual.
             #[must_use]
             pub const fn description(self) -> &'static str {
                 match self {

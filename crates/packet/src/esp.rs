@@ -1,4 +1,4 @@
-//! The clear part of ESP (RFC 4303, 2): SPI and low sequence number.
+//! The unencrypted ESP header (RFC 4303, 2): the SPI and the low 32 bits of the sequence number.
 //!
 //! ```text
 //!   0             4                  8
@@ -10,40 +10,42 @@
 use crate::WireError;
 use crate::field::{emit, put, rest, u32_at};
 
-/// Bytes before IV and ciphertext.
+/// The length of an ESP header in bytes, excluding the IV.
 pub const HEADER_LEN: usize = 8;
 
-/// A packet at least as long as its header.
+/// An ESP packet that is long enough to contain a header.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a>(&'a [u8]);
 
 impl<'a> View<'a> {
+    /// Parses an ESP packet.
+    ///
     /// # Errors
-    /// [`WireError::Truncated`] below 8 bytes.
+    /// Returns [`WireError::Truncated`] if `bytes` is shorter than 8 bytes.
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, WireError> {
         if bytes.len() < HEADER_LEN { Err(WireError::Truncated) } else { Ok(Self(bytes)) }
     }
 
-    /// The security parameters index.
+    /// Returns the security parameters index.
     #[inline]
     pub fn spi(&self) -> u32 {
         u32_at(self.0, 0)
     }
 
-    /// The low 32 bits of the sequence number.
+    /// Returns the low 32 bits of the sequence number.
     #[inline]
     pub fn sequence_low(&self) -> u32 {
         u32_at(self.0, 4)
     }
 
-    /// IV, ciphertext and ICV.
+    /// Returns the IV, ciphertext and ICV.
     pub fn body(&self) -> &'a [u8] {
         rest(self.0, HEADER_LEN)
     }
 }
 
-/// The meaning of an ESP header.
+/// The parsed fields of an ESP header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
     /// The security parameters index.
@@ -53,19 +55,21 @@ pub struct Repr {
 }
 
 impl Repr {
+    /// Parses an ESP header.
+    ///
     /// # Errors
-    /// [`WireError::Truncated`] below 8 bytes.
+    /// Returns [`WireError::Truncated`] if `bytes` is shorter than 8 bytes.
     pub fn parse(bytes: &[u8]) -> Result<Self, WireError> {
         let view = View::parse(bytes)?;
         Ok(Self { spi: view.spi(), sequence_low: view.sequence_low() })
     }
 
-    /// Bytes [`Repr::emit`] writes.
+    /// Returns the number of bytes that [`Repr::emit`] writes.
     pub const fn buffer_len(&self) -> usize {
         HEADER_LEN
     }
 
-    /// The header's bytes.
+    /// Returns the serialized header.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
         put(&mut header, 0, &self.spi.to_be_bytes());
@@ -73,10 +77,10 @@ impl Repr {
         header
     }
 
-    /// Writes the header at the front of `into`.
+    /// Writes the header to the start of `into`.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `into` is shorter than [`Repr::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         emit(into, &self.bytes())
     }

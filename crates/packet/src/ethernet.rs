@@ -1,4 +1,4 @@
-//! Ethernet II frames (RFC 894): untagged, once [`drop_priority_tag`] has seen them.
+//! Untagged Ethernet II frames (RFC 894). Use [`drop_priority_tag`] to remove a priority tag first.
 //!
 //! ```text
 //!   0                6               12      14
@@ -12,9 +12,9 @@ use crate::{PacketBuf, WireError, vlan};
 use std::fmt;
 use std::str::FromStr;
 
-/// Bytes before the payload.
+/// The length of an Ethernet header, in bytes.
 pub const HEADER_LEN: usize = 14;
-/// The shortest frame without its check sequence; shorter payloads are padded with zeros.
+/// The minimum frame length in bytes, excluding the FCS. Shorter frames are padded with zeros.
 pub const MIN_FRAME_LEN: usize = 60;
 /// Ethernet type of IPv4.
 pub const TYPE_IPV4: u16 = 0x0800;
@@ -22,20 +22,20 @@ pub const TYPE_IPV4: u16 = 0x0800;
 pub const TYPE_IPV6: u16 = 0x86dd;
 /// Ethernet type of ARP (RFC 826).
 pub const TYPE_ARP: u16 = 0x0806;
-/// Where the type of a frame with a [tag](crate::vlan) would be.
+/// The value in the Ethernet type position of a frame with a [VLAN tag](crate::vlan).
 pub const TYPE_TAGGED: u16 = 0x8100;
 
-/// A station address.
+/// A MAC address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct MacAddr(pub [u8; 6]);
 
 impl MacAddr {
-    /// All stations.
+    /// The broadcast address.
     pub const BROADCAST: Self = Self([0xff; 6]);
-    /// The unknown address in an ARP request.
+    /// The all-zero address, which stands for the unknown address in an ARP request.
     pub const ZERO: Self = Self([0; 6]);
 
-    /// True for broadcast and multicast.
+    /// Returns whether this is a broadcast or multicast address.
     pub const fn is_group(self) -> bool {
         self.0[0] & 1 != 0
     }
@@ -54,7 +54,7 @@ impl fmt::Debug for MacAddr {
     }
 }
 
-/// The text is not six hexadecimal pairs joined by colons.
+/// The error for a MAC address that is not six pairs of hexadecimal digits separated by colons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a MAC address must be six pairs of hexadecimal digits separated by colons, such as 02:00:00:00:00:01"
@@ -78,52 +78,54 @@ impl FromStr for MacAddr {
     }
 }
 
-/// A frame at least as long as its header.
+/// An Ethernet frame that is long enough to contain a header.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a>(&'a [u8]);
 
 impl<'a> View<'a> {
+    /// Parses an Ethernet frame.
+    ///
     /// # Errors
-    /// [`WireError::Truncated`] below 14 bytes.
+    /// Returns [`WireError::Truncated`] if `bytes` is shorter than 14 bytes.
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, WireError> {
         if bytes.len() < HEADER_LEN { Err(WireError::Truncated) } else { Ok(Self(bytes)) }
     }
 
-    /// Who is to receive it.
+    /// Returns the destination address.
     #[inline]
     pub fn destination(&self) -> MacAddr {
         MacAddr(array_at(self.0, 0).unwrap_or_default())
     }
 
-    /// Who sent it.
+    /// Returns the source address.
     #[inline]
     pub fn source(&self) -> MacAddr {
         MacAddr(array_at(self.0, 6).unwrap_or_default())
     }
 
-    /// What the payload is: [`TYPE_IPV4`], [`TYPE_ARP`], ...
+    /// Returns the Ethernet type, such as [`TYPE_IPV4`] or [`TYPE_ARP`].
     #[inline]
     pub fn ether_type(&self) -> u16 {
         u16_at(self.0, 12)
     }
 
-    /// Everything behind the header, padding included.
+    /// Returns the payload, including any padding.
     #[inline]
     pub fn payload(&self) -> &'a [u8] {
         rest(self.0, HEADER_LEN)
     }
 }
 
-/// Overwrites both addresses of the frame in `bytes`; no effect on a runt.
+/// Sets both addresses of the frame in `bytes`. An address that does not fit is not written.
 #[inline]
 pub fn set_addresses(bytes: &mut [u8], destination: MacAddr, source: MacAddr) {
     put(bytes, 0, &destination.0);
     put(bytes, 6, &source.0);
 }
 
-/// Takes away a tag that gives a priority and names no VLAN (id 0), as some cards and switches put on untagged
-/// frames. Tells whether there was one.
+/// Removes a priority tag (a VLAN tag with ID 0), which some NICs and switches add to untagged
+/// frames. Returns whether the frame had such a tag.
 #[inline]
 pub fn drop_priority_tag(buf: &mut impl PacketBuf) -> bool {
     let frame = buf.bytes();
@@ -134,20 +136,22 @@ pub fn drop_priority_tag(buf: &mut impl PacketBuf) -> bool {
     true
 }
 
-/// The meaning of an Ethernet header.
+/// The parsed fields of an Ethernet header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// Who is to receive it.
+    /// The destination address.
     pub destination: MacAddr,
-    /// Who sends it.
+    /// The source address.
     pub source: MacAddr,
-    /// What the payload is.
+    /// The Ethernet type of the payload.
     pub ether_type: u16,
 }
 
 impl Repr {
+    /// Parses an Ethernet header.
+    ///
     /// # Errors
-    /// [`WireError::Truncated`] below 14 bytes.
+    /// Returns [`WireError::Truncated`] if `bytes` is shorter than 14 bytes.
     pub fn parse(bytes: &[u8]) -> Result<Self, WireError> {
         let view = View::parse(bytes)?;
         Ok(Self {
@@ -157,12 +161,12 @@ impl Repr {
         })
     }
 
-    /// Bytes [`Repr::emit`] writes.
+    /// Returns the number of bytes that [`Repr::emit`] writes.
     pub const fn buffer_len(&self) -> usize {
         HEADER_LEN
     }
 
-    /// The header's bytes.
+    /// Returns the serialized header.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
         set_addresses(&mut header, self.destination, self.source);
@@ -170,14 +174,14 @@ impl Repr {
         header
     }
 
-    /// Writes the header at the front of `into`.
+    /// Writes the header to the start of `into`.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `into` is shorter than [`Repr::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
     #[inline]
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
-        // Field by field: bytes gathered elsewhere first and copied in wider words would wait for
-        // each other in the processor's store buffer.
+        // Write each field directly. Building the header elsewhere and copying it in wider words
+        // would cause store-forwarding stalls.
         let header: &mut [u8; HEADER_LEN] = into.first_chunk_mut().ok_or(WireError::Truncated)?;
         put(header, 0, &self.destination.0);
         put(header, 6, &self.source.0);
@@ -193,7 +197,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn only_a_whole_tag_without_a_vlan_is_taken_away() {
+    fn only_a_complete_priority_tag_is_removed() {
         let tagged = |tag: &[u8]| HeapBuf::from_frame(&[&[7; 12], &[0x81, 0][..], tag].concat());
         let mut priority = tagged(&[0xe0, 0, 8, 0, 0x45]);
         assert!(drop_priority_tag(&mut priority));

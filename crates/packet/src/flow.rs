@@ -1,11 +1,11 @@
-//! What makes two packets belong together.
+//! Flow keys for IPv4, and their hash functions.
 
 use crate::field::{u16_at, u32_at};
 use crate::icmp;
 use crate::ipv4::{self, PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
 use std::net::Ipv4Addr;
 
-/// The five numbers that name one direction of a connection.
+/// The 5-tuple that identifies one direction of an IPv4 flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FlowKey {
     /// Source address.
@@ -14,23 +14,23 @@ pub struct FlowKey {
     pub dst: Ipv4Addr,
     /// IP protocol number.
     pub protocol: u8,
-    /// Source port of TCP and UDP, identifier of an ICMP echo, else 0.
+    /// The TCP or UDP source port, the ICMP echo identifier, or 0.
     pub src_port: u16,
-    /// Destination port of TCP and UDP, identifier of an ICMP echo, else 0.
+    /// The TCP or UDP destination port, the ICMP echo identifier, or 0.
     pub dst_port: u16,
 }
 
 impl FlowKey {
-    /// The key of the IPv4 packet in `packet`; `None` when its lengths are wrong or it is too short
-    /// for its ports.
+    /// Returns the key of the IPv4 packet in `packet`, or `None` if its lengths are invalid or it
+    /// is too short to contain its ports.
     ///
-    /// Fragments have no ports here, the first one included, so that all pieces of a datagram get
-    /// the same key. Other ICMP messages than echo have none either.
+    /// The ports are 0 for all fragments, including the first, so that all fragments of a datagram
+    /// have the same key. They are also 0 for ICMP messages other than echo.
     pub fn parse(packet: &[u8]) -> Option<Self> {
         Self::of(&ipv4::View::parse(packet).ok()?)
     }
 
-    /// The key whose [`FlowKey::words`] these are.
+    /// Creates a key from the result of [`FlowKey::words`].
     #[inline]
     pub const fn from_words([addresses, rest]: [u64; 2]) -> Self {
         let [a, b, c, d, e, f, g, h] = addresses.to_le_bytes();
@@ -44,7 +44,8 @@ impl FlowKey {
         }
     }
 
-    /// The key of a checked packet; `None` when it is too short for its ports.
+    /// Returns the key of a parsed packet, or `None` if the packet is too short to contain its
+    /// ports.
     #[inline]
     pub fn of(packet: &ipv4::View<'_>) -> Option<Self> {
         let ports =
@@ -58,8 +59,9 @@ impl FlowKey {
         })
     }
 
-    /// The key of the whole datagram whose first fragment the checked packet is; `None` when it is too
-    /// short for its ports (RFC 1858, 3.2.1 has such ones dropped) or not the first.
+    /// Returns the key of the original datagram, including ports, given its first fragment. Returns
+    /// `None` if `packet` is not a first fragment or is too short to contain the ports (RFC 1858,
+    /// 3.2.1 says to drop such fragments).
     pub fn of_first_fragment(packet: &ipv4::View<'_>) -> Option<Self> {
         if packet.fragment_offset() != 0 {
             return None;
@@ -68,8 +70,8 @@ impl FlowKey {
         Some(Self { src_port, dst_port, ..Self::of(packet)? })
     }
 
-    /// What the fragments of one datagram have in common: a key with the identification in place of
-    /// the source port (RFC 791, 3.2).
+    /// Returns a key that identifies the fragments of one datagram (RFC 791, 3.2). The
+    /// Identification field takes the place of the source port.
     pub fn of_datagram(packet: &ipv4::View<'_>) -> Self {
         Self {
             src: packet.source(),
@@ -80,17 +82,22 @@ impl FlowKey {
         }
     }
 
-    /// The key to distribute a checked packet by: like [`FlowKey::of`], but an ICMP error counts
-    /// as part of the connection it reports on, so that it reaches the host that keeps it.
+    /// Returns the key to load-balance a packet by. This is the same as [`FlowKey::of`], except
+    /// that an ICMP error gets the key of the flow it refers to, so that it reaches the host that
+    /// handles the flow.
     pub fn of_connection(packet: &ipv4::View<'_>) -> Option<Self> {
         quoted(packet).map(|quoted| quoted.reversed()).or_else(|| Self::of(packet))
     }
 
-    /// The key of the answers to the packet that an ICMP error is about. Where selectors do not take the
-    /// error itself, it may go where those answers may (RFC 4301, 6.2).
+    /// Returns the reversed key of the packet quoted in an ICMP error, which is the key that
+    /// replies to that packet have. An error that does not itself match the traffic selectors may
+    /// be forwarded if this key matches (RFC 4301, 6.2).
     ///
-    /// `None` for other packets; for an error that is not for who sent the packet it quotes, so that one end
-    /// of it always is what selectors say; and for a redirect, which is for the link it is sent on.
+    /// Returns `None` in these cases:
+    /// * The packet is not an ICMP error.
+    /// * The error is not addressed to the sender of the quoted packet. This check ensures that the
+    ///   error's destination always matches the selectors.
+    /// * The error is a redirect, which only applies to the link it was sent on.
     #[cold]
     pub fn of_answers(packet: &ipv4::View<'_>) -> Option<Self> {
         let answers = quoted(packet)?.reversed();
@@ -98,7 +105,7 @@ impl FlowKey {
         (answers.dst == packet.destination() && !is_redirect).then_some(answers)
     }
 
-    /// The key of the other direction.
+    /// Returns the key of the opposite direction.
     #[inline]
     #[must_use]
     pub const fn reversed(&self) -> Self {
@@ -111,45 +118,49 @@ impl FlowKey {
         }
     }
 
-    /// SipHash-2-4 of the key's 13 bytes (addresses, ports, protocol; big-endian, three zero bytes
-    /// behind) under the 128-bit key `seed || !seed`, both little-endian.
+    /// Returns the load-balancing hash: the SipHash-2-4 of the key's 13 bytes (addresses, ports and
+    /// protocol, big-endian, followed by three zero bytes). The 128-bit hash key is
+    /// `seed || !seed`, both little-endian.
     ///
-    /// Every member must use the same seed, or a takeover would move connections. A seed unknown
-    /// to the peers keeps them from choosing ports that all meet one target.
+    /// Every member must use the same seed, or a failover would move flows to other targets.
+    /// Keeping the seed secret prevents peers from choosing ports that all map to the same target.
     pub fn hash(&self, seed: u64) -> u64 {
         siphash_2_4(seed, !seed, self.words())
     }
 
-    /// A hash for the tables of one worker: two multiplications where [`FlowKey::hash`] takes ten
-    /// rounds. It need not be the same anywhere else. Who knows the seed can make keys collide; who
-    /// does not must guess a product of two 64-bit secrets, and would gain that flows share a place
-    /// which has room for a few.
+    /// Returns a fast hash for per-worker tables. It takes two multiplications, whereas
+    /// [`FlowKey::hash`] takes ten rounds.
+    ///
+    /// The result need not match between workers or members. An attacker who knows the seed can
+    /// construct collisions. Without the seed, an attacker must guess a product of two 64-bit
+    /// secrets, and would only make flows share a bucket that holds a few entries.
     #[inline]
     pub fn quick_hash(&self, seed: u64) -> u64 {
         self.packed().quick_hash(seed)
     }
 
-    /// The key as a worker carries it along.
+    /// Returns the packed form of the key, which workers use in the datapath.
     #[inline]
     pub fn packed(&self) -> PackedFlow {
         let [addresses, rest] = self.words();
         PackedFlow { addresses, rest }
     }
 
-    /// The key as two words: addresses; ports and protocol. Different keys have different words.
+    /// Returns the key as two words: one for the addresses, and one for the ports and protocol.
+    /// Different keys have different words.
     #[inline]
     pub fn words(&self) -> [u64; 2] {
         let [a, b, c, d] = self.src.octets();
         let [e, f, g, h] = self.dst.octets();
-        // Written so that both ports are moved as one when they come from a header.
+        // This form lets the compiler copy both ports from a header with a single load.
         let port = |port: u16| u64::from(u16::from_le_bytes(port.to_be_bytes()));
         let ports = port(self.src_port) | port(self.dst_port) << 16;
         [u64::from_le_bytes([a, b, c, d, e, f, g, h]), ports | u64::from(self.protocol) << 32]
     }
 }
 
-/// A [`FlowKey`] in the two words of [`FlowKey::words`]: as it lies in a header, so that a worker neither takes
-/// it apart nor puts it together to compare, hash and find it.
+/// A [`FlowKey`] stored as the two words of [`FlowKey::words`]. The byte layout is the same as in
+/// the packet, so a worker can compare, hash and look up the key without converting it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PackedFlow {
     addresses: u64,
@@ -157,26 +168,26 @@ pub struct PackedFlow {
 }
 
 impl PackedFlow {
-    /// Of both addresses and both ports, as they follow each other in the headers.
+    /// Creates a key from the address bytes and port bytes as they appear in the headers.
     #[inline]
     pub const fn new(addresses: [u8; 8], protocol: u8, ports: [u8; 4]) -> Self {
         let rest = u32::from_le_bytes(ports) as u64 | (protocol as u64) << 32;
         Self { addresses: u64::from_le_bytes(addresses), rest }
     }
 
-    /// The key whose [`PackedFlow::words`] these are.
+    /// Creates a key from the result of [`PackedFlow::words`].
     #[inline]
     pub const fn from_words([addresses, rest]: [u64; 2]) -> Self {
         Self { addresses, rest }
     }
 
-    /// The key by its parts.
+    /// Returns the unpacked key.
     #[inline]
     pub const fn key(&self) -> FlowKey {
         FlowKey::from_words(self.words())
     }
 
-    /// IP protocol number.
+    /// Returns the IP protocol number.
     #[inline]
     pub const fn protocol(&self) -> u8 {
         (self.rest >> 32) as u8
@@ -197,17 +208,18 @@ impl PackedFlow {
     }
 }
 
-/// 2^64 divided by the golden ratio: odd, and without a pattern.
+/// 2^64 divided by the golden ratio: an odd constant with no regular bit pattern.
 pub(crate) const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Both halves of the product: every bit of it depends on most bits of both numbers.
+/// Returns the XOR of both halves of the 128-bit product. Every bit of the result depends on most
+/// bits of both inputs.
 #[inline]
 pub(crate) const fn fold_multiply(a: u64, b: u64) -> u64 {
     let product = a as u128 * b as u128;
     product as u64 ^ (product >> 64) as u64
 }
 
-/// Source and destination port as the protocol has them.
+/// Returns the source and destination ports for the flow key, depending on the protocol.
 #[inline]
 fn ports(protocol: u8, payload: &[u8]) -> Option<(u16, u16)> {
     match protocol {
@@ -225,8 +237,8 @@ fn ports(protocol: u8, payload: &[u8]) -> Option<(u16, u16)> {
     }
 }
 
-/// The key of the packet quoted by an ICMP error. The quotation is usually cut short, so only its
-/// header and eight bytes are asked for (RFC 792).
+/// Returns the key of the packet quoted in an ICMP error. The quoted packet is usually truncated,
+/// so only its header and eight more bytes are required (RFC 792).
 fn quoted(packet: &ipv4::View<'_>) -> Option<FlowKey> {
     if packet.protocol() != PROTOCOL_ICMP || packet.is_fragment() {
         return None;
@@ -253,9 +265,9 @@ fn quoted(packet: &ipv4::View<'_>) -> Option<FlowKey> {
     })
 }
 
-/// SipHash-2-4 (Aumasson and Bernstein, 2012) of `N` whole words under the key `k0`, `k1`, all of
-/// them little-endian readings of the bytes they stand for. A keyed hash: without the key nobody
-/// can tell the hash of a message from a random number.
+/// Returns the SipHash-2-4 (Aumasson and Bernstein, 2012) of `N` words under the key `k0`, `k1`.
+/// The message words and key words are interpreted as little-endian bytes. Without the key, the
+/// result is indistinguishable from a random number.
 #[must_use]
 pub fn siphash_2_4<const N: usize>(k0: u64, k1: u64, words: [u64; N]) -> u64 {
     let mut v = [
@@ -264,7 +276,7 @@ pub fn siphash_2_4<const N: usize>(k0: u64, k1: u64, words: [u64; N]) -> u64 {
         k0 ^ 0x6c79_6765_6e65_7261,
         k1 ^ 0x7465_6462_7974_6573,
     ];
-    // The message's length modulo 256, as the authors end every message.
+    // The final word holds the message length modulo 256, as the specification requires.
     let length_word = (N as u64).wrapping_mul(8) << 56;
     for word in words.into_iter().chain([length_word]) {
         v[3] ^= word;
@@ -343,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn an_icmp_error_belongs_to_the_connection_it_quotes() {
+    fn icmp_error_maps_to_the_flow_it_quotes() {
         let reply = frame::udp_packet(SERVICE, 80, CLIENT, 4000, &[0; 100]);
         let error = icmp::Repr::FragmentationNeeded { mtu: 1400, packet: &reply[..28] };
         let packet = frame::icmp_packet(CLIENT, SERVICE, &error);
@@ -353,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn an_icmp_error_stands_for_the_answers_to_what_its_receiver_sent() {
+    fn icmp_error_yields_the_reply_key_only_if_addressed_to_the_quoted_sender() {
         let reply = frame::udp_packet(SERVICE, 80, CLIENT, 4000, &[0; 100]);
         let answers = |packet: &[u8]| FlowKey::of_answers(&ipv4::View::parse(packet).unwrap());
         let about = |from, to, packet: &[u8]| {
@@ -379,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_fragment_of_what_an_error_quotes_has_ports() {
+    fn icmp_error_quoting_a_non_initial_fragment_has_no_ports() {
         let mut reply = frame::udp_packet(SERVICE, 80, CLIENT, 4000, &[0; 100]);
         let mut ports = |fragment: [u8; 2]| {
             reply[6..8].copy_from_slice(&fragment);
@@ -398,7 +410,7 @@ mod tests {
         // The authors' published 64-bit vector for the message 00..0f under the key 00..0f.
         let le = |from: u8| u64::from_le_bytes(std::array::from_fn(|i| from + i as u8));
         assert_eq!(siphash_2_4(le(0), le(8), [le(0), le(8)]), 0x3f2a_cc7f_57c2_9bdb);
-        // The same table's lines for no byte at all and for 00..37.
+        // The vectors from the same table for the empty message and for 00..37.
         assert_eq!(siphash_2_4(le(0), le(8), []), 0x726f_db47_dd0e_0e31);
         let words: [u64; 7] = std::array::from_fn(|i| le(8 * i as u8));
         assert_eq!(siphash_2_4(le(0), le(8), words), 0xb78d_bfaf_3a8d_83bd);
@@ -406,7 +418,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn words_are_the_key(src: u32, dst: u32, protocol: u8, src_port: u16, dst_port: u16) {
+        fn packed_key_round_trips(src: u32, dst: u32, protocol: u8, src_port: u16, dst_port: u16) {
             let (src, dst) = (Ipv4Addr::from_bits(src), Ipv4Addr::from_bits(dst));
             let key = FlowKey { src, dst, protocol, src_port, dst_port };
             prop_assert_eq!(FlowKey::from_words(key.words()), key);
@@ -415,13 +427,13 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let _ = FlowKey::parse(&bytes);
             let _ = ipv4::View::parse(&bytes).map(|view| FlowKey::of_connection(&view));
         }
 
         #[test]
-        fn broken_packets_are_safe(flips in prop::collection::vec((0usize..60, any::<u8>()), 0..8), len in 0usize..64) {
+        fn corrupted_icmp_errors_do_not_panic(flips in prop::collection::vec((0usize..60, any::<u8>()), 0..8), len in 0usize..64) {
             let reply = udp_packet(1, 2);
             let error = icmp::Repr::FragmentationNeeded { mtu: 1400, packet: &reply };
             let mut packet = frame::icmp_packet(CLIENT, SERVICE, &error);

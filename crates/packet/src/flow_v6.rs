@@ -1,5 +1,4 @@
-//! What makes two IPv6 packets belong together. A key of its own: the one of IPv4 stays as small and as
-//! quick as it is.
+//! Flow keys for IPv6. They are separate types so that the IPv4 key stays small and fast.
 
 use crate::field::{array_at, u16_at};
 use crate::flow::{GOLDEN, fold_multiply};
@@ -9,32 +8,32 @@ use crate::ipv6::{self, PROTOCOL_ICMPV6};
 use crate::{FlowKey, icmpv6, siphash_2_4};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The five numbers that name one direction of a connection over IPv6.
+/// The 5-tuple that identifies one direction of an IPv6 flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FlowKeyV6 {
     /// Source address.
     pub src: Ipv6Addr,
     /// Destination address.
     pub dst: Ipv6Addr,
-    /// What follows the extension headers.
+    /// The upper-layer protocol number, after any extension headers.
     pub protocol: u8,
-    /// Source port of TCP and UDP, identifier of an ICMPv6 echo, else 0.
+    /// The TCP or UDP source port, the ICMPv6 echo identifier, or 0.
     pub src_port: u16,
-    /// Destination port of TCP and UDP, identifier of an ICMPv6 echo, else 0.
+    /// The TCP or UDP destination port, the ICMPv6 echo identifier, or 0.
     pub dst_port: u16,
 }
 
-/// One direction of a connection, over either version of IP.
+/// The flow key of an IPv4 or IPv6 packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Flow {
-    /// Over IPv4.
+    /// An IPv4 flow key.
     V4(FlowKey),
-    /// Over IPv6.
+    /// An IPv6 flow key.
     V6(FlowKeyV6),
 }
 
 impl Flow {
-    /// Source and destination address.
+    /// Returns the source and destination addresses.
     #[must_use]
     pub fn addresses(&self) -> (IpAddr, IpAddr) {
         match self {
@@ -43,7 +42,7 @@ impl Flow {
         }
     }
 
-    /// Source and destination port.
+    /// Returns the source and destination ports.
     #[must_use]
     pub const fn ports(&self) -> (u16, u16) {
         match self {
@@ -52,7 +51,7 @@ impl Flow {
         }
     }
 
-    /// IP protocol number.
+    /// Returns the IP protocol number.
     #[must_use]
     pub const fn protocol(&self) -> u8 {
         match self {
@@ -61,7 +60,7 @@ impl Flow {
         }
     }
 
-    /// The other direction.
+    /// Returns the key of the opposite direction.
     #[must_use]
     pub const fn reversed(&self) -> Self {
         match self {
@@ -70,7 +69,8 @@ impl Flow {
         }
     }
 
-    /// What all flows from one source have in common.
+    /// Returns a key with only the source address set, which is the same for all flows from that
+    /// source.
     #[must_use]
     pub const fn of_source(&self) -> Self {
         match self {
@@ -91,7 +91,7 @@ impl Flow {
         }
     }
 
-    /// What the connection is distributed by: see [`FlowKey::hash`].
+    /// Returns the load-balancing hash. See [`FlowKey::hash`].
     #[must_use]
     pub fn hash(&self, seed: u64) -> u64 {
         match self {
@@ -102,17 +102,18 @@ impl Flow {
 }
 
 impl FlowKeyV6 {
-    /// The key of the IPv6 packet in `packet`; `None` when its headers are wrong or it is too short
-    /// for its ports.
+    /// Returns the key of the IPv6 packet in `packet`, or `None` if the headers are invalid or the
+    /// packet is too short to contain its ports.
     ///
-    /// Fragments have no ports here, the first one included, so that all pieces of a packet get the
-    /// same key. Other ICMPv6 messages than echo have none either.
+    /// The ports are 0 for all fragments, including the first, so that all fragments of a packet
+    /// have the same key. They are also 0 for ICMPv6 messages other than echo.
     #[must_use]
     pub fn parse(packet: &[u8]) -> Option<Self> {
         Self::of(&ipv6::View::parse(packet).ok()?)
     }
 
-    /// The key of a checked packet; `None` when it is too short for its ports.
+    /// Returns the key of a parsed packet, or `None` if the packet is too short to contain its
+    /// ports.
     #[must_use]
     pub fn of(packet: &ipv6::View<'_>) -> Option<Self> {
         let ports = match packet.fragment() {
@@ -122,23 +123,27 @@ impl FlowKeyV6 {
         Some(Self::new(packet, ports))
     }
 
-    /// The key of the whole packet whose first fragment the checked one is; `None` when it is too short for
-    /// its ports (RFC 7112 has all headers in the first fragment).
+    /// Returns the key of the original packet, including ports, given its first fragment. Returns
+    /// `None` if the fragment is too short to contain the ports (RFC 7112 requires all headers to
+    /// be in the first fragment).
     #[must_use]
     pub fn of_first_fragment(packet: &ipv6::View<'_>) -> Option<Self> {
         Some(Self::new(packet, ports(packet.protocol(), packet.payload())?))
     }
 
-    /// The key to distribute a checked packet by: like [`FlowKeyV6::of`], but an ICMPv6 error counts as
-    /// part of the connection it reports on, so that it reaches the host that keeps it.
+    /// Returns the key to load-balance a packet by. This is the same as [`FlowKeyV6::of`], except
+    /// that an ICMPv6 error gets the key of the flow it refers to, so that it reaches the host that
+    /// handles the flow.
     #[must_use]
     pub fn of_connection(packet: &ipv6::View<'_>) -> Option<Self> {
         quoted(packet).map(|quoted| quoted.reversed()).or_else(|| Self::of(packet))
     }
 
-    /// The key of the answers to the packet that an ICMPv6 error is about; see [`FlowKey::of_answers`]. `None` for
-    /// other packets, redirects among them (RFC 4861, 4.5), and for an error that is not for who sent the packet it
-    /// quotes.
+    /// Returns the reversed key of the packet quoted in an ICMPv6 error, which is the key that
+    /// replies to that packet have. See [`FlowKey::of_answers`].
+    ///
+    /// Returns `None` for other packets, including redirects (RFC 4861, 4.5), and for an error that
+    /// is not addressed to the sender of the quoted packet.
     #[must_use]
     #[cold]
     pub fn of_answers(packet: &ipv6::View<'_>) -> Option<Self> {
@@ -146,7 +151,7 @@ impl FlowKeyV6 {
         (answers.dst == packet.destination()).then_some(answers)
     }
 
-    /// What the fragments of one packet have in common (RFC 8200, 4.5), in the place of a connection.
+    /// Returns a key that identifies the fragments of one packet (RFC 8200, 4.5) instead of a flow.
     #[must_use]
     pub const fn of_datagram(src: Ipv6Addr, dst: Ipv6Addr, identification: u32) -> Self {
         let [a, b, c, d] = identification.to_be_bytes();
@@ -159,7 +164,7 @@ impl FlowKeyV6 {
         Self { src, dst, protocol, src_port, dst_port }
     }
 
-    /// The key of the other direction.
+    /// Returns the key of the opposite direction.
     #[must_use]
     #[inline]
     pub const fn reversed(&self) -> Self {
@@ -172,18 +177,17 @@ impl FlowKeyV6 {
         }
     }
 
-    /// SipHash-2-4 of the key's 37 bytes, for the same purpose and under the same key as
-    /// [`FlowKey::hash`].
+    /// Returns the SipHash-2-4 of the key's 37 bytes. The purpose and the hash key are the same as
+    /// for [`FlowKey::hash`].
     #[must_use]
     pub fn hash(&self, seed: u64) -> u64 {
         siphash_2_4(seed, !seed, self.words())
     }
 
-    /// The key as five words: source, destination; ports and protocol.
+    /// Returns the key as five words: two for each address, and one for the ports and protocol.
     fn words(&self) -> [u64; 5] {
         let halves = |address: Ipv6Addr| {
             let bits = address.to_bits();
-            // Both halves of 128 bits.
             [(bits >> 64) as u64, bits as u64]
         };
         let ([a, b], [c, d]) = (halves(self.src), halves(self.dst));
@@ -191,24 +195,25 @@ impl FlowKeyV6 {
         [a, b, c, d, u64::from(self.protocol) << 32 | ports]
     }
 
-    /// The key as a worker carries it along.
+    /// Returns the packed form of the key, which workers use in the datapath.
     #[must_use]
     pub fn packed(&self) -> PackedFlowV6 {
-        // As numbers on this processor, which has the first octet last.
+        // The packed form holds the header bytes as little-endian words.
         let [a, b, c, d, rest] = self.words().map(u64::swap_bytes);
         PackedFlowV6([a, b, c, d, rest >> 32 | u64::from(self.protocol) << 32])
     }
 }
 
-/// An IPv6 header and the ports behind it.
+/// The combined length of an IPv6 header and the two ports after it, in bytes.
 pub(crate) const LOOK_LEN: usize = ipv6::HEADER_LEN + 4;
 
-/// A [`FlowKeyV6`] in words, as it lies in a header: what [`PackedFlow`](crate::PackedFlow) is for IPv4.
+/// A [`FlowKeyV6`] stored as words with the same byte layout as in the packet. This is the IPv6
+/// counterpart of [`PackedFlow`](crate::PackedFlow).
 #[derive(Debug, Clone, Copy, Eq)]
 pub struct PackedFlowV6([u64; 5]);
 
 impl PartialEq for PackedFlowV6 {
-    /// Without a call, which comparing arrays of this length is.
+    /// Compares word by word, because comparing arrays of this length compiles to a function call.
     #[inline]
     fn eq(&self, other: &Self) -> bool {
         let ([a, b, c, d, e], [f, g, h, i, j]) = (self.0, other.0);
@@ -217,7 +222,7 @@ impl PartialEq for PackedFlowV6 {
 }
 
 impl PackedFlowV6 {
-    /// Of a packet that begins like this, with its ports right behind the header.
+    /// Reads the key from the start of a packet whose ports directly follow the IPv6 header.
     #[inline]
     pub(crate) fn in_front(front: &[u8; LOOK_LEN], protocol: u8) -> Self {
         let word = |at| array_at(front, at).map_or(0, u64::from_le_bytes);
@@ -226,14 +231,14 @@ impl PackedFlowV6 {
         Self([word(8), word(16), word(24), word(32), rest])
     }
 
-    /// The key whose [`PackedFlowV6::words`] these are.
+    /// Creates a key from the result of [`PackedFlowV6::words`].
     #[must_use]
     #[inline]
     pub const fn from_words(words: [u64; 5]) -> Self {
         Self(words)
     }
 
-    /// The key by its parts.
+    /// Returns the unpacked key.
     #[must_use]
     #[inline]
     pub const fn key(&self) -> FlowKeyV6 {
@@ -248,7 +253,7 @@ impl PackedFlowV6 {
         }
     }
 
-    /// Where it goes.
+    /// Returns the destination address.
     #[must_use]
     #[inline]
     pub const fn dst(&self) -> Ipv6Addr {
@@ -256,7 +261,7 @@ impl PackedFlowV6 {
         address_of(c, d)
     }
 
-    /// IP protocol number.
+    /// Returns the IP protocol number.
     #[must_use]
     #[inline]
     pub const fn protocol(&self) -> u8 {
@@ -264,15 +269,15 @@ impl PackedFlowV6 {
         (rest >> 32) as u8
     }
 
-    /// The key as five words: source, destination; ports and protocol. Different keys have different
-    /// words.
+    /// Returns the key as five words: two for each address, and one for the ports and protocol.
+    /// Different keys have different words.
     #[must_use]
     #[inline]
     pub const fn words(&self) -> [u64; 5] {
         self.0
     }
 
-    /// A hash for the tables of one worker, as [`FlowKey::quick_hash`].
+    /// Returns a fast hash for per-worker tables. See [`FlowKey::quick_hash`].
     #[must_use]
     #[inline]
     pub const fn quick_hash(&self, seed: u64) -> u64 {
@@ -284,13 +289,13 @@ impl PackedFlowV6 {
     }
 }
 
-/// The address of 16 octets in these words.
+/// Converts two packed words to an IPv6 address.
 #[inline]
 const fn address_of(first: u64, last: u64) -> Ipv6Addr {
     Ipv6Addr::from_bits((first as u128 | (last as u128) << 64).swap_bytes())
 }
 
-/// Source and destination port as the protocol has them.
+/// Returns the source and destination ports for the flow key, depending on the protocol.
 fn ports(protocol: u8, payload: &[u8]) -> Option<(u16, u16)> {
     match protocol {
         PROTOCOL_TCP | PROTOCOL_UDP => {
@@ -309,7 +314,8 @@ fn ports(protocol: u8, payload: &[u8]) -> Option<(u16, u16)> {
     }
 }
 
-/// The key of the packet quoted by an ICMPv6 error, which may be cut short behind its ports.
+/// Returns the key of the packet quoted in an ICMPv6 error. The quoted packet may be truncated
+/// after its ports.
 fn quoted(packet: &ipv6::View<'_>) -> Option<FlowKeyV6> {
     if packet.protocol() != PROTOCOL_ICMPV6 || packet.fragment().is_some() {
         return None;
@@ -347,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn an_icmpv6_error_belongs_to_the_connection_it_quotes() {
+    fn icmpv6_error_maps_to_the_flow_it_quotes() {
         let reply = frame::udp_packet_v6(SERVICE, 80, CLIENT, 4000, &[0; 100]);
         let error = icmpv6::Repr::PacketTooBig { mtu: 1400, packet: &reply[..48] };
         let packet = frame::icmpv6_packet(CLIENT, SERVICE, &error);
@@ -358,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn an_icmpv6_error_stands_for_the_answers_to_what_its_receiver_sent() {
+    fn icmpv6_error_yields_the_reply_key_only_if_addressed_to_the_quoted_sender() {
         let reply = frame::udp_packet_v6(SERVICE, 80, CLIENT, 4000, &[0; 100]);
         let error = icmpv6::Repr::PacketTooBig { mtu: 1400, packet: &reply };
         let echo = icmpv6::Repr::EchoRequest { identifier: 1, sequence: 1, data: &reply };
@@ -374,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_about_a_first_fragment_belongs_to_its_connection() {
+    fn icmpv6_error_quoting_a_first_fragment_maps_to_its_flow() {
         let reply = frame::udp_packet_v6(SERVICE, 80, CLIENT, 4000, &[0; 100]);
         let ports = |place: u8| {
             let datagram = &reply[ipv6::HEADER_LEN..];
@@ -393,7 +399,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn words_are_the_key(src: u128, dst: u128, protocol: u8, src_port: u16, dst_port: u16) {
+        fn packed_key_round_trips(src: u128, dst: u128, protocol: u8, src_port: u16, dst_port: u16) {
             let (src, dst) = (Ipv6Addr::from_bits(src), Ipv6Addr::from_bits(dst));
             let key = FlowKeyV6 { src, dst, protocol, src_port, dst_port };
             let packed = key.packed();
@@ -403,7 +409,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(bytes: Vec<u8>, cut in 0usize..60) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>, cut in 0usize..60) {
             let _ = FlowKeyV6::parse(&bytes);
             let error = icmpv6::Repr::PacketTooBig { mtu: 1280, packet: &bytes };
             let mut packet = frame::icmpv6_packet(CLIENT, SERVICE, &error);

@@ -1,14 +1,14 @@
-//! Cutting an IPv4 packet into fragments (RFC 791, 3.2), and the header of the whole again.
+//! IPv4 fragmentation (RFC 791, 3.2), and the header of a reassembled packet.
 //!
 //! ```text
 //!   +--------+--------------------------------------+
-//!   | header | payload                              |          too long for the link
+//!   | header | payload                              |          exceeds the MTU
 //!   +--------+--------------------------------------+
 //!      |          |  a multiple of 8   |    the rest
 //!      v          v                    v
 //!   +--------+-------------+   +---------+----------+
-//!   | header | first piece |   | header' | last one |         header': without the options that
-//!   +--------+-------------+   +---------+----------+         do not go into every fragment
+//!   | header | first part  |   | header' | last part|         header': without the options that
+//!   +--------+-------------+   +---------+----------+         are not copied to every fragment
 //! ```
 
 use crate::checksum::Sum;
@@ -16,18 +16,21 @@ use crate::field::{put, u16_at};
 use crate::{WireError, ipv4};
 use std::ops::Range;
 
-/// Bytes of the longest IPv4 header.
+/// The maximum length of an IPv4 header, in bytes.
 pub const HEADER_MAX: usize = 60;
-/// What the offset of a fragment counts in, bytes.
+/// The unit of the fragment offset field, in bytes.
 const UNIT: usize = 8;
-/// The flag in an option's type: it goes into every fragment (RFC 791, 3.1).
+/// The bit in an option type that marks the option as copied to every fragment (RFC 791, 3.1).
 const COPIED: u8 = 0x80;
 const END_OF_OPTIONS: u8 = 0;
 const NO_OPERATION: u8 = 1;
 
-/// Makes the header in `header`, that of a first fragment, the one of the whole datagram with
-/// `payload_len` bytes: no fragment any more, and with congestion experienced if any piece did
-/// (RFC 3168, 5.3). No effect on less than a header.
+/// Converts the header of a first fragment into the header of the reassembled datagram, which has
+/// `payload_len` bytes of payload.
+///
+/// Clears the fragment fields. Sets ECN to Congestion Experienced if `congested` is true, which
+/// means that at least one fragment had that mark (RFC 3168, 5.3). `header` must be a complete
+/// header; a shorter slice does not cause a panic.
 pub fn make_whole(header: &mut [u8], payload_len: usize, congested: bool) {
     let total = u16::try_from(header.len().saturating_add(payload_len)).unwrap_or(u16::MAX);
     let kept = u16_at(header, 6) & !(ipv4::MORE_FRAGMENTS | ipv4::OFFSET_MASK);
@@ -41,28 +44,29 @@ pub fn make_whole(header: &mut [u8], payload_len: usize, congested: bool) {
     }
 }
 
-/// The header of one sort of fragment: the first one, or the others.
+/// A header template, either for the first fragment or for all later fragments.
 #[derive(Debug, Clone, Copy)]
 struct Header {
     bytes: [u8; HEADER_MAX],
     len: usize,
 }
 
-/// A packet that is to be cut: an iterator of its fragments, in order.
+/// An iterator over the fragments of an IPv4 packet, in order.
 #[derive(Debug, Clone)]
 pub struct Pieces<'a> {
     payload: &'a [u8],
     first: Header,
     later: Header,
     mtu: usize,
-    /// Where the packet's payload lies in its datagram: it may be a fragment itself.
+    /// The offset of the packet's payload in the original datagram. The packet may itself be a
+    /// fragment.
     base: usize,
-    /// Another fragment follows the packet's last one.
+    /// Whether the packet being fragmented has the More Fragments flag set.
     more: bool,
     at: usize,
 }
 
-/// One fragment, still in the packet it is cut out of.
+/// One fragment, which borrows its payload from the original packet.
 #[derive(Debug, Clone)]
 pub struct Piece<'a> {
     header: Header,
@@ -70,11 +74,12 @@ pub struct Piece<'a> {
 }
 
 impl<'a> Pieces<'a> {
-    /// The fragments of `packet`, none longer than `mtu`.
+    /// Splits `packet` into fragments of at most `mtu` bytes.
     ///
     /// # Errors
-    /// [`WireError::Unsupported`] when the sender forbids fragmentation, [`WireError::BadLength`]
-    /// when `mtu` holds no header with 8 bytes of payload, or an option's length is wrong.
+    /// Returns [`WireError::Unsupported`] if the Don't Fragment flag is set. Returns
+    /// [`WireError::BadLength`] if `mtu` is too small for the header and 8 bytes of payload, or if
+    /// an option has an invalid length.
     pub fn of(packet: &ipv4::View<'a>, mtu: usize) -> Result<Self, WireError> {
         if packet.dont_fragment() {
             return Err(WireError::Unsupported);
@@ -123,15 +128,15 @@ impl<'a> Iterator for Pieces<'a> {
 }
 
 impl Piece<'_> {
-    /// Bytes [`Piece::emit`] writes.
+    /// Returns the number of bytes that [`Piece::emit`] writes.
     pub fn buffer_len(&self) -> usize {
         self.header.len + self.payload.len()
     }
 
-    /// Writes header and payload at the front of `into`.
+    /// Writes the header and payload to the start of `into`.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `into` is shorter than [`Piece::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Piece::buffer_len`].
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         let into = into.get_mut(..self.buffer_len()).ok_or(WireError::Truncated)?;
         put(into, 0, self.header.bytes.get(..self.header.len).unwrap_or_default());
@@ -147,7 +152,7 @@ impl Header {
         Self { bytes, len: header.len() }
     }
 
-    /// Without the options that only the first fragment has.
+    /// Builds the header for non-initial fragments, which omits options that lack the copied flag.
     fn of_later(header: &[u8]) -> Result<Self, WireError> {
         let (fixed, mut options) =
             header.split_at_checked(ipv4::HEADER_LEN).ok_or(WireError::BadLength)?;
@@ -165,7 +170,7 @@ impl Header {
             }
             options = rest;
         }
-        // What is left free ends the options: its type is 0.
+        // The padding is zero, which is the End of Options type.
         later.len = later.len.next_multiple_of(4);
         Ok(later)
     }
@@ -173,7 +178,7 @@ impl Header {
     fn complete(&mut self, payload_len: usize, offset: usize, more: bool) {
         let words = self.len / 4;
         let total = u16::try_from(self.len + payload_len).unwrap_or(u16::MAX);
-        // An offset in a datagram is below 2^16, so in units of 8 it has 13 bits.
+        // A datagram offset is below 2^16, so it fits in 13 bits when counted in 8-byte units.
         let place = (offset / UNIT) as u16 & ipv4::OFFSET_MASK;
         let flags = u16_at(&self.bytes, 6) & ipv4::RESERVED_FLAG;
         let flags = flags | if more { ipv4::MORE_FRAGMENTS } else { 0 };
@@ -206,7 +211,7 @@ mod tests {
         Ok(Pieces::of(&view, mtu)?.map(emit).collect())
     }
 
-    /// What the receiver makes of fragments in order.
+    /// Reassembles the payload from fragments that are in order.
     fn joined(pieces: &[Vec<u8>]) -> Vec<u8> {
         let mut payload = Vec::new();
         for (number, piece) in pieces.iter().enumerate() {
@@ -220,21 +225,21 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_that_may_not_be_cut_is_not() {
+    fn packet_with_df_flag_is_not_fragmented() {
         let header = ipv4::Repr { dont_fragment: true, ..ipv4::Repr::new(FROM, TO, 17, 0) };
         let packet = frame::ipv4_packet(&header, &[0; 100]);
         assert_eq!(cut(&packet, 60), Err(WireError::Unsupported));
     }
 
     #[test]
-    fn a_link_without_room_for_a_unit_is_refused() {
+    fn mtu_without_room_for_8_payload_bytes_is_rejected() {
         let packet = frame::udp_packet(FROM, 1, TO, 2, &[0; 100]);
         assert_eq!(cut(&packet, 27), Err(WireError::BadLength));
         assert_eq!(cut(&packet, 28).unwrap().len(), 14);
     }
 
     #[test]
-    fn the_first_header_becomes_that_of_the_whole_again() {
+    fn make_whole_restores_the_original_header() {
         let packet = frame::udp_packet(FROM, 1, TO, 2, &[7; 200]);
         let mut first = cut(&packet, 60).unwrap().swap_remove(0);
         first.truncate(ipv4::HEADER_LEN);
@@ -248,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fragment_is_cut_again_in_its_place() {
+    fn refragmenting_a_fragment_preserves_offsets() {
         let packet = frame::udp_packet(FROM, 1, TO, 2, &(0..200).collect::<Vec<u8>>());
         let pieces = cut(&packet, 124).unwrap();
         assert_eq!(pieces.len(), 2);
@@ -259,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn only_options_marked_so_go_into_every_fragment() {
+    fn only_options_with_the_copied_flag_appear_in_later_fragments() {
         // Record route (7, not copied) and router alert (148, copied; RFC 2113).
         let options = [7, 7, 4, 0, 0, 0, 0, 1, 148, 4, 0, 0];
         let plain = frame::udp_packet(FROM, 1, TO, 2, &[5; 92]);
@@ -275,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn an_option_beyond_the_header_is_an_error() {
+    fn option_longer_than_the_header_is_rejected() {
         let plain = frame::udp_packet(FROM, 1, TO, 2, &[5; 96]);
         let mut packet = [&plain[..20], [148, 99, 0, 0].as_slice(), &plain[20..]].concat();
         packet[0] = 0x46;
@@ -285,7 +290,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_fit_and_join_again(len in 1usize..4000, mtu in 28usize..1600) {
+        fn fragments_fit_the_mtu_and_reassemble(len in 1usize..4000, mtu in 28usize..1600) {
             let payload: Vec<u8> = (0..len).map(|i| i as u8).collect();
             let packet = frame::udp_packet(FROM, 1, TO, 2, &payload);
             let pieces = cut(&packet, mtu).unwrap();
@@ -294,7 +299,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(mut bytes: Vec<u8>, mtu in 0usize..200) {
+        fn arbitrary_input_does_not_panic(mut bytes: Vec<u8>, mtu in 0usize..200) {
             if let Some(first) = bytes.first_mut() { *first = 0x40 | *first & 0x0f; }
             make_whole(&mut bytes.clone(), mtu, true);
             if let Ok(view) = ipv4::View::parse(&bytes) {

@@ -1,51 +1,51 @@
-//! Cutting an IPv6 packet into fragments, which only its sender may do, and putting it together again
-//! (RFC 8200, 4.5).
+//! IPv6 fragmentation and reassembly (RFC 8200, 4.5). Only the sender of a packet may fragment it.
 //!
 //! ```text
 //!   +--------+--------------------------------------+
-//!   | header | payload                              |          too long for the path
+//!   | header | payload                              |          exceeds the path MTU
 //!   +--------+--------------------------------------+
 //!      |          |  a multiple of 8   |    the rest
 //!      v          v                    v
-//!   +--------+----+-------------+   +--------+----+----------+
-//!   | header | F  | first piece |   | header | F  | last one |      F: the fragment header
-//!   +--------+----+-------------+   +--------+----+----------+
+//!   +--------+----+-------------+   +--------+----+-----------+
+//!   | header | F  | first part  |   | header | F  | last part |     F: the fragment header
+//!   +--------+----+-------------+   +--------+----+-----------+
 //! ```
 //!
-//! Only fragments whose own header is the first behind that of IPv6 are known here: ESP packets are cut so.
+//! This module only supports a fragment header that directly follows the IPv6 header, which is how
+//! ESP packets are fragmented.
 
 use crate::field::{put, u8_at, u16_at, u32_at};
 use crate::ipv6::{self, HEADER_LEN};
 use crate::{WireError, ipv4};
 
-/// The number of the fragment header.
+/// The Next Header value of a fragment header.
 pub const FRAGMENT: u8 = 44;
-/// Bytes of a fragment header.
+/// The length of a fragment header, in bytes.
 const FRAGMENT_LEN: usize = 8;
-/// Bytes in front of a piece.
+/// The combined length of the IPv6 header and the fragment header, in bytes.
 pub const HEADERS_LEN: usize = HEADER_LEN + FRAGMENT_LEN;
-/// What the offset of a fragment counts in, bytes.
+/// The unit of the fragment offset field, in bytes.
 const UNIT: usize = 8;
 const MORE_FRAGMENTS: u16 = 1;
-/// Where the number of the next header stands in a header.
+/// The offset of the Next Header field in the IPv6 header.
 const NEXT_HEADER_AT: usize = 6;
 
-/// What the headers of a fragment say.
+/// The fields of a fragment header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fragment {
-    /// What follows the fragment header in the whole packet.
+    /// The Next Header value: the protocol of the reassembled payload.
     pub protocol: u8,
-    /// Where the piece lies, in bytes.
+    /// The fragment offset, in bytes.
     pub offset: usize,
-    /// Another piece follows this one.
+    /// The More Fragments flag.
     pub more: bool,
-    /// Names the pieces of one packet.
+    /// The identifier shared by all fragments of one packet.
     pub identification: u32,
 }
 
 impl Fragment {
-    /// Reads the headers of a checked packet; `None` when it is no fragment or has another header in front
-    /// of the one that says so.
+    /// Parses the fragment header of `packet`. Returns `None` if there is no fragment header or if
+    /// another extension header precedes it.
     #[must_use]
     pub fn of(packet: &ipv6::View<'_>) -> Option<Self> {
         let bytes = packet.bytes();
@@ -60,9 +60,12 @@ impl Fragment {
     }
 }
 
-/// Makes the header in `header`, that of a fragment, the one of the whole packet with `payload_len` bytes
-/// of `protocol`, with congestion experienced if any piece did (RFC 3168, 5.3). No effect on less than a
-/// header.
+/// Converts the IPv6 header of a fragment into the header of the reassembled packet, which has
+/// `payload_len` bytes of `protocol`.
+///
+/// Sets ECN to Congestion Experienced if `congested` is true, which means that at least one
+/// fragment had that mark (RFC 3168, 5.3). `header` must be a complete header; a shorter slice does
+/// not cause a panic.
 pub fn make_whole(header: &mut [u8], protocol: u8, payload_len: usize, congested: bool) {
     let len = u16::try_from(payload_len).unwrap_or(u16::MAX);
     put(header, 4, &len.to_be_bytes());
@@ -72,17 +75,17 @@ pub fn make_whole(header: &mut [u8], protocol: u8, payload_len: usize, congested
     }
 }
 
-/// A packet that is to be cut: an iterator of its fragments, in order.
+/// An iterator over the fragments of an IPv6 packet, in order.
 #[derive(Debug, Clone)]
 pub struct Pieces<'a> {
     header: [u8; HEADERS_LEN],
     payload: &'a [u8],
-    /// Bytes of payload in each piece but the last.
+    /// The payload length of every fragment except the last, in bytes.
     piece_len: usize,
     at: usize,
 }
 
-/// One fragment, still in the packet it is cut out of.
+/// One fragment, which borrows its payload from the original packet.
 #[derive(Debug, Clone)]
 pub struct Piece<'a> {
     header: [u8; HEADERS_LEN],
@@ -90,12 +93,12 @@ pub struct Piece<'a> {
 }
 
 impl<'a> Pieces<'a> {
-    /// The fragments of `packet`, none longer than `mtu`; no other packet between the same two hosts may
-    /// have had this `identification` lately.
+    /// Splits `packet` into fragments of at most `mtu` bytes. `identification` must not have been
+    /// used recently for another packet between the same two hosts.
     ///
     /// # Errors
-    /// [`WireError::BadLength`] when `mtu` holds no headers with 8 bytes of payload,
-    /// [`WireError::Unsupported`] for a packet with extension headers.
+    /// Returns [`WireError::BadLength`] if `mtu` is too small for the headers and 8 bytes of
+    /// payload, and [`WireError::Unsupported`] if the packet has extension headers.
     pub fn of(packet: &ipv6::View<'a>, mtu: usize, identification: u32) -> Result<Self, WireError> {
         let fixed: [u8; HEADER_LEN] =
             packet.bytes().first_chunk().copied().ok_or(WireError::Truncated)?;
@@ -122,7 +125,7 @@ impl<'a> Iterator for Pieces<'a> {
         let rest = self.payload.get(self.at..).filter(|rest| !rest.is_empty())?;
         let payload = rest.get(..self.piece_len).unwrap_or(rest);
         let more = if payload.len() < rest.len() { MORE_FRAGMENTS } else { 0 };
-        // An offset in a packet is below 2^16, and a multiple of 8.
+        // The offset is below 2^16 and is a multiple of 8.
         let place = self.at as u16 | more;
         let len = u16::try_from(FRAGMENT_LEN + payload.len()).unwrap_or(u16::MAX);
         let mut header = self.header;
@@ -134,16 +137,16 @@ impl<'a> Iterator for Pieces<'a> {
 }
 
 impl Piece<'_> {
-    /// Bytes [`Piece::emit`] writes.
+    /// Returns the number of bytes that [`Piece::emit`] writes.
     #[must_use]
     pub const fn buffer_len(&self) -> usize {
         HEADERS_LEN + self.payload.len()
     }
 
-    /// Writes headers and payload at the front of `into`.
+    /// Writes the headers and payload to the start of `into`.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `into` is shorter than [`Piece::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Piece::buffer_len`].
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         let into = into.get_mut(..self.buffer_len()).ok_or(WireError::Truncated)?;
         put(into, 0, &self.header);
@@ -179,7 +182,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_fit_and_make_the_packet_again(len in 1..9000_usize, mtu in 56..2000_usize) {
+        fn fragments_fit_the_mtu_and_reassemble(len in 1..9000_usize, mtu in 56..2000_usize) {
             let packet = packet(len);
             let (mut whole, mut header) = (Vec::new(), Vec::new());
             for piece in cut(&packet, mtu).unwrap() {
@@ -198,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_cut_is_refused() {
+    fn fragmentation_rejects_a_tiny_mtu_and_extension_headers() {
         assert_eq!(cut(&packet(100), HEADERS_LEN + 7), Err(WireError::BadLength));
         let piece = cut(&packet(100), 100).unwrap().swap_remove(0);
         assert_eq!(cut(&piece, 80), Err(WireError::Unsupported));
     }
 
     #[test]
-    fn other_packets_are_no_fragments() {
+    fn packet_without_a_fragment_header_is_not_a_fragment() {
         let packet = packet(100);
         assert_eq!(Fragment::of(&ipv6::View::parse(&packet).unwrap()), None);
     }

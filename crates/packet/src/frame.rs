@@ -1,11 +1,12 @@
-//! Whole packets and frames from their parts, for the controller, tests and the simulator.
-//! They allocate; the datapath edits in place instead.
+//! Functions that build complete packets and frames, for the controller, tests and the simulator.
+//! They allocate, so the datapath edits packets in place instead.
 
 use crate::ethernet::{self, MacAddr};
 use crate::{icmp, icmpv6, ipv4, ipv6, udp};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// `packet` (IPv4, or IPv6 by its first byte) behind an Ethernet header, padded to the shortest frame.
+/// Builds an Ethernet frame around an IPv4 or IPv6 packet, padded to the minimum frame length. The
+/// IP version is taken from the packet's first byte.
 pub fn ethernet_frame(destination: MacAddr, source: MacAddr, packet: &[u8]) -> Vec<u8> {
     let is_v6 = packet.first().is_some_and(|first| first >> 4 == 6);
     let ether_type = if is_v6 { ethernet::TYPE_IPV6 } else { ethernet::TYPE_IPV4 };
@@ -15,13 +16,13 @@ pub fn ethernet_frame(destination: MacAddr, source: MacAddr, packet: &[u8]) -> V
     frame
 }
 
-/// An IPv4 packet of any protocol.
+/// Builds an IPv4 packet from a header and a payload.
 pub fn ipv4_packet(header: &ipv4::Repr, payload: &[u8]) -> Vec<u8> {
     let header = ipv4::Repr { payload_len: payload.len(), ..*header };
     [header.bytes().as_slice(), payload].concat()
 }
 
-/// An IPv4 packet with a UDP datagram and its checksum.
+/// Builds an IPv4 UDP packet, including the UDP checksum.
 pub fn udp_packet(
     source: Ipv4Addr,
     source_port: u16,
@@ -34,13 +35,13 @@ pub fn udp_packet(
     ipv4_packet(&ipv4::Repr::new(source, destination, ipv4::PROTOCOL_UDP, 0), &datagram)
 }
 
-/// An IPv6 packet of any protocol.
+/// Builds an IPv6 packet from a header and a payload.
 pub fn ipv6_packet(header: &ipv6::Repr, payload: &[u8]) -> Vec<u8> {
     let header = ipv6::Repr { payload_len: payload.len(), ..*header };
     [header.bytes().as_slice(), payload].concat()
 }
 
-/// An IPv6 packet with a UDP datagram and its checksum.
+/// Builds an IPv6 UDP packet, including the UDP checksum.
 pub fn udp_packet_v6(
     source: Ipv6Addr,
     source_port: u16,
@@ -55,28 +56,28 @@ pub fn udp_packet_v6(
     ipv6_packet(&ipv6::Repr::new(source, destination, ipv4::PROTOCOL_UDP, 0), &datagram)
 }
 
-/// An IPv6 packet with an ICMPv6 message.
+/// Builds an IPv6 packet that carries an ICMPv6 message.
 pub fn icmpv6_packet(
     source: Ipv6Addr,
     destination: Ipv6Addr,
     message: &icmpv6::Repr<'_>,
 ) -> Vec<u8> {
     let mut bytes = vec![0; message.buffer_len()];
-    // The buffer has exactly the length asked for.
+    // This cannot fail: the buffer has exactly the required length.
     let _ = message.emit(&mut bytes, source, destination);
     ipv6_packet(&ipv6::Repr::new(source, destination, ipv6::PROTOCOL_ICMPV6, 0), &bytes)
 }
 
-/// An IPv4 packet with an ICMP message.
+/// Builds an IPv4 packet that carries an ICMP message.
 pub fn icmp_packet(source: Ipv4Addr, destination: Ipv4Addr, message: &icmp::Repr<'_>) -> Vec<u8> {
     let mut bytes = vec![0; message.buffer_len()];
-    // The buffer has exactly the length asked for.
+    // This cannot fail: the buffer has exactly the required length.
     let _ = message.emit(&mut bytes);
     ipv4_packet(&ipv4::Repr::new(source, destination, ipv4::PROTOCOL_ICMP, 0), &bytes)
 }
 
-/// A packet with a UDP datagram and its checksum, over the version of IP that both ends have; `None` when
-/// they have not the same.
+/// Builds an IPv4 or IPv6 UDP packet, including the UDP checksum. Returns `None` if the two
+/// addresses have different IP versions.
 pub fn datagram(source: SocketAddr, destination: SocketAddr, payload: &[u8]) -> Option<Vec<u8>> {
     let (from, to) = (source.port(), destination.port());
     match (source.ip(), destination.ip()) {
@@ -90,8 +91,8 @@ pub fn datagram(source: SocketAddr, destination: SocketAddr, payload: &[u8]) -> 
     }
 }
 
-/// The payload of a datagram with an IKE message between two ports: bare when one of them is 500 and the other
-/// is not 4500, else marked.
+/// Builds the UDP payload for an IKE message. The non-ESP marker is prepended unless one port is
+/// 500 and the other is not 4500.
 pub fn ike_payload(ports: (u16, u16), message: &[u8]) -> Vec<u8> {
     let has = |port| ports.0 == port || ports.1 == port;
     if has(udp::PORT_IKE) && !has(udp::PORT_NAT_TRAVERSAL) {
@@ -101,12 +102,13 @@ pub fn ike_payload(ports: (u16, u16), message: &[u8]) -> Vec<u8> {
     }
 }
 
-/// An IKE message behind the non-ESP marker (RFC 3948, 2.2).
+/// Returns `message` with the non-ESP marker prepended (RFC 3948, 2.2).
 pub fn marked_ike(message: &[u8]) -> Vec<u8> {
     [udp::NON_ESP_MARKER.as_slice(), message].concat()
 }
 
-/// An IPv4 packet with an IKE message, marked as [`ike_payload`] says.
+/// Builds an IPv4 packet that carries an IKE message. See [`ike_payload`] for when the non-ESP
+/// marker is added.
 pub fn ike_packet(
     source: Ipv4Addr,
     source_port: u16,
@@ -127,7 +129,7 @@ mod tests {
     const B: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
 
     #[test]
-    fn ike_is_bare_on_port_500_only() {
+    fn non_esp_marker_is_omitted_only_on_port_500() {
         for (source_port, port) in [(4500, 32_000), (32_000, 4501), (500, 4500), (4500, 500)] {
             let marked = ike_packet(A, source_port, B, port, b"ike");
             let ip = ipv4::View::parse(&marked).unwrap();

@@ -1,5 +1,5 @@
-//! Generic UDP Encapsulation (draft-ietf-intarea-gue, variant 0) with the private data that marks a
-//! packet as come out of a tunnel.
+//! Generic UDP Encapsulation (draft-ietf-intarea-gue, variant 0), with private data that
+//! authenticates a packet as having come from a tunnel.
 //!
 //! ```text
 //!    0                   1                   2                   3
@@ -12,20 +12,21 @@
 //!   |                        inner packet, IPv4 (4) or IPv6 (41) ...
 //! ```
 //!
-//! What the tag covers and proves is the marker's business; here are only bytes.
+//! This module only defines the wire format. The code that marks packets defines what the tag
+//! covers and how it is computed.
 
 use crate::WireError;
 use crate::field::{array_at, put, rest, u8_at, u16_at};
 
-/// The port GUE is registered for at IANA.
+/// The IANA-registered UDP port for GUE.
 pub const PORT: u16 = 6080;
-/// Bytes of this header with its private data.
+/// The length of the header including its private data, in bytes.
 pub const HEADER_LEN: usize = 20;
 
-/// Words of private data: epoch and tag.
+/// The length of the private data (epoch and tag), in 32-bit words.
 const HLEN: u8 = 4;
 
-/// The inner packet's version of IP, as the numbers of IP protocols name it.
+/// The IP version of the inner packet. The discriminant is its IP protocol number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Inner {
     /// IPv4.
@@ -35,30 +36,31 @@ pub enum Inner {
 }
 
 impl Inner {
-    /// What the packet says it is; IPv4 unless that is IPv6.
+    /// Returns the IP version of `packet`. Anything other than IPv6 is treated as IPv4.
     #[must_use]
     pub fn of(packet: &[u8]) -> Self {
         if packet.first().is_some_and(|first| first >> 4 == 6) { Self::V6 } else { Self::V4 }
     }
 }
 
-/// The meaning of a header.
+/// The parsed fields of a GUE header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// The ownership in whose name the packet is marked.
+    /// The ownership epoch in which the packet was encapsulated.
     pub epoch: u64,
-    /// The proof.
+    /// The authentication tag.
     pub tag: u64,
-    /// What lies behind.
+    /// The IP version of the inner packet.
     pub inner: Inner,
 }
 
 impl Repr {
-    /// The header at the front of a UDP payload, and the inner packet behind it.
+    /// Parses the header at the start of a UDP payload. Returns the header and the inner packet.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when it is too short, [`WireError::Unsupported`] for another
-    /// variant, a control message, flags, other private data or another inner protocol.
+    /// Returns [`WireError::Truncated`] if `bytes` is too short. Returns [`WireError::Unsupported`]
+    /// for another GUE variant, a control message, nonzero flags, private data of another length,
+    /// or another inner protocol.
     pub fn parse(bytes: &[u8]) -> Result<(Self, &[u8]), WireError> {
         let fixed = bytes.get(..4).ok_or(WireError::Truncated)?;
         let inner = [Inner::V4, Inner::V6].into_iter().find(|it| *it as u8 == u8_at(fixed, 1));
@@ -71,13 +73,13 @@ impl Repr {
         Ok((Self { epoch, tag, inner }, rest(bytes, HEADER_LEN)))
     }
 
-    /// Bytes [`Repr::bytes`] has.
+    /// Returns the length of [`Repr::bytes`].
     #[must_use]
     pub const fn buffer_len(&self) -> usize {
         HEADER_LEN
     }
 
-    /// The header.
+    /// Returns the serialized header.
     #[must_use]
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
@@ -94,7 +96,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_header_survives_and_its_inner_packet_lies_behind() {
+    fn header_round_trips_and_is_followed_by_the_inner_packet() {
         let repr = Repr { epoch: 7, tag: 0x0102_0304_0506_0708, inner: Inner::V4 };
         let bytes = [repr.bytes().as_slice(), b"inner"].concat();
         assert_eq!(hex::encode(&bytes[..20]), "0404000000000000000000070102030405060708");
@@ -105,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn other_kinds_of_gue_are_refused() {
+    fn unsupported_and_truncated_gue_headers_are_rejected() {
         let good = Repr { epoch: 1, tag: 2, inner: Inner::V4 }.bytes();
         for (at, value) in [(0, 0x44), (0, 0x24), (0, 0x05), (1, 17), (2, 0x80), (3, 1)] {
             let mut other = good;
@@ -119,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_safe(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let _ = Repr::parse(&bytes);
         }
     }

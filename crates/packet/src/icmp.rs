@@ -1,16 +1,16 @@
-//! ICMP (RFC 792): echo, and the errors about a packet too big (RFC 1191), one without hops left and one that nobody
-//! takes.
+//! ICMP (RFC 792): echo, Fragmentation Needed (RFC 1191), Destination Unreachable and Time Exceeded
+//! messages.
 //!
 //! ```text
 //!   0      1      2             4             6             8
 //!   +------+------+-------------+-------------+-------------+---------
 //!   | type | code |  checksum   | identifier  |  sequence   |  data        echo
 //!   +------+------+-------------+-------------+-------------+---------
-//!   |  3   |  4   |  checksum   |    unused   | next-hop MTU|  packet      too big
+//!   |  3   |  4   |  checksum   |    unused   | next-hop MTU|  packet      fragmentation needed
 //!   +------+------+-------------+-------------+-------------+---------
 //!   |  3   | code |  checksum   |           unused          |  packet      unreachable
 //!   +------+------+-------------+-------------+-------------+---------
-//!   |  11  |  0   |  checksum   |           unused          |  packet      no hops left
+//!   |  11  |  0   |  checksum   |           unused          |  packet      time exceeded
 //!   +------+------+-------------+-------------+-------------+---------
 //! ```
 
@@ -18,13 +18,13 @@ use crate::WireError;
 use crate::checksum::{self, Sum};
 use crate::field::{put, rest, u8_at, u16_at};
 
-/// Bytes before the data.
+/// The length of an ICMP header, in bytes.
 pub const HEADER_LEN: usize = 8;
 /// Type of an echo reply.
 pub const TYPE_ECHO_REPLY: u8 = 0;
 /// Type of a destination unreachable error.
 pub const TYPE_UNREACHABLE: u8 = 3;
-/// Type of a source quench, an error of old (RFC 1122, 3.2.2).
+/// Type of a source quench, an obsolete error message (RFC 1122, 3.2.2).
 pub const TYPE_SOURCE_QUENCH: u8 = 4;
 /// Type of a redirect, which counts as an error (RFC 1122, 3.2.2).
 pub const TYPE_REDIRECT: u8 = 5;
@@ -34,20 +34,24 @@ pub const TYPE_ECHO_REQUEST: u8 = 8;
 pub const TYPE_TIME_EXCEEDED: u8 = 11;
 /// Type of a parameter problem error.
 pub const TYPE_PARAMETER_PROBLEM: u8 = 12;
-/// Code of [`TYPE_UNREACHABLE`]: there is no route to the destination's network (RFC 1812, 5.2.7.1).
+/// Code of [`TYPE_UNREACHABLE`]: there is no route to the destination's network (RFC 1812,
+/// 5.2.7.1).
 pub const CODE_NO_ROUTE: u8 = 0;
-/// Code of [`TYPE_UNREACHABLE`]: the administrator forbids it (RFC 1812, 5.2.7.1).
+/// Code of [`TYPE_UNREACHABLE`]: administratively prohibited (RFC 1812, 5.2.7.1).
 pub const CODE_PROHIBITED: u8 = 13;
-/// Code of [`TYPE_UNREACHABLE`]: fragmentation needed and forbidden.
+/// Code of [`TYPE_UNREACHABLE`]: fragmentation is needed but Don't Fragment is set.
 pub const CODE_FRAGMENTATION_NEEDED: u8 = 4;
 
-/// A message with its length and checksum checked.
+/// An ICMP message whose length and checksum have been validated.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a>(&'a [u8]);
 
 impl<'a> View<'a> {
+    /// Parses an ICMP message.
+    ///
     /// # Errors
-    /// [`WireError::Truncated`] below 8 bytes, [`WireError::BadChecksum`].
+    /// Returns [`WireError::Truncated`] if `bytes` is shorter than 8 bytes, and
+    /// [`WireError::BadChecksum`] if the checksum is wrong.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, WireError> {
         if bytes.len() < HEADER_LEN {
             return Err(WireError::Truncated);
@@ -58,43 +62,44 @@ impl<'a> View<'a> {
         Ok(Self(bytes))
     }
 
-    /// The kind of message.
+    /// Returns the message type.
     pub fn message_type(&self) -> u8 {
         u8_at(self.0, 0)
     }
 
-    /// The kind within the type.
+    /// Returns the message code.
     pub fn code(&self) -> u8 {
         u8_at(self.0, 1)
     }
 
-    /// The identifier of an echo.
+    /// Returns the identifier of an echo message.
     pub fn identifier(&self) -> u16 {
         u16_at(self.0, 4)
     }
 
-    /// The sequence number of an echo; the next-hop MTU of a "fragmentation needed".
+    /// Returns the sequence number of an echo message, or the next-hop MTU of a Fragmentation
+    /// Needed error.
     pub fn sequence(&self) -> u16 {
         u16_at(self.0, 6)
     }
 
-    /// Everything behind the header: echo data, or the packet an error is about.
+    /// Returns the bytes after the header: the echo data, or the packet quoted by an error.
     pub fn data(&self) -> &'a [u8] {
         rest(self.0, HEADER_LEN)
     }
 
-    /// True for an echo request.
+    /// Returns whether the message is an echo request.
     pub fn is_echo_request(&self) -> bool {
         self.message_type() == TYPE_ECHO_REQUEST && self.code() == 0
     }
 
-    /// True for messages that report on another packet, which they quote.
+    /// Returns whether the message is an error, which quotes the packet that caused it.
     pub fn is_error(&self) -> bool {
         is_error(self.message_type())
     }
 }
 
-/// Whether a message of this type reports on another packet.
+/// Returns whether `message_type` is the type of an error message.
 pub const fn is_error(message_type: u8) -> bool {
     matches!(
         message_type,
@@ -106,7 +111,8 @@ pub const fn is_error(message_type: u8) -> bool {
     )
 }
 
-/// Turns the echo request in `message` into its reply in place; no effect on a runt.
+/// Converts the echo request in `message` into its reply, in place. Does nothing if `message` is
+/// shorter than a header.
 pub fn answer_echo(message: &mut [u8]) {
     let old = u16_at(message, 0);
     let new = u16::from_be_bytes([TYPE_ECHO_REPLY, 0]);
@@ -117,51 +123,55 @@ pub fn answer_echo(message: &mut [u8]) {
     }
 }
 
-/// The meaning of the messages this appliance originates.
+/// The ICMP messages that Holdfast sends, in parsed form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repr<'a> {
-    /// A question whether somebody is there.
+    /// An echo request (ping).
     EchoRequest {
-        /// Names the asker's process.
+        /// The identifier of the sending process.
         identifier: u16,
-        /// Names the question.
+        /// The sequence number of the request.
         sequence: u16,
-        /// To be returned.
+        /// The data that the reply must repeat.
         data: &'a [u8],
     },
-    /// The answer.
+    /// An echo reply.
     EchoReply {
-        /// As in the request.
+        /// The identifier from the request.
         identifier: u16,
-        /// As in the request.
+        /// The sequence number from the request.
         sequence: u16,
-        /// As in the request.
+        /// The data from the request.
         data: &'a [u8],
     },
-    /// A packet did not fit and forbade fragmentation (RFC 1191, 4).
+    /// An error for a packet that exceeded the MTU and had Don't Fragment set (RFC 1191, 4).
     FragmentationNeeded {
-        /// The largest packet that would have fitted, in bytes.
+        /// The MTU of the next hop, in bytes.
         mtu: u16,
-        /// The beginning of the packet: its header and at least 8 bytes.
+        /// The start of the original packet: its header and at least 8 more bytes.
         packet: &'a [u8],
     },
-    /// Nobody takes packets for that destination.
+    /// A Destination Unreachable error.
     Unreachable {
-        /// Why, as [`CODE_NO_ROUTE`] or [`CODE_PROHIBITED`]; never [`CODE_FRAGMENTATION_NEEDED`].
+        /// The reason, such as [`CODE_NO_ROUTE`] or [`CODE_PROHIBITED`]. Never
+        /// [`CODE_FRAGMENTATION_NEEDED`].
         code: u8,
-        /// The beginning of the packet: its header and at least 8 bytes.
+        /// The start of the original packet: its header and at least 8 more bytes.
         packet: &'a [u8],
     },
-    /// A packet had no hops left (RFC 1812, 5.3.1).
+    /// A Time Exceeded error: the packet's TTL expired (RFC 1812, 5.3.1).
     TimeExceeded {
-        /// The beginning of the packet: its header and at least 8 bytes.
+        /// The start of the original packet: its header and at least 8 more bytes.
         packet: &'a [u8],
     },
 }
 
 impl<'a> Repr<'a> {
+    /// Parses an ICMP message.
+    ///
     /// # Errors
-    /// Those of [`View::parse`], and [`WireError::Unsupported`] for other messages.
+    /// Returns the errors of [`View::parse`], and [`WireError::Unsupported`] for other message
+    /// types.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, WireError> {
         let view = View::parse(bytes)?;
         let (identifier, sequence, data) = (view.identifier(), view.sequence(), view.data());
@@ -177,15 +187,15 @@ impl<'a> Repr<'a> {
         }
     }
 
-    /// Bytes [`Repr::emit`] writes: header and data.
+    /// Returns the number of bytes that [`Repr::emit`] writes: the header and the data.
     pub const fn buffer_len(&self) -> usize {
         HEADER_LEN + self.data().len()
     }
 
-    /// Writes the message with its checksum at the front of `into`.
+    /// Writes the message, including its checksum, to the start of `into`.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `into` is shorter than [`Repr::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         let (message_type, code, third, fourth) = match *self {
             Self::EchoRequest { identifier, sequence, .. } => {
@@ -259,7 +269,7 @@ mod tests {
         }
 
         #[test]
-        fn the_answer_in_place_is_the_reply(identifier: u16, sequence: u16, data: Vec<u8>) {
+        fn echo_request_is_converted_to_a_reply_in_place(identifier: u16, sequence: u16, data: Vec<u8>) {
             let data = data.as_slice();
             let mut bytes = emitted(&Repr::EchoRequest { identifier, sequence, data });
             answer_echo(&mut bytes);
@@ -267,7 +277,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(mut bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(mut bytes: Vec<u8>) {
             let _ = Repr::parse(&bytes);
             answer_echo(&mut bytes);
         }

@@ -1,4 +1,4 @@
-//! ICMPv6 (RFC 4443): echo, and the errors about a packet too big, one without hops left and one that nobody takes.
+//! ICMPv6 (RFC 4443): echo, Destination Unreachable, Packet Too Big and Time Exceeded messages.
 //!
 //! ```text
 //!   0      1      2             4             6             8
@@ -9,7 +9,7 @@
 //!   +------+------+-------------+---------------------------+---------
 //!   |  2   |  0   |  checksum   |            MTU            |  packet      too big
 //!   +------+------+-------------+---------------------------+---------
-//!   |  3   |  0   |  checksum   |           unused          |  packet      no hops left
+//!   |  3   |  0   |  checksum   |           unused          |  packet      time exceeded
 //!   +------+------+-------------+---------------------------+---------
 //! ```
 
@@ -19,34 +19,36 @@ use crate::field::{put, rest, u8_at, u16_at, u32_at};
 use crate::ipv6::PROTOCOL_ICMPV6;
 use std::net::Ipv6Addr;
 
-/// Bytes before the data.
+/// The length of an ICMPv6 header, in bytes.
 pub const HEADER_LEN: usize = 8;
-/// Type of the error about a packet that nobody takes.
+/// Type of a Destination Unreachable error.
 pub const TYPE_UNREACHABLE: u8 = 1;
-/// Code of [`TYPE_UNREACHABLE`]: there is no route (RFC 4443, 3.1).
+/// Code of [`TYPE_UNREACHABLE`]: no route to the destination (RFC 4443, 3.1).
 pub const CODE_NO_ROUTE: u8 = 0;
-/// Code of [`TYPE_UNREACHABLE`]: the administrator forbids it (RFC 4443, 3.1).
+/// Code of [`TYPE_UNREACHABLE`]: administratively prohibited (RFC 4443, 3.1).
 pub const CODE_PROHIBITED: u8 = 1;
-/// Type of the error about a packet that did not fit.
+/// Type of a Packet Too Big error.
 pub const TYPE_PACKET_TOO_BIG: u8 = 2;
-/// Type of the error about a packet without hops left.
+/// Type of a Time Exceeded error.
 pub const TYPE_TIME_EXCEEDED: u8 = 3;
 /// Type of an echo request.
 pub const TYPE_ECHO_REQUEST: u8 = 128;
 /// Type of an echo reply.
 pub const TYPE_ECHO_REPLY: u8 = 129;
-/// The first type that is no error (RFC 4443, 2.1).
+/// The lowest informational message type. All lower types are errors (RFC 4443, 2.1).
 const FIRST_INFORMATIONAL: u8 = 128;
 
-/// A message with its length and checksum checked.
+/// An ICMPv6 message whose length and checksum have been validated.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a>(&'a [u8]);
 
 impl<'a> View<'a> {
-    /// Reads a message between two addresses, which its checksum covers (RFC 4443, 2.3).
+    /// Parses a message. The checksum covers the `source` and `destination` addresses (RFC 4443,
+    /// 2.3).
     ///
     /// # Errors
-    /// [`WireError::Truncated`] below 8 bytes, [`WireError::BadChecksum`].
+    /// Returns [`WireError::Truncated`] if `bytes` is shorter than 8 bytes, and
+    /// [`WireError::BadChecksum`] if the checksum is wrong.
     pub fn parse(
         bytes: &'a [u8],
         source: Ipv6Addr,
@@ -61,88 +63,91 @@ impl<'a> View<'a> {
         Ok(Self(bytes))
     }
 
-    /// The kind of message.
+    /// Returns the message type.
     pub fn message_type(&self) -> u8 {
         u8_at(self.0, 0)
     }
 
-    /// The kind within the type.
+    /// Returns the message code.
     pub fn code(&self) -> u8 {
         u8_at(self.0, 1)
     }
 
-    /// Everything behind the header: echo data, or the packet an error is about.
+    /// Returns the bytes after the header: the echo data, or the packet quoted by an error.
     pub fn data(&self) -> &'a [u8] {
         rest(self.0, HEADER_LEN)
     }
 
-    /// True for an echo request.
+    /// Returns whether the message is an echo request.
     pub fn is_echo_request(&self) -> bool {
         self.message_type() == TYPE_ECHO_REQUEST && self.code() == 0
     }
 
-    /// True for messages that report on another packet, which they quote.
+    /// Returns whether the message is an error, which quotes the packet that caused it.
     pub fn is_error(&self) -> bool {
         is_error(self.message_type())
     }
 }
 
-/// Whether a message of this type reports on another packet.
+/// Returns whether `message_type` is the type of an error message.
 pub const fn is_error(message_type: u8) -> bool {
     message_type < FIRST_INFORMATIONAL
 }
 
-/// The sum over message and pseudo header (RFC 8200, 8.1).
+/// Returns the sum over the message and the pseudo-header (RFC 8200, 8.1).
 pub(crate) fn sum(message: &[u8], source: Ipv6Addr, destination: Ipv6Addr) -> Sum {
     let len = u32::try_from(message.len()).unwrap_or(u32::MAX);
     Sum::new().with_pseudo_header_v6(source, destination, PROTOCOL_ICMPV6, len).with(message)
 }
 
-/// The meaning of the messages this appliance originates.
+/// The ICMPv6 messages that Holdfast sends, in parsed form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repr<'a> {
-    /// A question whether somebody is there.
+    /// An echo request (ping).
     EchoRequest {
-        /// Names the asker's process.
+        /// The identifier of the sending process.
         identifier: u16,
-        /// Names the question.
+        /// The sequence number of the request.
         sequence: u16,
-        /// To be returned.
+        /// The data that the reply must repeat.
         data: &'a [u8],
     },
-    /// The answer.
+    /// An echo reply.
     EchoReply {
-        /// As in the request.
+        /// The identifier from the request.
         identifier: u16,
-        /// As in the request.
+        /// The sequence number from the request.
         sequence: u16,
-        /// As in the request.
+        /// The data from the request.
         data: &'a [u8],
     },
-    /// Nobody takes packets for that destination (RFC 4443, 3.1).
+    /// A Destination Unreachable error (RFC 4443, 3.1).
     Unreachable {
-        /// Why, as [`CODE_NO_ROUTE`] or [`CODE_PROHIBITED`].
+        /// The reason, such as [`CODE_NO_ROUTE`] or [`CODE_PROHIBITED`].
         code: u8,
-        /// The beginning of the packet, as much as makes no packet above the smallest MTU.
+        /// The start of the original packet, cut so that the error fits in the minimum IPv6 MTU.
         packet: &'a [u8],
     },
-    /// A packet did not fit (RFC 4443, 3.2).
+    /// A Packet Too Big error (RFC 4443, 3.2).
     PacketTooBig {
-        /// The largest packet that would have fitted, in bytes.
+        /// The MTU of the next hop, in bytes.
         mtu: u32,
-        /// The beginning of the packet, as much as makes no packet above the smallest MTU.
+        /// The start of the original packet, cut so that the error fits in the minimum IPv6 MTU.
         packet: &'a [u8],
     },
-    /// A packet had no hops left.
+    /// A Time Exceeded error: the packet's hop limit ran out.
     TimeExceeded {
-        /// The beginning of the packet, as much as makes no packet above the smallest MTU.
+        /// The start of the original packet, cut so that the error fits in the minimum IPv6 MTU.
         packet: &'a [u8],
     },
 }
 
 impl<'a> Repr<'a> {
+    /// Parses an ICMPv6 message.
+    ///
     /// # Errors
-    /// Those of [`View::parse`], and [`WireError::Unsupported`] for other messages.
+    /// Returns the errors of [`View::parse`], and [`WireError::Unsupported`] for other message
+    /// types.
     pub fn parse(
         bytes: &'a [u8],
         source: Ipv6Addr,
@@ -154,7 +159,7 @@ impl<'a> Repr<'a> {
             (TYPE_ECHO_REQUEST, 0) => Ok(Self::EchoRequest { identifier, sequence, data }),
             (TYPE_ECHO_REPLY, 0) => Ok(Self::EchoReply { identifier, sequence, data }),
             (TYPE_UNREACHABLE, code) => Ok(Self::Unreachable { code, packet: data }),
-            // The code is to be ignored (RFC 4443, 3.2).
+            // The receiver must ignore the code (RFC 4443, 3.2).
             (TYPE_PACKET_TOO_BIG, _) => {
                 Ok(Self::PacketTooBig { mtu: u32_at(bytes, 4), packet: data })
             }
@@ -163,15 +168,15 @@ impl<'a> Repr<'a> {
         }
     }
 
-    /// Bytes [`Repr::emit`] writes: header and data.
+    /// Returns the number of bytes that [`Repr::emit`] writes: the header and the data.
     pub const fn buffer_len(&self) -> usize {
         HEADER_LEN + self.data().len()
     }
 
-    /// Writes the message between two addresses, with its checksum, at the front of `into`.
+    /// Writes the message to the start of `into`, with the checksum for `source` and `destination`.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `into` is shorter than [`Repr::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
     pub fn emit(
         &self,
         into: &mut [u8],
@@ -222,7 +227,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_round_trip_between_their_addresses(
+        fn messages_round_trip_and_the_checksum_covers_the_addresses(
             kind in 0..5, s: u128, d: u128, a: u16, b: u16, data: Vec<u8>, bit in 0usize..64,
         ) {
             let (source, destination) = (Ipv6Addr::from_bits(s), Ipv6Addr::from_bits(d));
@@ -242,7 +247,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let _ = Repr::parse(&bytes, Ipv6Addr::LOCALHOST, Ipv6Addr::LOCALHOST);
         }
     }

@@ -1,60 +1,60 @@
-//! What both versions of IP have, so that code that does the same for both is written once and runs as if it were made
-//! for one of them.
+//! An abstraction over IPv4 and IPv6, so that shared code is written once and monomorphized for
+//! each IP version.
 
 use crate::{FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6, WireError, ipv4, ipv6};
 use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// A flow over one version of IP, and with it the packets that belong to it.
+/// A flow key for one IP version, with operations on packets of that version.
 pub trait IpFlow: Copy + Eq + Debug {
-    /// An address of this version.
+    /// The address type of this IP version.
     type Address: Copy + Into<IpAddr>;
-    /// The flow as a worker carries it along.
+    /// The packed form of the flow key, which workers use in the datapath.
     type Packed: Copy;
-    /// A packet whose headers were checked.
+    /// A packet with validated headers.
     type View<'a>: Copy;
-    /// The meaning of a header.
+    /// The parsed fields of a header.
     type Repr: Copy;
-    /// Octets of a header without options or extensions.
+    /// The length of a header without options or extension headers, in bytes.
     const HEADER_LEN: usize;
-    /// What names a packet of this version in the header in front of it.
+    /// The protocol number that identifies this IP version in an encapsulating header.
     const PROTOCOL: u8;
 
-    /// The flow that was packed.
+    /// Unpacks a flow key.
     fn of_packed(packed: &Self::Packed) -> Self;
-    /// The flow as a worker carries it along.
+    /// Returns the packed form of the flow key.
     fn packed(&self) -> Self::Packed;
-    /// The flow, if this is IPv4.
+    /// Returns the IPv4 flow key, or `None` for IPv6.
     fn as_v4(&self) -> Option<&FlowKey>;
-    /// IP protocol number.
+    /// Returns the IP protocol number.
     fn protocol(&self) -> u8;
-    /// Where it comes from: address and port.
+    /// Returns the source address and port.
     fn source(&self) -> (Self::Address, u16);
-    /// Where it goes: address and port.
+    /// Returns the destination address and port.
     fn destination(&self) -> (Self::Address, u16);
-    /// The other direction.
+    /// Returns the flow key of the opposite direction.
     #[must_use]
     fn reversed(&self) -> Self;
 
-    /// Checks the headers of a packet.
+    /// Parses and validates the headers of a packet.
     ///
     /// # Errors
     /// See [`ipv4::View::parse`] and [`ipv6::View::parse`].
     fn view(packet: &[u8]) -> Result<Self::View<'_>, WireError>;
-    /// The flow of a checked packet; `None` when it is too short for its ports.
+    /// Returns the flow key of a packet, or `None` if the packet is too short to contain its ports.
     fn of(packet: &Self::View<'_>) -> Option<Self>;
     /// See [`FlowKey::of_answers`].
     fn of_answers(packet: &Self::View<'_>) -> Option<Self>;
-    /// Octets of header and payload.
+    /// Returns the length of the header and payload, in bytes.
     fn total_len(packet: &Self::View<'_>) -> usize;
-    /// Octets in front of the payload, with options or extensions.
+    /// Returns the header length in bytes, including options or extension headers.
     fn headers_len(packet: &Self::View<'_>) -> usize;
-    /// What the payload is.
+    /// Returns the IP protocol number of the payload.
     fn payload_protocol(packet: &Self::View<'_>) -> u8;
-    /// Whether the packet is a piece of one.
+    /// Returns whether the packet is a fragment.
     fn is_fragment(packet: &Self::View<'_>) -> bool;
 
-    /// Writes a header like `header` for another payload to the front of `into`.
+    /// Writes `header`, with its protocol and payload length replaced, to the start of `into`.
     ///
     /// # Errors
     /// See [`ipv4::Repr::emit`] and [`ipv6::Repr::emit`].
@@ -66,7 +66,7 @@ pub trait IpFlow: Copy + Eq + Debug {
     ) -> Result<(), WireError>;
 }
 
-/// What the two versions have under the same names.
+/// Generates the trait items whose code is identical for IPv4 and IPv6.
 macro_rules! same_for_both {
     ($version:ident) => {
         type View<'a> = $version::View<'a>;

@@ -22,9 +22,9 @@ use crate::checksum::{self, Sum};
 use crate::field::{emit, put, rest, u8_at, u16_at, u32_at};
 use std::net::Ipv4Addr;
 
-/// Bytes of a header without options, which is the only kind this crate writes.
+/// The length in bytes of a header without options, which is the only kind that [`Repr`] writes.
 pub const HEADER_LEN: usize = 20;
-/// The largest total length.
+/// The maximum total length of a packet, in bytes.
 pub const MAX_LEN: usize = 65_535;
 /// Protocol number of ICMP.
 pub const PROTOCOL_ICMP: u8 = 1;
@@ -36,9 +36,9 @@ pub const PROTOCOL_TCP: u8 = 6;
 pub const PROTOCOL_UDP: u8 = 17;
 /// Protocol number of ESP (RFC 4303).
 pub const PROTOCOL_ESP: u8 = 50;
-/// Congestion experienced, as explicit congestion notification (RFC 3168, 5).
+/// The ECN codepoint Congestion Experienced (RFC 3168, 5).
 pub const ECN_CE: u8 = 3;
-/// The TTL of packets this appliance originates.
+/// The TTL of packets that Holdfast originates.
 pub const DEFAULT_TTL: u8 = 64;
 
 pub(crate) const RESERVED_FLAG: u16 = 0x8000;
@@ -46,21 +46,21 @@ const DONT_FRAGMENT: u16 = 0x4000;
 pub(crate) const MORE_FRAGMENTS: u16 = 0x2000;
 pub(crate) const OFFSET_MASK: u16 = 0x1fff;
 
-/// A header and its payload, with every length checked.
+/// An IPv4 packet whose lengths have been validated.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    /// Header and payload up to the total length; link padding is cut off.
+    /// The header and payload, without link-layer padding.
     bytes: &'a [u8],
     header_len: usize,
 }
 
 impl<'a> View<'a> {
-    /// Checks version and lengths, not the checksum.
+    /// Parses a packet. Validates the version and lengths but not the checksum.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when header or total length exceed `bytes`,
-    /// [`WireError::Unsupported`] when the version is not 4, [`WireError::BadLength`] when the
-    /// header is shorter than 20 bytes or longer than the packet.
+    /// Returns [`WireError::Truncated`] if `bytes` is shorter than the header or the total length,
+    /// [`WireError::Unsupported`] if the version is not 4, and [`WireError::BadLength`] if the
+    /// header length is less than 20 bytes or exceeds the total length.
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, WireError> {
         if bytes.len() < HEADER_LEN {
@@ -79,83 +79,83 @@ impl<'a> View<'a> {
         Ok(Self { bytes, header_len })
     }
 
-    /// Bytes of the header with its options.
+    /// Returns the header length in bytes, including options.
     #[inline]
     pub fn header_len(&self) -> usize {
         self.header_len
     }
 
-    /// Bytes of header and payload.
+    /// Returns the length of the header and payload, in bytes.
     #[inline]
     pub fn total_len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The differentiated services code point (RFC 2474), 6 bits.
+    /// Returns the 6-bit differentiated services code point (RFC 2474).
     #[inline]
     pub fn dscp(&self) -> u8 {
         u8_at(self.bytes, 1) >> 2
     }
 
-    /// Explicit congestion notification (RFC 3168), 2 bits.
+    /// Returns the 2-bit ECN field (RFC 3168).
     #[inline]
     pub fn ecn(&self) -> u8 {
         u8_at(self.bytes, 1) & 3
     }
 
-    /// Names the fragments of one datagram.
+    /// Returns the Identification field, which all fragments of a datagram share.
     pub fn identification(&self) -> u16 {
         u16_at(self.bytes, 4)
     }
 
-    /// The sender forbids fragmentation.
+    /// Returns whether the Don't Fragment flag is set.
     #[inline]
     pub fn dont_fragment(&self) -> bool {
         u16_at(self.bytes, 6) & DONT_FRAGMENT != 0
     }
 
-    /// Another fragment follows this one.
+    /// Returns whether the More Fragments flag is set.
     #[inline]
     pub fn more_fragments(&self) -> bool {
         u16_at(self.bytes, 6) & MORE_FRAGMENTS != 0
     }
 
-    /// Where the payload lies in its datagram, in bytes.
+    /// Returns the fragment offset, in bytes.
     #[inline]
     pub fn fragment_offset(&self) -> usize {
         usize::from(u16_at(self.bytes, 6) & OFFSET_MASK) * 8
     }
 
-    /// True for each piece of a fragmented datagram, the first included.
+    /// Returns whether the packet is a fragment, including a first fragment.
     #[inline]
     pub fn is_fragment(&self) -> bool {
         self.more_fragments() || self.fragment_offset() != 0
     }
 
-    /// Hops left.
+    /// Returns the time to live.
     pub fn ttl(&self) -> u8 {
         u8_at(self.bytes, 8)
     }
 
-    /// What the payload is.
+    /// Returns the IP protocol number of the payload.
     #[inline]
     pub fn protocol(&self) -> u8 {
         u8_at(self.bytes, 9)
     }
 
-    /// Who sent it.
+    /// Returns the source address.
     #[inline]
     pub fn source(&self) -> Ipv4Addr {
         Ipv4Addr::from_bits(u32_at(self.bytes, 12))
     }
 
-    /// Who is to receive it.
+    /// Returns the destination address.
     #[inline]
     pub fn destination(&self) -> Ipv4Addr {
         Ipv4Addr::from_bits(u32_at(self.bytes, 16))
     }
 
-    /// True when the header checksum adds up.
+    /// Returns whether the header checksum is correct.
     #[inline]
     pub fn checksum_is_valid(&self) -> bool {
         if self.header_len == HEADER_LEN
@@ -166,33 +166,35 @@ impl<'a> View<'a> {
         self.bytes.get(..self.header_len).is_some_and(|header| Sum::new().with(header).is_valid())
     }
 
-    /// Everything behind the header, up to the total length.
+    /// Returns the payload, without link-layer padding.
     #[inline]
     pub fn payload(&self) -> &'a [u8] {
         rest(self.bytes, self.header_len)
     }
 
-    /// Header and payload without link padding.
+    /// Returns the header and payload, without link-layer padding.
     #[inline]
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 }
 
-/// Takes one hop off the TTL of the packet in `bytes` and updates the checksum (RFC 1624).
-/// Returns the hops left; `None` when none was left or `bytes` is shorter than a header, in which
-/// case nothing has changed and the packet must not be forwarded (RFC 1812, 5.3.1).
+/// Decrements the TTL of the packet in `bytes`, updates the checksum (RFC 1624) and returns the new
+/// TTL.
+///
+/// Returns `None` if the TTL would reach zero or `bytes` is shorter than a header. In that case the
+/// packet is unchanged and must not be forwarded (RFC 1812, 5.3.1).
 #[inline]
 pub fn decrement_ttl(bytes: &mut [u8]) -> Option<u8> {
     let header: &mut [u8; HEADER_LEN] = bytes.first_chunk_mut()?;
     (u8_at(header, 8) > 1).then(|| take_hop(header))
 }
 
-/// What [`decrement_ttl`] does, for a packet that is known to have a hop to spare.
+/// Decrements the TTL like [`decrement_ttl`], for a packet whose TTL is known to be greater than 1.
 #[inline]
 pub fn take_hop(header: &mut [u8; HEADER_LEN]) -> u8 {
-    // RFC 1624 for one word less by 1: the complement of the sum grows by as much, modulo 2^16 - 1. The
-    // octets of all words may be taken the other way round (RFC 1071, 2B), so that the TTL is the lower one.
+    // RFC 1624: if one word decreases by 1, the checksum increases by 1, modulo 2^16 - 1. Words may
+    // be read byte-swapped (RFC 1071, 2B), which makes the TTL the low byte of its word.
     let [.., hops, _, s0, s1, _, _, _, _, _, _, _, _] = header;
     let sum = u32::from(u16::from_le_bytes([*s0, *s1])) + 1;
     let sum = if sum < 0xffff { sum } else { sum - 0xffff };
@@ -201,7 +203,7 @@ pub fn take_hop(header: &mut [u8; HEADER_LEN]) -> u8 {
     *hops
 }
 
-/// Whether a header has no options, and no fragment behind it.
+/// Returns whether `header` has no options and does not belong to a fragment.
 #[inline]
 #[must_use]
 pub const fn is_plain(header: &[u8; HEADER_LEN]) -> bool {
@@ -209,7 +211,7 @@ pub const fn is_plain(header: &[u8; HEADER_LEN]) -> bool {
     version == 0x45 && flags & 0xbf == 0 && offset == 0
 }
 
-/// What a header says is behind it.
+/// Returns the protocol field of `header`.
 #[inline]
 #[must_use]
 pub const fn protocol_of(header: &[u8; HEADER_LEN]) -> u8 {
@@ -217,8 +219,11 @@ pub const fn protocol_of(header: &[u8; HEADER_LEN]) -> u8 {
     protocol
 }
 
-/// The header `old` with a hop less, in front of another payload. `None` unless it has neither options nor fragments
-/// behind it, and a hop to spare. Whether its checksum was right is not looked at.
+/// Returns a copy of `old` with a new protocol and payload length, a decremented TTL and a new
+/// checksum.
+///
+/// Returns `None` if the header has options, belongs to a fragment or has a TTL of 1 or less, or if
+/// the total length overflows. The old checksum is not verified.
 #[inline]
 pub fn renewed(old: &[u8; HEADER_LEN], protocol: u8, payload_len: u16) -> Option<[u8; HEADER_LEN]> {
     let [version, service, _, _, i0, i1, flags, offset, ttl, _, _, _, rest @ ..] = *old;
@@ -229,7 +234,7 @@ pub fn renewed(old: &[u8; HEADER_LEN], protocol: u8, payload_len: u16) -> Option
     let front = [version, service, l0, l1, i0, i1, flags, offset];
     let [s0, s1, s2, s3, d0, d1, d2, d3] = rest;
     let words = [[ttl - 1, protocol, 0, 0], [s0, s1, s2, s3], [d0, d1, d2, d3]];
-    // In the order of the wire, like the rest of the sum (RFC 1071, 2B).
+    // The words are summed without swapping bytes, like the rest of the header (RFC 1071, 2B).
     let sum: u64 = words.iter().map(|word| u64::from(u32::from_ne_bytes(*word))).sum();
     let [c0, c1] = checksum::of_front(front, checksum::folded(sum));
     let mut new = *old;
@@ -238,8 +243,8 @@ pub fn renewed(old: &[u8; HEADER_LEN], protocol: u8, payload_len: u16) -> Option
     Some(new)
 }
 
-/// Overwrites the explicit congestion notification of the packet in `bytes` with the low 2 bits of
-/// `ecn` and updates the checksum; no effect on less than a header.
+/// Sets the ECN field of the packet in `bytes` to the low 2 bits of `ecn` and updates the checksum.
+/// Does nothing if `bytes` is shorter than a header.
 #[inline]
 pub fn set_ecn(bytes: &mut [u8], ecn: u8) {
     if let Some(header) = bytes.first_chunk_mut::<HEADER_LEN>() {
@@ -251,8 +256,8 @@ pub fn set_ecn(bytes: &mut [u8], ecn: u8) {
     }
 }
 
-/// Overwrites the hops left to the packet in `bytes` and updates the checksum; no effect on less than a
-/// header.
+/// Sets the TTL of the packet in `bytes` and updates the checksum. Does nothing if `bytes` is
+/// shorter than a header.
 pub fn set_ttl(bytes: &mut [u8], ttl: u8) {
     if let Some(header) = bytes.first_chunk_mut::<HEADER_LEN>() {
         let old = u16_at(header, 8);
@@ -263,31 +268,31 @@ pub fn set_ttl(bytes: &mut [u8], ttl: u8) {
     }
 }
 
-/// The meaning of a header without options that is not a fragment.
+/// The parsed header fields of an unfragmented IPv4 packet without options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// Who sends it.
+    /// The source address.
     pub source: Ipv4Addr,
-    /// Who is to receive it.
+    /// The destination address.
     pub destination: Ipv4Addr,
-    /// What the payload is.
+    /// The IP protocol number of the payload.
     pub protocol: u8,
-    /// Bytes behind the header, at most 65,515; more are written as the largest length.
+    /// The payload length in bytes. Values above 65,515 are written as the maximum length.
     pub payload_len: usize,
-    /// Hops it may take.
+    /// The time to live.
     pub ttl: u8,
     /// Differentiated services code point, 6 bits.
     pub dscp: u8,
     /// Explicit congestion notification, 2 bits.
     pub ecn: u8,
-    /// Names the datagram; need not be unique while fragmentation is forbidden (RFC 6864, 4.1).
+    /// The Identification field. It need not be unique if Don't Fragment is set (RFC 6864, 4.1).
     pub identification: u16,
-    /// Forbids fragmentation.
+    /// The Don't Fragment flag.
     pub dont_fragment: bool,
 }
 
 impl Repr {
-    /// A plain datagram: default TTL, no service class, fragmentation allowed.
+    /// Creates a header with the default TTL, DSCP and ECN of zero, and fragmentation allowed.
     pub const fn new(
         source: Ipv4Addr,
         destination: Ipv4Addr,
@@ -307,9 +312,11 @@ impl Repr {
         }
     }
 
+    /// Parses a header and verifies its checksum.
+    ///
     /// # Errors
-    /// Those of [`View::parse`], [`WireError::BadChecksum`], and [`WireError::Unsupported`] for
-    /// options and fragments.
+    /// Returns the errors of [`View::parse`], [`WireError::BadChecksum`] if the checksum is wrong,
+    /// and [`WireError::Unsupported`] for fragments and headers with options.
     pub fn parse(bytes: &[u8]) -> Result<Self, WireError> {
         let view = View::parse(bytes)?;
         if !view.checksum_is_valid() {
@@ -321,7 +328,8 @@ impl Repr {
         Ok(Self::of(&view))
     }
 
-    /// What a header says, but for options and that it may be a fragment's.
+    /// Copies the header fields from `view`, ignoring options, the fragment offset and the More
+    /// Fragments flag.
     pub fn of(view: &View<'_>) -> Self {
         Self {
             source: view.source(),
@@ -336,12 +344,12 @@ impl Repr {
         }
     }
 
-    /// Bytes [`Repr::emit`] writes: the header alone.
+    /// Returns the number of bytes that [`Repr::emit`] writes, which is the header length.
     pub const fn buffer_len(&self) -> usize {
         HEADER_LEN
     }
 
-    /// The header's bytes with their checksum.
+    /// Returns the serialized header, including the checksum.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let total_len =
             u16::try_from(self.payload_len.saturating_add(HEADER_LEN)).unwrap_or(u16::MAX);
@@ -359,10 +367,10 @@ impl Repr {
         header
     }
 
-    /// Writes the header at the front of `into`.
+    /// Writes the header to the start of `into`.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `into` is shorter than [`Repr::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         emit(into, &self.bytes())
     }
@@ -382,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn view_cuts_link_padding_off() {
+    fn view_excludes_link_layer_padding() {
         let mut bytes = packet();
         bytes.extend_from_slice(&[0; 22]);
         let view = View::parse(&bytes).unwrap();
@@ -391,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn each_bad_length_has_its_error() {
+    fn invalid_version_and_lengths_return_the_right_errors() {
         let with = |at: usize, value: u8| {
             let mut bytes = packet();
             bytes[at] = value;
@@ -404,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn every_checksum_follows_a_hop() {
+    fn ttl_decrement_updates_every_checksum_value_correctly() {
         for identification in 0..=u16::MAX {
             let mut bytes = Repr { identification, ..repr() }.bytes();
             let old = u16_at(&bytes, 8);
@@ -415,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn ttl_is_decremented_and_the_checksum_follows() {
+    fn ttl_decrement_keeps_the_checksum_valid() {
         let mut bytes = packet();
         assert_eq!(decrement_ttl(&mut bytes), Some(63));
         let view = View::parse(&bytes).unwrap();
@@ -424,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn congestion_is_marked_and_the_checksum_follows() {
+    fn set_ecn_keeps_the_checksum_valid() {
         let mut bytes = packet();
         set_ecn(&mut bytes, 3);
         let view = View::parse(&bytes).unwrap();
@@ -433,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_hop_is_not_taken() {
+    fn ttl_of_1_is_not_decremented() {
         let mut bytes = [Repr { ttl: 1, ..repr() }.bytes().as_slice(), b"data"].concat();
         let before = bytes.clone();
         assert_eq!(decrement_ttl(&mut bytes), None);
@@ -462,7 +470,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             if let Ok(view) = View::parse(&bytes) {
                 let _ = (view.payload().len(), view.checksum_is_valid(), view.is_fragment());
             }

@@ -1,4 +1,4 @@
-//! IPv6 headers (RFC 8200) and the extension headers behind them.
+//! IPv6 headers and extension headers (RFC 8200).
 //!
 //! ```text
 //!    0       4               12                                    31
@@ -7,11 +7,11 @@
 //!   +-------+-----------+---+------+---------------+---------------+
 //!   |        payload length        |  next header  |   hop limit   |
 //!   +------------------------------+---------------+---------------+
-//!   |                    source address, 16 octets                 |
+//!   |                    source address, 16 bytes                  |
 //!   +--------------------------------------------------------------+
-//!   |                 destination address, 16 octets               |
+//!   |                 destination address, 16 bytes                |
 //!   +--------------------------------------------------------------+
-//!   |   extension headers, each naming the next | upper layer ...  |
+//!   |   chain of extension headers              | upper layer ...  |
 //!   +--------------------------------------------------------------+
 //! ```
 
@@ -19,37 +19,37 @@ use crate::WireError;
 use crate::field::{array_at, emit, put, rest, u8_at, u16_at, u32_at};
 use std::net::Ipv6Addr;
 
-/// Bytes of a header without extension headers, which is the only kind this crate writes.
+/// The length of the fixed IPv6 header in bytes, excluding extension headers.
 pub const HEADER_LEN: usize = 40;
-/// The shortest packet that every link of IPv6 must carry (RFC 8200, 5).
+/// The minimum MTU of an IPv6 link, in bytes (RFC 8200, 5).
 pub const MIN_MTU: usize = 1_280;
 /// Protocol number of ICMPv6 (RFC 4443).
 pub const PROTOCOL_ICMPV6: u8 = 58;
 /// Next header of IPv6 in IPv6, and of a tunnelled IPv6 packet in ESP (RFC 4303, 2.6).
 pub const PROTOCOL_IPV6: u8 = 41;
-/// The hop limit of packets this appliance originates.
+/// The hop limit of packets that Holdfast originates.
 pub const DEFAULT_HOP_LIMIT: u8 = 64;
 
-/// Extension headers looked through. A packet has each kind once, destination options twice
-/// (RFC 8200, 4.1): five in all.
+/// The maximum number of extension headers. Each of the four supported types may occur once, except
+/// for Destination Options, which may occur twice (RFC 8200, 4.1).
 const EXTENSION_HEADERS_MAX: usize = 5;
 const HOP_BY_HOP_OPTIONS: u8 = 0;
 const ROUTING: u8 = 43;
 const FRAGMENT: u8 = 44;
 const DESTINATION_OPTIONS: u8 = 60;
-/// Bytes of a fragment header, and the unit that the lengths of the others are counted in.
+/// The length of a fragment header in bytes, and the length unit of the other extension headers.
 const EXTENSION_UNIT: usize = 8;
 const MORE_FRAGMENTS: u16 = 1;
 
-/// A header and its payload, with every length checked and the upper layer found.
+/// An IPv6 packet whose lengths have been validated and whose upper-layer header has been located.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    /// Header and payload up to the payload length; link padding is cut off.
+    /// The header and payload, without link-layer padding.
     bytes: &'a [u8],
     upper: Upper,
 }
 
-/// Where the extension headers end.
+/// The result of walking the extension headers: the offset and protocol of the upper layer.
 #[derive(Debug, Clone, Copy)]
 struct Upper {
     at: usize,
@@ -57,25 +57,25 @@ struct Upper {
     fragment: Option<Fragment>,
 }
 
-/// A piece of a packet that its sender cut (RFC 8200, 4.5).
+/// The fields of a fragment header (RFC 8200, 4.5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fragment {
-    /// Where it lies in what was cut, in bytes.
+    /// The fragment offset, in bytes.
     pub offset: usize,
-    /// Another fragment follows this one.
+    /// The More Fragments flag.
     pub more: bool,
-    /// Names the fragments of one packet.
+    /// The identifier shared by all fragments of one packet.
     pub identification: u32,
 }
 
 impl<'a> View<'a> {
-    /// Checks version and lengths, and looks through the extension headers.
+    /// Parses a packet. Validates the version and lengths and walks the extension headers.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when a header or the payload length exceeds `bytes`,
-    /// [`WireError::BadLength`] when an extension header exceeds the packet,
-    /// [`WireError::Unsupported`] when the version is not 6, there are more extension headers than
-    /// RFC 8200 knows places for, or the sender prescribes a way that is not at its end (RFC 5095).
+    /// * [`WireError::Truncated`] if `bytes` is shorter than the header or the payload length.
+    /// * [`WireError::BadLength`] if an extension header extends beyond the packet.
+    /// * [`WireError::Unsupported`] if the version is not 6, there are more extension headers than
+    ///   RFC 8200 provides for, or a routing header has segments left (RFC 5095).
     pub fn parse(bytes: &'a [u8]) -> Result<Self, WireError> {
         check_version(bytes)?;
         let total_len = HEADER_LEN + usize::from(u16_at(bytes, 4));
@@ -83,12 +83,13 @@ impl<'a> View<'a> {
         Ok(Self { bytes, upper: Upper::find(bytes)? })
     }
 
-    /// The beginning of a packet, as errors quote it: its payload may be cut short.
+    /// Parses a packet quoted in an ICMPv6 error, whose payload may be truncated.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `bytes` is shorter than a header, [`WireError::BadLength`] when an extension
-    /// header exceeds it, [`WireError::Unsupported`] when the version is not 6, there are more extension headers than
-    /// RFC 8200 knows places for, or the sender prescribes a way that is not at its end (RFC 5095).
+    /// * [`WireError::Truncated`] if `bytes` is shorter than the header.
+    /// * [`WireError::BadLength`] if an extension header extends beyond `bytes`.
+    /// * [`WireError::Unsupported`] if the version is not 6, there are more extension headers than
+    ///   RFC 8200 provides for, or a routing header has segments left (RFC 5095).
     pub fn parse_quotation(bytes: &'a [u8]) -> Result<Self, WireError> {
         check_version(bytes)?;
         let total_len = HEADER_LEN + usize::from(u16_at(bytes, 4));
@@ -96,67 +97,69 @@ impl<'a> View<'a> {
         Ok(Self { bytes, upper: Upper::find(bytes)? })
     }
 
-    /// Bytes of header and payload.
+    /// Returns the length of the header and payload, in bytes.
     pub fn total_len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Bytes in front of the upper layer.
+    /// Returns the length of the header and all extension headers, in bytes.
     pub fn headers_len(&self) -> usize {
         self.upper.at
     }
 
-    /// The differentiated services code point (RFC 2474), 6 bits.
+    /// Returns the 6-bit differentiated services code point (RFC 2474).
     pub fn dscp(&self) -> u8 {
         self.traffic_class() >> 2
     }
 
-    /// Explicit congestion notification (RFC 3168), 2 bits.
+    /// Returns the 2-bit ECN field (RFC 3168).
     pub fn ecn(&self) -> u8 {
         self.traffic_class() & 3
     }
 
     fn traffic_class(&self) -> u8 {
-        // Between version and flow label, so 4 bits off.
+        // The traffic class lies between the 4-bit version and the flow label.
         (u16_at(self.bytes, 0) >> 4) as u8
     }
 
-    /// Names the flow for routers, 20 bits (RFC 6437).
+    /// Returns the 20-bit flow label (RFC 6437).
     pub fn flow_label(&self) -> u32 {
         u32_at(self.bytes, 0) & 0x000f_ffff
     }
 
-    /// Hops left.
+    /// Returns the hop limit.
     pub fn hop_limit(&self) -> u8 {
         u8_at(self.bytes, 7)
     }
 
-    /// Who sent it.
+    /// Returns the source address.
     pub fn source(&self) -> Ipv6Addr {
         array_at::<16>(self.bytes, 8).unwrap_or_default().into()
     }
 
-    /// Who is to receive it.
+    /// Returns the destination address.
     pub fn destination(&self) -> Ipv6Addr {
         array_at::<16>(self.bytes, 24).unwrap_or_default().into()
     }
 
-    /// What the upper layer is; of a fragment that is not the first, what the fragment header says.
+    /// Returns the upper-layer protocol number. For a non-initial fragment, returns the Next Header
+    /// field of the fragment header.
     pub fn protocol(&self) -> u8 {
         self.upper.protocol
     }
 
-    /// How it was cut; `None` for a whole packet, also for one in a single "fragment" (RFC 6946).
+    /// Returns the fragment header, or `None` for an unfragmented packet or an atomic fragment (RFC
+    /// 6946).
     pub fn fragment(&self) -> Option<Fragment> {
         self.upper.fragment
     }
 
-    /// The upper layer: everything behind the extension headers.
+    /// Returns the upper-layer data, which follows the extension headers.
     pub fn payload(&self) -> &'a [u8] {
         rest(self.bytes, self.upper.at)
     }
 
-    /// Header and payload without link padding.
+    /// Returns the header and payload, without link-layer padding.
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
@@ -176,9 +179,10 @@ impl Upper {
         for _ in 0..=EXTENSION_HEADERS_MAX {
             let header = bytes.get(upper.at..).unwrap_or_default();
             let len = match upper.protocol {
-                // Only right behind the header (RFC 8200, 4.1).
+                // Hop-by-Hop Options must directly follow the IPv6 header (RFC 8200, 4.1).
                 HOP_BY_HOP_OPTIONS if upper.at != HEADER_LEN => return Err(WireError::Unsupported),
-                // Segments are left: the destination in the header is not the last one.
+                // Segments Left is not zero, so the destination address is not the final
+                // destination.
                 ROUTING if u8_at(header, 3) != 0 => return Err(WireError::Unsupported),
                 HOP_BY_HOP_OPTIONS | ROUTING | DESTINATION_OPTIONS => {
                     (usize::from(u8_at(header, 1)) + 1) * EXTENSION_UNIT
@@ -202,7 +206,7 @@ impl Upper {
     }
 }
 
-/// `None` when nothing was cut off.
+/// Parses a fragment header. Returns `None` for an atomic fragment.
 fn fragment_of(header: &[u8]) -> Option<Fragment> {
     let place = u16_at(header, 2);
     let fragment = Fragment {
@@ -214,9 +218,10 @@ fn fragment_of(header: &[u8]) -> Option<Fragment> {
     (fragment.more || fragment.offset != 0).then_some(fragment)
 }
 
-/// Takes one hop off the packet in `bytes`. Returns the hops left; `None` when none was left or
-/// `bytes` is shorter than a header, in which case nothing has changed and the packet must not be
-/// forwarded (RFC 8200, 3).
+/// Decrements the hop limit of the packet in `bytes` and returns the new value.
+///
+/// Returns `None` if the hop limit would reach zero or `bytes` is shorter than a header. In that
+/// case the packet is unchanged and must not be forwarded (RFC 8200, 3).
 pub fn decrement_hop_limit(bytes: &mut [u8]) -> Option<u8> {
     let header: &mut [u8; HEADER_LEN] = bytes.first_chunk_mut()?;
     let left = u8_at(header, 7).checked_sub(1).filter(|left| *left != 0)?;
@@ -224,8 +229,8 @@ pub fn decrement_hop_limit(bytes: &mut [u8]) -> Option<u8> {
     Some(left)
 }
 
-/// Overwrites the explicit congestion notification of the packet in `bytes` with the low 2 bits of
-/// `ecn`; no effect on less than a header.
+/// Sets the ECN field of the packet in `bytes` to the low 2 bits of `ecn`. Does nothing if `bytes`
+/// is shorter than a header.
 pub fn set_ecn(bytes: &mut [u8], ecn: u8) {
     if let Some(header) = bytes.first_chunk_mut::<HEADER_LEN>() {
         let class = u8_at(header, 1) & !0x30 | (ecn & 3) << 4;
@@ -233,29 +238,29 @@ pub fn set_ecn(bytes: &mut [u8], ecn: u8) {
     }
 }
 
-/// The meaning of a header without extension headers.
+/// The parsed fields of an IPv6 header without extension headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// Who sends it.
+    /// The source address.
     pub source: Ipv6Addr,
-    /// Who is to receive it.
+    /// The destination address.
     pub destination: Ipv6Addr,
-    /// What the payload is.
+    /// The IP protocol number of the payload.
     pub protocol: u8,
-    /// Bytes behind the header, at most 65,535; more are written as the largest length.
+    /// The payload length in bytes. Values above 65,535 are written as 65,535.
     pub payload_len: usize,
-    /// Hops it may take.
+    /// The hop limit.
     pub hop_limit: u8,
     /// Differentiated services code point, 6 bits.
     pub dscp: u8,
     /// Explicit congestion notification, 2 bits.
     pub ecn: u8,
-    /// Names the flow for routers, 20 bits.
+    /// Flow label, 20 bits.
     pub flow_label: u32,
 }
 
 impl Repr {
-    /// A plain packet: default hop limit, no service class, no flow label.
+    /// Creates a header with the default hop limit, and a traffic class and flow label of zero.
     pub const fn new(
         source: Ipv6Addr,
         destination: Ipv6Addr,
@@ -267,8 +272,11 @@ impl Repr {
         Self { source, destination, protocol, payload_len, hop_limit, dscp, ecn, flow_label }
     }
 
+    /// Parses an IPv6 header.
+    ///
     /// # Errors
-    /// Those of [`View::parse`], and [`WireError::Unsupported`] for extension headers.
+    /// Returns the errors of [`View::parse`], and [`WireError::Unsupported`] if the packet has
+    /// extension headers.
     pub fn parse(bytes: &[u8]) -> Result<Self, WireError> {
         let view = View::parse(bytes)?;
         if view.headers_len() != HEADER_LEN {
@@ -277,7 +285,7 @@ impl Repr {
         Ok(Self::of(&view))
     }
 
-    /// The header of a checked packet as if it had no extension headers.
+    /// Returns the header that the packet in `view` would have without its extension headers.
     pub fn of(view: &View<'_>) -> Self {
         Self {
             source: view.source(),
@@ -291,12 +299,12 @@ impl Repr {
         }
     }
 
-    /// Bytes [`Repr::emit`] writes: the header alone.
+    /// Returns the number of bytes that [`Repr::emit`] writes, which is the header length.
     pub const fn buffer_len(&self) -> usize {
         HEADER_LEN
     }
 
-    /// The header's bytes.
+    /// Returns the serialized header.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let class = u32::from(self.dscp << 2 | self.ecn & 3);
         let payload_len = u16::try_from(self.payload_len).unwrap_or(u16::MAX);
@@ -309,10 +317,10 @@ impl Repr {
         header
     }
 
-    /// Writes the header at the front of `into`.
+    /// Writes the header to the start of `into`.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `into` is shorter than [`Repr::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         emit(into, &self.bytes())
     }
@@ -327,19 +335,19 @@ mod tests {
     const FROM: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
     const TO: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 0x80);
 
-    /// A packet whose first extension header is of the kind `first`, and which holds `payload`.
+    /// Builds a packet with the Next Header value `first` and the given payload.
     fn packet(first: u8, payload: &[u8]) -> Vec<u8> {
         let header = Repr::new(FROM, TO, first, payload.len());
         [header.bytes().as_slice(), payload].concat()
     }
 
-    /// An extension header of 8 bytes.
+    /// Builds an 8-byte extension header.
     const fn extension(next: u8, second: u8, third: u8, fourth: u8) -> [u8; 8] {
         [next, second, third, fourth, 0, 0, 0, 9]
     }
 
     #[test]
-    fn view_cuts_link_padding_off() {
+    fn view_excludes_link_layer_padding() {
         let mut bytes = packet(PROTOCOL_UDP, b"data");
         bytes.extend_from_slice(&[0; 22]);
         let view = View::parse(&bytes).unwrap();
@@ -351,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn the_upper_layer_is_found_behind_the_headers_of_rfc_8200_section_4_1() {
+    fn upper_layer_is_found_after_a_full_extension_header_chain() {
         let chain = [
             extension(DESTINATION_OPTIONS, 0, 0, 0),
             extension(ROUTING, 0, 0, 0),
@@ -366,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_way_that_is_prescribed_and_too_many_headers_are_refused() {
+    fn source_routing_and_invalid_extension_header_chains_are_rejected() {
         let refused = |first, headers: &[[u8; 8]]| {
             View::parse(&packet(first, headers.as_flattened())).map(|_| ()).unwrap_err()
         };
@@ -379,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_fragment_shows_its_upper_layer() {
+    fn upper_layer_is_parsed_only_in_the_first_fragment() {
         let first = packet(FRAGMENT, &[&extension(PROTOCOL_UDP, 0, 0, 1)[..], b"udp"].concat());
         let view = View::parse(&first).unwrap();
         assert_eq!(view.payload(), b"udp");
@@ -396,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_hop_is_not_taken() {
+    fn hop_limit_of_1_is_not_decremented() {
         let mut bytes = Repr { hop_limit: 2, ..Repr::new(FROM, TO, 17, 0) }.bytes();
         assert_eq!(decrement_hop_limit(&mut bytes), Some(1));
         assert_eq!(decrement_hop_limit(&mut bytes), None);
@@ -424,7 +432,7 @@ mod tests {
         }
 
         #[test]
-        fn any_chain_of_headers_is_safe(
+        fn arbitrary_extension_header_chains_yield_consistent_lengths(
             kinds in prop::collection::vec(prop::sample::select(vec![0u8, 6, 43, 44, 60]), 1..9),
             mut bytes in prop::collection::vec(0u8..3, 0..120),
         ) {
@@ -439,7 +447,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(mut bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(mut bytes: Vec<u8>) {
             let _ = View::parse(&bytes).map(|view| (view.payload().len(), view.fragment()));
             let _ = View::parse_quotation(&bytes).map(|view| (view.payload().len(), view.fragment()));
             let _ = decrement_hop_limit(&mut bytes);

@@ -1,10 +1,11 @@
-//! Packet buffers, ports and wire formats: floor 0 of Holdfast.
+//! Packet buffers, ports and wire formats: layer 0 of Holdfast.
 //!
-//! What it is: the words in which every other crate speaks about packets. Buffers with head- and
-//! tailroom, the two NIC sides, time as a number, and each header as a *view* (bytes checked once,
-//! then read without any further check) and a *Repr* (its meaning: `parse`, `buffer_len`, `emit`).
+//! This crate defines the types that all other crates use to handle packets: buffers with headroom
+//! and tailroom, NIC ports, timestamps and protocol headers. Most headers have two types. A `View`
+//! validates the bytes once and then reads fields without further checks. A `Repr` holds the parsed
+//! fields and has the methods `parse`, `buffer_len` and `emit`.
 //!
-//! What it is not: it knows no security association, no policy, no DPDK, no socket and no clock.
+//! The crate does not depend on security associations, policies, DPDK, sockets or a clock.
 //!
 //! ```text
 //!   NIC --Port::rx--> PacketBuf --bytes()--> ethernet::View --payload()--> ipv4::View
@@ -15,11 +16,13 @@
 //!                        Maglev, flow table               IKE / ESP / keepalive
 //! ```
 //!
-//! Contract:
-//! * bytes from the wire never make a function of this crate panic; a bad length is a [`WireError`];
-//! * after a `View::parse` returned `Ok`, each accessor is total;
-//! * a buffer operation that lacks room returns [`NoRoom`], trims clamp;
-//! * all numbers are in host order outside of the byte slices.
+//! Guarantees:
+//! * No function in this crate panics on bytes from the network. An invalid length is reported as a
+//!   [`WireError`].
+//! * Once `View::parse` has returned `Ok`, no accessor of the view can fail.
+//! * Growing a buffer beyond its capacity returns [`NoRoom`]. Trimming is clamped to the packet
+//!   length.
+//! * All numbers outside byte slices are in host byte order.
 #![forbid(unsafe_code)]
 
 pub mod arp;
@@ -66,22 +69,22 @@ pub use usual::{Station, UsualHeader};
 pub use usual_v6::UsualHeaderV6;
 pub use vlan::VlanId;
 
-/// Why bytes are not the header they were taken for. The sender is at fault in every case.
+/// An error from parsing a header. Every variant means that the sender's packet is at fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
-    /// Fewer bytes than the header (or the length it names) needs.
+    /// The input is shorter than the header, or than the length given in the header.
     #[error(
         "the packet is truncated: it is shorter than its header or than the length in its header"
     )]
     Truncated,
-    /// A length field contradicts the header it stands in.
+    /// A length field is inconsistent with the rest of the header.
     #[error("a length field in the packet header is invalid")]
     BadLength,
-    /// A version or hardware type other than the one this crate speaks.
+    /// The version or hardware type is not supported by this crate.
     #[error("the packet has an unsupported version or type")]
     Unsupported,
-    /// The checksum does not add up.
+    /// The checksum is wrong.
     #[error("the packet has a wrong checksum")]
     BadChecksum,
 }

@@ -1,5 +1,5 @@
-//! Telling switches which groups a station listens to (MLDv2, RFC 3810), so that those with MLD snooping bring it the
-//! questions of neighbour discovery.
+//! MLDv2 listener reports (RFC 3810). A host sends them so that switches with MLD snooping forward
+//! neighbour solicitations to it.
 //!
 //! ```text
 //!   0      1      2            4          6          8
@@ -14,20 +14,22 @@ use crate::ipv6::{self, PROTOCOL_ICMPV6};
 use crate::ndp::{group_mac, link_local};
 use std::net::Ipv6Addr;
 
-/// Type of a report (RFC 3810, 5.2).
+/// The ICMPv6 type of a listener report (RFC 3810, 5.2).
 pub const TYPE_REPORT: u8 = 143;
-/// All routers that understand such reports, and the switches that listen to them.
+/// The multicast address of all MLDv2 routers. Snooping switches also process reports sent to it.
 const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0x16);
-/// From now on everything for the group, of whatever source (RFC 3810, 5.2.12).
+/// The record type that, with an empty source list, joins a group for all sources (RFC 3810,
+/// 5.2.12).
 const CHANGE_TO_EXCLUDE: u8 = 4;
-/// Hop-by-hop options in front of ICMPv6: a router alert for MLD (RFC 2711, 2.1), and padding.
+/// The Hop-by-Hop Options header before the ICMPv6 message: a Router Alert option for MLD (RFC
+/// 2711, 2.1) and padding.
 const ROUTER_ALERT: [u8; 8] = [PROTOCOL_ICMPV6, 0, 5, 2, 0, 0, 1, 0];
 const PROTOCOL_HOP_BY_HOP: u8 = 0;
-/// Bytes in front of the records, and of one without sources.
+/// The offset of the first record and the length of a record without sources, in bytes.
 const RECORDS_AT: usize = 8;
 const RECORD_LEN: usize = 20;
 
-/// The frame by which `station` says that it listens to these groups.
+/// Builds a report frame in which the host with MAC address `station` joins `groups`.
 #[must_use]
 pub fn report(station: MacAddr, groups: &[Ipv6Addr]) -> Vec<u8> {
     let source = link_local(station);
@@ -48,13 +50,13 @@ pub fn report(station: MacAddr, groups: &[Ipv6Addr]) -> Vec<u8> {
     [&link[..], &header, &ROUTER_ALERT, &message].concat()
 }
 
-/// Whether a packet is such a report, of whatever quality.
+/// Returns whether a packet is an MLDv2 report. Does not validate the report.
 #[must_use]
 pub fn is_report(packet: &ipv6::View<'_>) -> bool {
     packet.protocol() == PROTOCOL_ICMPV6 && packet.payload().first() == Some(&TYPE_REPORT)
 }
 
-/// The groups that a [report](is_report) names.
+/// Returns the groups listed in a [report](is_report). Assumes that the records list no sources.
 pub fn groups(packet: &ipv6::View<'_>) -> impl Iterator<Item = Ipv6Addr> {
     let records = packet.payload().get(RECORDS_AT..).unwrap_or_default();
     let group = |record: &[u8]| record.last_chunk::<16>().copied().map(Ipv6Addr::from);
@@ -67,7 +69,7 @@ mod tests {
     use crate::ndp::solicited_node;
 
     #[test]
-    fn a_report_names_every_group_and_reads_as_one() {
+    fn report_lists_every_group_and_round_trips() {
         let station = MacAddr([2, 0, 0, 0, 0, 1]);
         let groups = ["2001:db8::100", "fd00::7"].map(|it| solicited_node(it.parse().unwrap()));
         let frame = report(station, &groups);

@@ -1,16 +1,16 @@
-//! Neighbour discovery over Ethernet (RFC 4861): who has an IPv6 address, and what tells it.
+//! IPv6 neighbour discovery over Ethernet (RFC 4861): solicitations and advertisements.
 //!
 //! ```text
 //!   0      1      2            4                8                 24
 //!   +------+------+------------+----------------+-----------------+-----------------------------+
-//!   | 135  |  0   |  checksum  |    reserved    | target address  | 1 | 1 | asker's station     |
+//!   | 135  |  0   |  checksum  |    reserved    | target address  | 1 | 1 | source MAC address  |
 //!   +------+------+------------+----------------+-----------------+-----------------------------+
-//!   | 136  |  0   |  checksum  | R S O reserved | target address  | 2 | 1 | target's station    |
+//!   | 136  |  0   |  checksum  | R S O reserved | target address  | 2 | 1 | target MAC address  |
 //!   +------+------+------------+----------------+-----------------+-----------------------------+
 //! ```
 //!
-//! A message that was forwarded is refused by its hop limit: so only stations of the same network can
-//! tell anything.
+//! The hop limit check rejects messages that a router has forwarded, so only messages from hosts on
+//! the same link are accepted.
 
 use crate::WireError;
 use crate::ethernet::{self, MacAddr};
@@ -19,96 +19,97 @@ use crate::icmpv6;
 use crate::ipv6::{self, PROTOCOL_ICMPV6};
 use std::net::Ipv6Addr;
 
-/// Type of a neighbour solicitation.
+/// The ICMPv6 type of a neighbour solicitation.
 pub const TYPE_SOLICITATION: u8 = 135;
-/// Type of a neighbour advertisement.
+/// The ICMPv6 type of a neighbour advertisement.
 pub const TYPE_ADVERTISEMENT: u8 = 136;
-/// All nodes of the network.
+/// The link-local all-nodes multicast address.
 pub const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// The hop limit that no router leaves as it is.
+/// The required hop limit. A lower value means that a router has forwarded the message.
 const HOP_LIMIT: u8 = 255;
-/// Bytes in front of the options.
+/// The length of a message without options, in bytes.
 const FIXED_LEN: usize = 24;
-/// Bytes of an option with a station address, which is one unit of eight.
+/// The length of a link-layer address option in bytes, which is also the unit of option lengths.
 const OPTION_LEN: usize = 8;
 const OPTION_SOURCE: u8 = 1;
 const OPTION_TARGET: u8 = 2;
-/// Options looked through: two kinds may be there, and unknown ones are to be skipped.
+/// The maximum number of options examined. Two types are known, and unknown types must be skipped.
 const OPTIONS_MAX: usize = 8;
 
 const FLAG_ROUTER: u8 = 0x80;
 const FLAG_SOLICITED: u8 = 0x40;
 const FLAG_OVERRIDE: u8 = 0x20;
 
-/// Bytes of the frame with a message of ours.
+/// The length of the frames that this module builds, in bytes.
 pub const FRAME_LEN: usize = ethernet::HEADER_LEN + ipv6::HEADER_LEN + FIXED_LEN + OPTION_LEN;
 
-/// A question for the station that has an address (RFC 4861, 4.3).
+/// A neighbour solicitation, which asks for the MAC address of an IPv6 address (RFC 4861, 4.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Solicitation {
-    /// The asker's address; unspecified while it looks for others with the address it wants.
+    /// The sender's address. It is unspecified during duplicate address detection.
     pub source: Ipv6Addr,
-    /// The target itself or its solicited-node address.
+    /// The target address or its solicited-node multicast address.
     pub destination: Ipv6Addr,
-    /// The address asked for.
+    /// The address to resolve.
     pub target: Ipv6Addr,
-    /// The asker's station, when it says.
+    /// The sender's MAC address, if the message includes it.
     pub source_mac: Option<MacAddr>,
 }
 
-/// Tells which station has an address (RFC 4861, 4.4).
+/// A neighbour advertisement, which gives the MAC address of an IPv6 address (RFC 4861, 4.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Advertisement {
-    /// Who says so.
+    /// The sender's address.
     pub source: Ipv6Addr,
-    /// The asker, or all nodes.
+    /// The address that sent the solicitation, or the all-nodes address.
     pub destination: Ipv6Addr,
-    /// The address it is about.
+    /// The address being advertised.
     pub target: Ipv6Addr,
-    /// The station that has it, when it is said.
+    /// The target's MAC address, if the message includes it.
     pub target_mac: Option<MacAddr>,
-    /// The sender forwards packets.
+    /// The Router flag: the sender is a router.
     pub router: bool,
-    /// It answers a question of its receiver.
+    /// The Solicited flag: the message is a reply to a solicitation from the receiver.
     pub solicited: bool,
-    /// It counts more than what was known before.
+    /// The Override flag: the message replaces an existing neighbour cache entry.
     pub overrides: bool,
 }
 
-/// The meaning of a message.
+/// A parsed neighbour discovery message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repr {
-    /// Who has the target address?
+    /// A neighbour solicitation.
     Solicitation(Solicitation),
-    /// The target address is there.
+    /// A neighbour advertisement.
     Advertisement(Advertisement),
 }
 
-/// The group that who has `address` listens to for questions (RFC 4291, 2.7.1).
+/// Returns the solicited-node multicast address for `address` (RFC 4291, 2.7.1).
 #[must_use]
 pub const fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
     let group = 0xff02_0000_0000_0000_0000_0001_ff00_0000;
     Ipv6Addr::from_bits(group | address.to_bits() & 0x00ff_ffff)
 }
 
-/// The stations that listen to a group (RFC 2464, 7).
+/// Returns the multicast MAC address for an IPv6 multicast group (RFC 2464, 7).
 #[must_use]
 pub const fn group_mac(group: Ipv6Addr) -> MacAddr {
     let [.., a, b, c, d] = group.octets();
     MacAddr([0x33, 0x33, a, b, c, d])
 }
 
-/// The address of its own that every station has on its network (RFC 4291, appendix A).
+/// Returns the link-local address derived from a MAC address (RFC 4291, appendix A).
 #[must_use]
 pub const fn link_local(station: MacAddr) -> Ipv6Addr {
     let MacAddr([a, b, c, d, e, f]) = station;
-    // The bit that tells addresses given by makers is turned over.
+    // Modified EUI-64 inverts the universal/local bit.
     let words = [a ^ 2, b, c, 0xff, 0xfe, d, e, f];
     Ipv6Addr::from_bits(0xfe80 << 112 | u64::from_be_bytes(words) as u128)
 }
 
-/// Whether a packet is of neighbour discovery: a solicitation or an advertisement, of whatever quality.
+/// Returns whether a packet is a neighbour solicitation or advertisement. Does not validate the
+/// message.
 #[must_use]
 pub fn is_message(packet: &ipv6::View<'_>) -> bool {
     let message_type = packet.payload().first();
@@ -118,11 +119,13 @@ pub fn is_message(packet: &ipv6::View<'_>) -> bool {
 }
 
 impl Repr {
-    /// Reads the message in a packet, with every check of RFC 4861, 7.1.1 and 7.1.2.
+    /// Parses the message in `packet` and applies all checks of RFC 4861, 7.1.1 and 7.1.2.
     ///
     /// # Errors
-    /// [`WireError::Unsupported`] for other messages and forwarded ones, [`WireError::Truncated`],
-    /// [`WireError::BadChecksum`], [`WireError::BadLength`] for what contradicts itself.
+    /// Returns [`WireError::Unsupported`] for other message types and for forwarded messages,
+    /// [`WireError::Truncated`] if the message is too short, [`WireError::BadChecksum`] if the
+    /// checksum is wrong, and [`WireError::BadLength`] if fields or options are invalid or
+    /// inconsistent.
     pub fn parse(packet: &ipv6::View<'_>) -> Result<Self, WireError> {
         if !is_message(packet) || packet.hop_limit() != HOP_LIMIT {
             return Err(WireError::Unsupported);
@@ -159,7 +162,7 @@ impl Repr {
     }
 }
 
-/// The station address in the option `wanted`.
+/// Returns the MAC address in the option of type `wanted`, if there is such an option.
 fn station(mut options: &[u8], wanted: u8) -> Result<Option<MacAddr>, WireError> {
     let mut found = None;
     for _ in 0..OPTIONS_MAX {
@@ -177,14 +180,16 @@ fn station(mut options: &[u8], wanted: u8) -> Result<Option<MacAddr>, WireError>
 }
 
 impl Solicitation {
-    /// A question to everybody who might have `target`, by the station `mac` that has `source`.
+    /// Creates a multicast solicitation for `target` from the host with addresses `mac` and
+    /// `source`.
     #[must_use]
     pub const fn new(mac: MacAddr, source: Ipv6Addr, target: Ipv6Addr) -> Self {
         let destination = solicited_node(target);
         Self { source, destination, target, source_mac: Some(mac) }
     }
 
-    /// The answer of station `mac`, which has the target and forwards packets (RFC 4861, 7.2.4).
+    /// Returns the advertisement with which the router at `mac` answers this solicitation (RFC
+    /// 4861, 7.2.4).
     #[must_use]
     pub const fn answer(&self, mac: MacAddr) -> Advertisement {
         let solicited = !self.source.is_unspecified();
@@ -195,7 +200,8 @@ impl Solicitation {
         }
     }
 
-    /// The whole frame to a station, or to the group of the destination when that is `None`.
+    /// Builds the Ethernet frame. If `to` is `None`, the frame is addressed to the multicast MAC
+    /// address for `destination`.
     #[must_use]
     pub fn frame(&self, to: Option<MacAddr>, from: MacAddr) -> [u8; FRAME_LEN] {
         let mac = self.source_mac.unwrap_or(from);
@@ -205,8 +211,8 @@ impl Solicitation {
 }
 
 impl Advertisement {
-    /// Tells all nodes that `address` is at station `mac`, which forwards packets, whatever they knew
-    /// before (RFC 4861, 7.2.6).
+    /// Creates an advertisement to all nodes that maps `address` to the router at `mac` and
+    /// overrides their cache entries (RFC 4861, 7.2.6).
     #[must_use]
     pub const fn unsolicited(mac: MacAddr, address: Ipv6Addr) -> Self {
         Self {
@@ -220,7 +226,8 @@ impl Advertisement {
         }
     }
 
-    /// The whole frame to a station, or to the group of the destination when that is `None`.
+    /// Builds the Ethernet frame. If `to` is `None`, the frame is addressed to the multicast MAC
+    /// address for `destination`.
     #[must_use]
     pub fn frame(&self, to: Option<MacAddr>, from: MacAddr) -> [u8; FRAME_LEN] {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
@@ -289,7 +296,7 @@ mod tests {
         Repr::parse(&ipv6::View::parse(frame.payload()).unwrap())
     }
 
-    /// The frame with other bytes in its message, and the right checksum.
+    /// Returns a copy of `frame` with one byte of the message changed and the checksum recomputed.
     fn with(frame: &[u8; FRAME_LEN], at: usize, value: u8) -> [u8; FRAME_LEN] {
         let mut frame = *frame;
         let (source, destination) = {
@@ -305,14 +312,14 @@ mod tests {
     }
 
     #[test]
-    fn a_station_has_an_address_of_its_own() {
-        // The example of RFC 4291, appendix A, as a station of Ethernet.
+    fn link_local_address_is_derived_from_the_mac_address() {
+        // The example from RFC 4291, appendix A, with an Ethernet MAC address.
         let station = MacAddr([0x00, 0x00, 0x5e, 0x10, 0x20, 0x30]);
         assert_eq!(link_local(station).to_string(), "fe80::200:5eff:fe10:2030");
     }
 
     #[test]
-    fn a_question_goes_to_the_groups_of_the_target() {
+    fn solicitation_is_sent_to_the_solicited_node_group() {
         // The example of RFC 4291, 2.7.1.
         let address: Ipv6Addr = "4037::1:800:200e:8c6c".parse().unwrap();
         assert_eq!(solicited_node(address), "ff02::1:ff0e:8c6c".parse::<Ipv6Addr>().unwrap());
@@ -323,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_is_as_section_7_2_4_wants_it() {
+    fn advertisement_follows_rfc_4861_section_7_2_4() {
         let question = Solicitation::new(ASKERS, ASKER, INSIDE);
         let answer = question.answer(MAC);
         assert_eq!(parse(&answer.frame(Some(ASKERS), MAC)), Ok(Repr::Advertisement(answer)));
@@ -337,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_sections_7_1_1_and_7_1_2_forbid_is_refused() {
+    fn messages_that_fail_rfc_4861_validation_are_rejected() {
         let question = Solicitation::new(ASKERS, ASKER, INSIDE).frame(None, ASKERS);
         let mut forwarded = question;
         forwarded[21] = 254;
@@ -364,7 +371,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_message_is_safe(flips in prop::collection::vec((0usize..32, any::<u8>()), 0..6)) {
+        fn corrupted_messages_do_not_panic(flips in prop::collection::vec((0usize..32, any::<u8>()), 0..6)) {
             let mut frame = Solicitation::new(ASKERS, ASKER, INSIDE).frame(None, ASKERS);
             for (at, value) in flips {
                 frame = with(&frame, at, value);

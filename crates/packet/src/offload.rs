@@ -1,34 +1,36 @@
-//! Checksums that a sender left to its hardware, finished.
+//! Completes TCP and UDP checksums that the sender left to checksum offload.
 //!
-//! A kernel whose interface promises to sum up TCP and UDP leaves in the checksum's place the sum of the
-//! pseudo header, not complemented, for the interface to begin with. Where the "interface" is one end
-//! of a virtual pair nobody sums up, and whoever reads the frames there gets them so.
+//! If an interface advertises checksum offload, the kernel stores only a partial checksum (the
+//! uncomplemented sum of the pseudo-header) and expects the NIC to complete it. A veth pair has no
+//! hardware to do so, and the frames arrive at the other end with the partial checksum.
 
 use crate::checksum::Sum;
 use crate::field::{put, u16_at};
 use crate::{ipv4, ipv6, tcp, udp};
 
-/// Where the checksum lies in a TCP and in a UDP header.
+/// The offsets of the checksum field in TCP and UDP headers.
 const TCP_CHECKSUM_AT: usize = 16;
 const UDP_CHECKSUM_AT: usize = 6;
 
-/// Finishes the checksum of the TCP segment or UDP datagram in the packet `packet`, IPv4 or IPv6, if it
-/// was only begun; true then. A checksum that is whole looks begun once in 65536 packets and is summed up again,
-/// to the same if the packet is in order.
+/// Completes a partial TCP or UDP checksum in the IPv4 or IPv6 packet `packet`. Returns whether the
+/// checksum was partial.
+///
+/// One in 65536 complete checksums looks partial. Such a checksum is recomputed, which gives the
+/// same value if the packet is intact.
 pub fn finish_checksum(packet: &mut [u8]) -> bool {
     let Some((at, begun, header_len)) = begun_checksum(packet) else { return false };
     let Some((_, segment)) = packet.split_at_mut_checked(header_len) else { return false };
-    // The sum of the pseudo header stands in the field, and so is in the sum of all already.
+    // The checksum field holds the pseudo-header sum, so summing the segment includes it.
     let sum = Sum::new().with(segment).finish();
     debug_assert_eq!(u16_at(segment, at), begun, "where it was found");
-    // To UDP zero says that there is none (RFC 768).
+    // In UDP, zero means "no checksum" (RFC 768).
     let sum = if sum == 0 && at == UDP_CHECKSUM_AT { u16::MAX } else { sum };
     put(segment, at, &sum.to_be_bytes());
     true
 }
 
-/// Where in its header a checksum lies that was only begun, what is there, and the length of the headers
-/// before it.
+/// Detects a partial checksum. Returns its offset in the transport header, its value, and the
+/// length of the IP headers.
 fn begun_checksum(packet: &[u8]) -> Option<(usize, u16, usize)> {
     let is_v6 = packet.first()? >> 4 == 6;
     let (protocol, segment, header_len, addresses) =
@@ -39,14 +41,13 @@ fn begun_checksum(packet: &[u8]) -> Option<(usize, u16, usize)> {
         _ => return None,
     };
     let len = u16::try_from(segment.len()).ok().filter(|_| segment.len() >= least)?;
-    // What else the pseudo headers of both versions have is zero.
+    // All other fields of the IPv4 and IPv6 pseudo-headers are zero.
     let pseudo_header = addresses.with_word(len).with_word(protocol.into());
     let found = u16_at(segment, at);
     (found == !pseudo_header.finish() && found != 0).then_some((at, found, header_len))
 }
 
-/// The protocol of a whole packet, what it carries, the length of the headers before that, and the sum of
-/// the addresses.
+/// The protocol, payload, IP header length and sum of the addresses of an unfragmented packet.
 type UpperLayer<'a> = (u8, &'a [u8], usize, Sum);
 
 fn upper_layer(packet: &[u8]) -> Option<UpperLayer<'_>> {
@@ -81,7 +82,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_checksum_that_was_begun_is_finished(
+        fn partial_checksum_is_completed(
             protocol in prop_oneof![Just(ipv4::PROTOCOL_TCP), Just(ipv4::PROTOCOL_UDP)],
             data in proptest::collection::vec(any::<u8>(), 20..1480),
         ) {
@@ -96,7 +97,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_else_is_touched(octets in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn packets_without_a_partial_checksum_are_unchanged(octets in proptest::collection::vec(any::<u8>(), 0..80)) {
             let mut changed = octets.clone();
             let finished = finish_checksum(&mut changed);
             prop_assert!(finished || changed == octets);
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn one_over_ipv6_is_finished_too() {
+    fn partial_checksum_is_completed_over_ipv6() {
         let (from, to) = ("fd00::11".parse().unwrap(), "fd77::10".parse().unwrap());
         let whole = frame::udp_packet_v6(from, 80, to, 4000, b"hello");
         let pseudo_header = Sum::new().with_pseudo_header_v6(from, to, ipv4::PROTOCOL_UDP, 13);
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_checksum_and_none_at_all_are_left() {
+    fn complete_and_absent_checksums_are_unchanged() {
         let mut segment = vec![7; 33];
         segment[6..8].fill(0);
         let without = packet(ipv4::PROTOCOL_UDP, &segment);

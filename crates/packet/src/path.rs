@@ -1,30 +1,33 @@
-//! What a router says of a path that is too narrow (RFC 1191, RFC 8201).
+//! Path MTU discovery: parses the ICMP errors that report an oversized ESP packet (RFC 1191, RFC
+//! 8201).
 
 use crate::field::{rest, u16_at, u32_at};
 use crate::{icmp, icmpv6, ipv4, ipv6, udp};
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The narrowest links there are to be expected (RFC 1191, 7.1), for routers that do not say how narrow
-/// theirs is.
+/// Common MTU values (RFC 1191, 7.1), used if a router does not report its next-hop MTU.
 const PLATEAUS: [u16; 9] = [17_914, 8_166, 4_352, 2_002, 1_492, 1_006, 576, 508, 296];
 
-/// A report that a packet of ESP did not fit and must not be cut on the way.
+/// An ICMP Fragmentation Needed or ICMPv6 Packet Too Big error about an ESP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TooNarrow {
-    /// The longest packet that would have fitted, in bytes.
+    /// The path MTU, in bytes.
     pub mtu: u16,
-    /// Who had sent the packet.
+    /// The source address of the ESP packet.
     pub source: IpAddr,
-    /// Whom it should have reached.
+    /// The destination address of the ESP packet.
     pub destination: IpAddr,
-    /// Its SPI; `None` when the report quotes no more than the UDP header in front of ESP.
+    /// The SPI of the ESP packet, or `None` if the quoted data ends before the SPI (after the UDP
+    /// header, for example).
     pub spi: Option<u32>,
 }
 
 impl TooNarrow {
-    /// Reads the ICMP message in a checked packet; `None` when it is no such report. Nothing in it is
-    /// authentic but to who can see the packets it quotes. ESP in UDP is what the reporter had from
-    /// `esp_port`.
+    /// Parses the ICMP message in `packet`. Returns `None` unless it is a Fragmentation Needed
+    /// error about an ESP packet.
+    ///
+    /// The message is not authenticated: anyone who can see the quoted packets can forge it. A
+    /// quoted UDP packet counts as ESP if its source port is `esp_port`.
     pub fn parse(packet: &ipv4::View<'_>, esp_port: u16) -> Option<Self> {
         if packet.protocol() != ipv4::PROTOCOL_ICMP || packet.is_fragment() {
             return None;
@@ -45,9 +48,11 @@ impl TooNarrow {
         })
     }
 
-    /// Reads the ICMPv6 message in a checked packet; `None` when it does not report an ESP packet that did not fit. A
-    /// path of IPv6 is never taken to be narrower than every link must be (RFC 8201, 4). For `esp_port` see
-    /// [`parse`](Self::parse).
+    /// Parses the ICMPv6 message in `packet`. Returns `None` unless it is a Packet Too Big error
+    /// about an ESP packet.
+    ///
+    /// A reported MTU below the IPv6 minimum is raised to that minimum (RFC 8201, 4). For
+    /// `esp_port`, see [`parse`](Self::parse).
     pub fn parse_v6(packet: &ipv6::View<'_>, esp_port: u16) -> Option<Self> {
         if packet.protocol() != ipv6::PROTOCOL_ICMPV6 || packet.fragment().is_some() {
             return None;
@@ -65,7 +70,8 @@ impl TooNarrow {
     }
 }
 
-/// What is quoted of an ESP packet behind the IP header, perhaps nothing; `None` when it is no ESP.
+/// Returns the quoted part of the ESP packet, which may be empty, or `None` if the quoted packet is
+/// not ESP.
 fn quoted_esp(protocol: u8, behind: &[u8], esp_port: u16) -> Option<&[u8]> {
     match protocol {
         ipv4::PROTOCOL_ESP => Some(behind),
@@ -74,12 +80,12 @@ fn quoted_esp(protocol: u8, behind: &[u8], esp_port: u16) -> Option<&[u8]> {
     }
 }
 
-/// The SPI, if the quotation gets there.
+/// Returns the SPI, if the quoted data is long enough to contain it.
 fn spi(esp: &[u8]) -> Option<u32> {
     esp.first_chunk().copied().map(u32::from_be_bytes)
 }
 
-/// The next usual size below that of a packet which did not fit.
+/// Returns the largest common MTU below `len`, the length of a packet that was too big.
 fn plateau_below(len: u16) -> u16 {
     PLATEAUS.into_iter().find(|plateau| *plateau < len).unwrap_or(68)
 }
@@ -108,14 +114,14 @@ mod tests {
     }
 
     #[test]
-    fn a_report_about_esp_names_its_spi() {
+    fn fragmentation_needed_for_esp_yields_the_spi() {
         let (source, destination) = (COMMON.into(), PEER.into());
         let expected = TooNarrow { mtu: 1400, source, destination, spi: Some(0xc0ff_ee01) };
         assert_eq!(report(1400, &esp(1500)[..28]), Some(expected));
     }
 
     #[test]
-    fn a_report_about_esp_in_udp_names_it_if_it_quotes_enough() {
+    fn fragmentation_needed_for_esp_in_udp_yields_the_spi_if_quoted() {
         let packet = frame::udp_packet(COMMON, 4500, PEER, 40_000, &0xc0ff_ee01u32.to_be_bytes());
         assert_eq!(report(1400, &packet).unwrap().spi, Some(0xc0ff_ee01));
         assert_eq!(report(1400, &packet[..28]).unwrap().spi, None);
@@ -124,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_router_that_does_not_say_how_narrow_is_taken_for_the_next_usual_size() {
+    fn missing_next_hop_mtu_falls_back_to_the_next_plateau() {
         let mtus = [1500, 1492, 700, 200].map(|len| report(0, &esp(len)).unwrap().mtu);
         assert_eq!(mtus, [1492, 1006, 576, 68]);
     }
@@ -137,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn over_ipv6_a_path_is_as_wide_as_every_link_must_be() {
+    fn ipv6_path_mtu_is_never_below_1280() {
         let [source, destination] =
             [2, 3].map(|last| Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, last));
         let header = ipv6::Repr::new(source, destination, ipv4::PROTOCOL_ESP, 0);
@@ -155,7 +161,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_quotation_is_safe(mtu: u16, quoted: Vec<u8>) {
+        fn arbitrary_quoted_packets_do_not_panic(mtu: u16, quoted: Vec<u8>) {
             report(mtu, &quoted);
             report_v6(mtu.into(), &quoted);
         }

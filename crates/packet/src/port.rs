@@ -1,24 +1,26 @@
-//! A NIC port as the datapath sees it, and one in memory.
+//! The datapath's interface to a NIC port, and an in-memory implementation.
 
 use crate::{HeapBuf, MacAddr, PacketBuf};
 use arrayvec::ArrayVec;
 use std::collections::VecDeque;
 
-/// The most packets one receive or transmit call moves.
+/// The maximum number of packets in one receive or transmit call.
 pub const BURST: usize = 64;
 
-/// Bytes of the longest frame there is a buffer for whatever the MTU: a packet of 9216 octets, as long as
-/// jumbo frames get, and 256 for link header, outer headers and trailer of a tunnel. Such a packet comes in
-/// fragments and is decrypted whole; buffers for the 64 KiB an IP packet may have would cost seven times
-/// the memory.
+/// The maximum length of a frame in a long buffer, in bytes, regardless of the MTU.
+///
+/// This allows for a 9216-byte jumbo packet plus 256 bytes for the link header and the tunnel's
+/// outer headers and trailer. Such a packet arrives in fragments and is decrypted after reassembly.
+/// Buffers for the maximum IP packet size of 64 KiB would need seven times as much memory.
 pub const LONG_FRAME_MAX: usize = 9_216 + 256;
 
-/// Which of the two networks a packet or address belongs to.
+/// The network, outside or inside, that a packet or address belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Side {
-    /// Towards the peers: the common address, IKE and ESP.
+    /// The network facing the peers, which has the common address (cluster VIP) and carries IKE and
+    /// ESP.
     Outside,
-    /// Towards the targets: clear packets.
+    /// The network facing the targets (backends), which carries cleartext packets.
     Inside,
 }
 
@@ -26,7 +28,7 @@ impl Side {
     /// Both sides, outside first.
     pub const ALL: [Self; 2] = [Self::Outside, Self::Inside];
 
-    /// 0 for outside, 1 for inside; for dense tables.
+    /// Returns 0 for outside and 1 for inside, for use as an array index.
     pub const fn index(self) -> usize {
         match self {
             Self::Outside => 0,
@@ -34,7 +36,7 @@ impl Side {
         }
     }
 
-    /// `outside` or `inside`, as metric label and in messages.
+    /// Returns `outside` or `inside`, for metric labels and messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Outside => "outside",
@@ -45,49 +47,56 @@ impl Side {
 
 /// One queue of one NIC port, owned by one worker.
 pub trait Port {
-    /// The buffers this port receives into and sends from.
+    /// The type of buffer that this port receives and sends.
     type Buf: PacketBuf;
 
-    /// Appends received packets to `into` until it is full or nothing waits; returns how many.
+    /// Appends received packets to `into` until `into` is full or the receive queue is empty.
+    /// Returns the number of packets appended.
     fn rx(&mut self, into: &mut ArrayVec<Self::Buf, BURST>) -> usize;
 
-    /// Sends from the front of `from`, removes what was taken, leaves what did not fit; returns
-    /// how many were taken. Never waits.
+    /// Sends packets from the front of `from` and removes them. Packets that do not fit in the
+    /// transmit queue stay in `from`. Returns the number of packets sent. Never blocks.
     fn tx(&mut self, from: &mut ArrayVec<Self::Buf, BURST>) -> usize;
 
-    /// Has the driver send what it has to say of its own, where it does so only when it is given a burst: a bond
-    /// speaks LACP like that. To be called some ten times a second at least.
+    /// Lets the driver send its own control frames. Some drivers only do so during a transmit call;
+    /// the bonding driver sends LACP frames this way. Call this at least about ten times per
+    /// second.
     fn keep_up(&mut self) {}
 
-    /// A fresh buffer of `len` bytes of unspecified content, with headroom for all headers.
-    /// `None` when the pool is empty or `len` exceeds a buffer.
+    /// Allocates a buffer of `len` bytes with unspecified contents and headroom for all headers.
+    /// Returns `None` if the pool is empty or `len` exceeds the buffer size.
     fn alloc(&mut self, len: usize) -> Option<Self::Buf>;
 
-    /// A fresh buffer of `len` bytes of unspecified content with [`crate::TAILROOM`] behind it, for a frame of up to
-    /// [`LONG_FRAME_MAX`] bytes, however short the other buffers of the port are. Such buffers are few. `None` when
-    /// none is left, and from a port that has no such.
+    /// Allocates a long buffer of `len` bytes with unspecified contents, followed by
+    /// [`crate::TAILROOM`].
+    ///
+    /// A long buffer holds a frame of up to [`LONG_FRAME_MAX`] bytes, regardless of the port's
+    /// normal buffer size. There are only a few long buffers. Returns `None` if none is free or the
+    /// port has none.
     fn alloc_long(&mut self, _len: usize) -> Option<Self::Buf> {
         None
     }
 
-    /// The port's own station address.
+    /// Returns the port's MAC address.
     fn mac(&self) -> MacAddr;
 
-    /// The largest IP packet the port sends, in bytes (without the Ethernet header).
+    /// Returns the size of the largest IP packet that the port sends, in bytes, excluding the
+    /// Ethernet header.
     fn mtu(&self) -> u16;
 }
 
-/// Frames either queue of a [`MemoryPort`] holds; more are refused like by a full NIC ring.
+/// The capacity of each queue of a [`MemoryPort`], in frames. A full queue rejects frames like a
+/// full NIC ring.
 pub const MEMORY_PORT_QUEUE_FRAMES: usize = 4096;
 
-/// Bytes behind the headroom of an ordinary buffer of a [`MemoryPort`] whose MTU needs no more; as many as
-/// those of NICs have.
+/// The size in bytes, excluding headroom, of a normal [`MemoryPort`] buffer, unless the MTU
+/// requires more. NIC buffers have the same size.
 const DATA_ROOM: usize = 2048;
-/// Bytes there are for link headers in a buffer for longer frames.
+/// The bytes reserved for link-layer headers if the buffer size is derived from the MTU.
 const LINK_ROOM: usize = 64;
 
-/// A port made of two queues, for tests and the simulator. It has buffers for no longer frames than a NIC's
-/// port.
+/// An in-memory port with a receive and a transmit queue, for tests and the simulator. Its buffers
+/// have the same size limits as those of a NIC port.
 #[derive(Debug)]
 pub struct MemoryPort {
     mac: MacAddr,
@@ -100,7 +109,7 @@ pub struct MemoryPort {
 }
 
 impl MemoryPort {
-    /// An idle port.
+    /// Creates a port with empty queues.
     pub fn new(mac: MacAddr, mtu: u16) -> Self {
         Self {
             mac,
@@ -113,12 +122,12 @@ impl MemoryPort {
         }
     }
 
-    /// Lets `frame` arrive at this port; false when the receive queue is full.
+    /// Adds a copy of `frame` to the receive queue. Returns false if the queue is full.
     pub fn deliver(&mut self, frame: &[u8]) -> bool {
         self.deliver_buf(HeapBuf::from_frame(frame))
     }
 
-    /// Lets `buf` arrive at this port as it is; false when the receive queue is full.
+    /// Adds `buf` to the receive queue without copying. Returns false if the queue is full.
     pub fn deliver_buf(&mut self, buf: HeapBuf) -> bool {
         let room = self.received.len() < MEMORY_PORT_QUEUE_FRAMES;
         if room {
@@ -127,22 +136,22 @@ impl MemoryPort {
         room
     }
 
-    /// Takes everything this port has sent so far, oldest first.
+    /// Removes and returns all frames sent so far, oldest first.
     pub fn take_sent(&mut self) -> Vec<Vec<u8>> {
         self.sent.drain(..).map(HeapBuf::into_vec).collect()
     }
 
-    /// How many frames wait to be received.
+    /// Returns the number of frames in the receive queue.
     pub fn waiting(&self) -> usize {
         self.received.len()
     }
 
-    /// Delivers at most `frames` frames in each poll from now on, as some drivers do.
+    /// Limits each receive call to `frames` frames, as some drivers do.
     pub fn limit_rx(&mut self, frames: usize) {
         self.rx_limit = frames;
     }
 
-    /// From now on refuses to hold more than `frames` sent frames, like a NIC whose ring is full.
+    /// Limits the transmit queue to `frames` frames, to simulate a full NIC ring.
     pub fn limit_tx(&mut self, frames: usize) {
         self.tx_limit = frames.min(MEMORY_PORT_QUEUE_FRAMES);
     }
@@ -152,7 +161,7 @@ impl MemoryPort {
         Some(HeapBuf::zeroed(len))
     }
 
-    /// From now on grants only `buffers` further allocations, like a NIC whose pool runs dry.
+    /// Allows only `buffers` more allocations, to simulate an exhausted buffer pool.
     pub fn limit_alloc(&mut self, buffers: usize) {
         self.buffers_left = buffers;
     }
@@ -213,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn tx_leaves_what_does_not_fit() {
+    fn tx_leaves_unsent_packets_in_the_burst() {
         let mut port = port();
         port.limit_tx(2);
         let mut burst: ArrayVec<HeapBuf, BURST> =
@@ -225,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn alloc_ends_with_the_pool() {
+    fn alloc_fails_when_the_pool_is_empty() {
         let mut port = port();
         port.limit_alloc(1);
         assert!(port.alloc(10).is_some());
@@ -233,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn buffers_are_as_long_as_those_of_a_nic() {
+    fn memory_port_has_the_buffer_size_limits_of_a_nic() {
         let mut port = port();
         assert!(port.alloc(2048).is_some() && port.alloc(2049).is_none());
         let long = port.alloc_long(LONG_FRAME_MAX).unwrap();

@@ -1,16 +1,16 @@
-//! Changing the port at one end of a connection, in packets of TCP and UDP and in the ICMP errors about them.
+//! Port translation for TCP and UDP packets, and for ICMP errors that quote such packets.
 
 use crate::field::{put, u8_at, u16_at};
 use crate::fragment_v6::Fragment;
 use crate::{checksum, icmp, icmpv6, ipv4, ipv6, tcp, udp};
 use std::net::IpAddr;
 
-/// One end of a connection, as a packet has it.
+/// The source or destination end of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// Who sends the packet.
+    /// The sender of the packet.
     Source,
-    /// Who is to receive it.
+    /// The receiver of the packet.
     Destination,
 }
 
@@ -22,7 +22,7 @@ impl End {
         }
     }
 
-    /// Where its port lies in both TCP and UDP.
+    /// Returns the offset of this end's port, which is the same in TCP and UDP headers.
     const fn port_at(self) -> usize {
         match self {
             Self::Source => 0,
@@ -31,7 +31,7 @@ impl End {
     }
 }
 
-/// What an IP packet carries, and between whom.
+/// The payload offset, protocol and addresses of an IP packet.
 struct Carried {
     at: usize,
     protocol: u8,
@@ -39,7 +39,7 @@ struct Carried {
 }
 
 impl Carried {
-    /// `None` also for what has no ports because it is a later fragment.
+    /// Returns `None` for invalid packets and for non-initial fragments, which have no ports.
     fn in_packet(packet: &[u8]) -> Option<Self> {
         if packet.first()? >> 4 == 6 {
             let ip = ipv6::View::parse(packet).ok()?;
@@ -53,7 +53,7 @@ impl Carried {
         (ip.fragment_offset() == 0).then_some(carried)
     }
 
-    /// The same for the packet that an ICMP error quotes, which may be cut off behind its ports.
+    /// Parses the packet quoted in an ICMP error, which may be truncated after its ports.
     fn in_quote(quote: &[u8]) -> Option<Self> {
         if quote.first()? >> 4 == 6 {
             let address = |at: usize| quote.get(at..at + 16)?.first_chunk::<16>().copied();
@@ -75,9 +75,12 @@ impl Carried {
     }
 }
 
-/// Gives the port at one end of the IP packet in `packet` the number that `change` has for it there, if any, and corrects
-/// the checksum (RFC 1624). An ICMP error has that end where the packet that it quotes has the opposite one. Returns whether
-/// anything changed.
+/// Rewrites the source or destination port of the IP packet in `packet` and updates the checksum
+/// (RFC 1624). Returns whether the port was rewritten.
+///
+/// `change` receives the address and port at `end`, and returns the new port or `None` to leave the
+/// packet unchanged. In an ICMP error, the port at the opposite end of the quoted packet is
+/// rewritten.
 pub fn change_port(
     packet: &mut [u8],
     end: End,
@@ -122,12 +125,13 @@ fn quoted(
     let old = quote.get(at..at + 2).filter(|_| has_ports).map(|port| u16_at(port, 0))?;
     let new = change(about.address(there), old)?;
     put(quote, at, &new.to_be_bytes());
-    // What the quoted packet has as its own checksum nobody checks: it may be cut off.
+    // The quoted packet's own checksum is not updated. Receivers do not verify it, because the
+    // quoted packet may be truncated.
     correct(head, 2, (old, new), false);
     Some(())
 }
 
-/// Corrects a checksum for a word that changed. One of UDP may be missing, and is then left so.
+/// Updates a checksum after one word has changed. An absent (zero) UDP checksum stays zero.
 fn correct(header: &mut [u8], at: usize, (old, new): (u16, u16), is_udp: bool) {
     let before = u16_at(header, at);
     if is_udp && before == 0 {
@@ -158,14 +162,14 @@ mod tests {
         frame::datagram(SocketAddr::from(from), SocketAddr::from(to), payload).unwrap()
     }
 
-    /// The port `old` of the service becomes `new`.
+    /// Returns a mapping that translates the service's port `old` to `new`.
     fn of_service(old: u16, new: u16) -> impl Fn(IpAddr, u16) -> Option<u16> {
         move |address, port| (SERVICE.contains(&address) && port == old).then_some(new)
     }
 
     proptest! {
         #[test]
-        fn a_changed_packet_is_the_one_sent_with_that_port(
+        fn translated_packet_equals_a_packet_built_with_the_new_port(
             peer_port: u16, old: u16, new: u16, payload in prop::collection::vec(any::<u8>(), 0..40),
         ) {
             for (peer, service) in PEER.into_iter().zip(SERVICE) {
@@ -180,14 +184,14 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(mut bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(mut bytes: Vec<u8>) {
             change_port(&mut bytes, End::Source, |_, port| Some(!port));
             change_port(&mut bytes, End::Destination, |_, port| Some(!port));
         }
     }
 
     #[test]
-    fn an_error_about_a_changed_packet_speaks_of_it_as_it_was_sent() {
+    fn port_quoted_in_an_icmp_error_is_translated_back() {
         let (peer, service) = (Ipv4Addr::new(10, 77, 0, 10), Ipv4Addr::new(203, 0, 113, 8));
         let about =
             |port| datagram((peer.into(), 7), (service.into(), port), b"too long for somebody");
@@ -200,7 +204,7 @@ mod tests {
         assert!(change_port(&mut changed, End::Source, of_service(8443, 443)));
         let read = ipv4::View::parse(&changed).unwrap();
         let message = icmp::View::parse(read.payload()).expect("its checksum is right");
-        // But for the checksum of the quoted packet.
+        // The comparison excludes the quoted packet's UDP checksum.
         let quoted = message.data();
         assert_eq!(quoted[..24], about(443)[..24]);
         assert!(!change_port(&mut changed, End::Source, of_service(8443, 443)));

@@ -7,8 +7,9 @@
 //!   +-----------+------+----------+-----------------------------+
 //! ```
 //!
-//! Probes have an EtherType of their own instead of being ARP, because switches limit the rate of ARP and may shut a
-//! port that exceeds the limit. They need no IP address, so a standby can send them without claiming one.
+//! Probes have an EtherType of their own instead of being ARP, because switches limit the rate of
+//! ARP and may shut a port that exceeds the limit. They need no IP address, so a standby can send
+//! them without claiming one.
 
 use crate::ethernet::{self, MacAddr};
 use crate::field::{array_at, put, u32_at};
@@ -22,21 +23,21 @@ const KIND_AT: usize = 4;
 const NUMBER_AT: usize = 5;
 const LEN: usize = 9;
 
-/// The kinds of frames, with their numbers on the wire.
+/// The type of a probe frame. The discriminant is its value on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A probe in a frame of the least size.
+    /// A probe in a minimum-size frame.
     Small = 1,
     /// A probe that the sending worker pads to its port's MTU.
     Large = 2,
-    /// The reply to either, as long as the probe was.
+    /// A reply, which has the same length as the probe.
     Reply = 3,
 }
 
 /// A probe or the reply to one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// Which of them it is.
+    /// The frame type.
     pub kind: Kind,
     /// The number that the prober chose; the reply repeats it.
     pub number: u32,

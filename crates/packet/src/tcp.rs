@@ -1,27 +1,29 @@
-//! The part of TCP (RFC 9293) a distributor reads: ports and flags; and the one option it changes.
+//! The parts of TCP (RFC 9293) that a load balancer needs: ports, flags and MSS clamping.
 
 use crate::field::{put, u8_at, u16_at};
 use crate::{WireError, checksum, ipv4, ipv6};
 
-/// Bytes of a header without options.
+/// The length of a TCP header without options, in bytes.
 pub const HEADER_LEN: usize = 20;
-/// The flag that ends one direction.
+/// The FIN flag, which closes one direction of a connection.
 pub const FLAG_FIN: u8 = 0x01;
-/// The flag that opens a connection.
+/// The SYN flag, which opens a connection.
 pub const FLAG_SYN: u8 = 0x02;
-/// The flag that resets a connection.
+/// The RST flag, which resets a connection.
 pub const FLAG_RST: u8 = 0x04;
-/// The flag that makes the acknowledgement field count.
+/// The ACK flag, which marks the acknowledgement number as valid.
 pub const FLAG_ACK: u8 = 0x10;
 
-/// A header with its length checked.
+/// A TCP segment whose header length has been validated.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a>(&'a [u8]);
 
 impl<'a> View<'a> {
+    /// Parses a TCP header.
+    ///
     /// # Errors
-    /// [`WireError::Truncated`] when the header exceeds `bytes`, [`WireError::BadLength`] when the
-    /// data offset is below 20 bytes.
+    /// Returns [`WireError::Truncated`] if `bytes` is shorter than the header, and
+    /// [`WireError::BadLength`] if the data offset is less than 20 bytes.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, WireError> {
         if bytes.len() < HEADER_LEN {
             return Err(WireError::Truncated);
@@ -36,54 +38,55 @@ impl<'a> View<'a> {
         Ok(Self(bytes))
     }
 
-    /// The sender's port.
+    /// Returns the source port.
     pub fn source_port(&self) -> u16 {
         u16_at(self.0, 0)
     }
 
-    /// The receiver's port.
+    /// Returns the destination port.
     pub fn destination_port(&self) -> u16 {
         u16_at(self.0, 2)
     }
 
-    /// The flags [`FLAG_FIN`], [`FLAG_SYN`], ...
+    /// Returns the flags byte: [`FLAG_FIN`], [`FLAG_SYN`] and so on.
     pub fn flags(&self) -> u8 {
         u8_at(self.0, 13)
     }
 
-    /// The options, with their padding.
+    /// Returns the options, including padding.
     pub fn options(&self) -> &'a [u8] {
         let header_len = usize::from(u8_at(self.0, 12) >> 4) * 4;
         self.0.get(HEADER_LEN..header_len).unwrap_or_default()
     }
 }
 
-/// Option kinds (RFC 9293, 3.1): the last one, one byte of padding, the maximum segment size.
+/// Option kinds (RFC 9293, 3.1).
 const END_OF_OPTIONS: u8 = 0;
 const NO_OPERATION: u8 = 1;
 const MAXIMUM_SEGMENT_SIZE: u8 = 2;
-/// Bytes of the option with the maximum segment size.
+/// The length of the MSS option, in bytes.
 const MAXIMUM_SEGMENT_SIZE_LEN: usize = 4;
 
-/// True when the IPv4 packet in `packet`, which carries TCP, may open a connection. Lengths are not
-/// checked: [`clamp_segment_size`] does.
+/// Returns whether the IPv4 TCP packet in `packet` has the SYN flag set. Does not validate lengths;
+/// [`clamp_segment_size`] does that.
 #[inline]
 pub fn opens(packet: &[u8]) -> bool {
     let header_len = usize::from(u8_at(packet, 0) & 0x0f) * 4;
     u8_at(packet, header_len + 13) & FLAG_SYN != 0
 }
 
-/// True when the IPv6 packet in `packet`, which carries TCP, may open a connection; always true when extension headers
-/// are in front of TCP. Lengths are not checked.
+/// Returns whether the IPv6 TCP packet in `packet` may be a SYN. Always returns true if extension
+/// headers precede the TCP header. Does not validate lengths.
 #[inline]
 pub fn may_open_v6(packet: &[u8]) -> bool {
     u8_at(packet, 6) != ipv4::PROTOCOL_TCP || u8_at(packet, ipv6::HEADER_LEN + 13) & FLAG_SYN != 0
 }
 
-/// Lowers the maximum segment size that the SYN in the IPv4 or IPv6 packet `packet` announces, so that
-/// full segments make packets of `largest` bytes at most, and updates the checksum (RFC 1624). The size
-/// counts neither IP nor TCP options, nor extension headers (RFC 9293, 3.7.1). Returns whether there was
-/// something to lower; anything but a whole SYN with the option is left alone.
+/// Clamps the MSS option of an IPv4 or IPv6 SYN so that full segments produce packets of at most
+/// `largest` bytes, and updates the checksum (RFC 1624).
+///
+/// The MSS calculation ignores IP options, TCP options and extension headers (RFC 9293, 3.7.1).
+/// Returns whether the MSS was lowered. Only unfragmented SYNs with an MSS option are changed.
 pub fn clamp_segment_size(packet: &mut [u8], largest: usize) -> bool {
     let Some(at) = segment_size_at(packet) else { return false };
     let Ok(largest) = u16::try_from(largest.saturating_sub(at.ip_header + HEADER_LEN)) else {
@@ -97,8 +100,8 @@ pub fn clamp_segment_size(packet: &mut [u8], largest: usize) -> bool {
     if old <= largest {
         return false;
     }
-    // One's complement sums do not mind the order of octets as long as it is the same for all
-    // (RFC 1071, 2B), so a value that lies across two words counts with its octets swapped.
+    // A one's complement sum does not depend on byte order (RFC 1071, 2B), so a value at an odd
+    // offset, which spans two words, contributes with its bytes swapped.
     let word = |value: u16| if at.value.is_multiple_of(2) { value } else { value.swap_bytes() };
     let sum = checksum::update(u16_at(tcp, 16), word(old), word(largest));
     put(tcp, value, &largest.to_be_bytes());
@@ -106,17 +109,18 @@ pub fn clamp_segment_size(packet: &mut [u8], largest: usize) -> bool {
     true
 }
 
-/// Where a maximum segment size lies.
+/// The location of the MSS value in a packet.
 struct SegmentSizeAt {
-    /// Bytes of the IP header without options.
+    /// The length of the IP header without options, in bytes.
     ip_header: usize,
-    /// The TCP header in the packet.
+    /// The offset of the TCP header in the packet.
     tcp: usize,
-    /// The value in the TCP header.
+    /// The offset of the MSS value in the TCP header.
     value: usize,
 }
 
-/// Bytes of the IP header without options, bytes in front of TCP, and TCP; of a whole packet with it.
+/// Returns the IP header length without options, the offset of the TCP header, and the TCP segment.
+/// Returns `None` unless `packet` is an unfragmented TCP packet.
 fn tcp_in(packet: &[u8]) -> Option<(usize, usize, &[u8])> {
     if packet.first()? >> 4 == 6 {
         let ip = ipv6::View::parse(packet).ok()?;
@@ -144,7 +148,7 @@ fn segment_size_at(packet: &[u8]) -> Option<SegmentSizeAt> {
             let found = SegmentSizeAt { ip_header, tcp: at_tcp, value: HEADER_LEN + at + 2 };
             return whole.then_some(found);
         }
-        // A length of 0 or 1 would not lead on.
+        // An option length of 0 or 1 is invalid and would not advance past the option.
         at += if kind == NO_OPERATION { 1 } else { Some(len).filter(|len| *len >= 2)? };
     }
     None
@@ -161,7 +165,7 @@ mod tests {
     const FROM: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
     const TO: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 
-    /// A packet with these flags and options, which fill whole words.
+    /// Builds a TCP packet. The length of `options` must be a multiple of 4.
     fn segment(flags: u8, options: &[u8], data: &[u8]) -> Vec<u8> {
         let mut tcp = vec![0x1f, 0x90, 0, 80, 1, 2, 3, 4, 5, 6, 7, 8, 0, flags, 9, 9, 0, 0, 0, 0];
         tcp[12] = ((HEADER_LEN + options.len()) as u8 / 4) << 4;
@@ -178,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_larger_segment_size_is_lowered_wherever_it_lies() {
+    fn mss_is_clamped_at_even_and_odd_offsets() {
         let plain = [2, 4, 5, 180, 4, 2, 1, 1];
         let odd = [1, 2, 4, 5, 180, 1, 1, 0];
         for (options, at) in [(plain, 2), (odd, 3)] {
@@ -196,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn over_ipv6_the_longer_header_counts() {
+    fn mss_clamping_accounts_for_the_ipv6_header() {
         let (from, to) = (Ipv6Addr::LOCALHOST, Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x10));
         let tcp = &segment(FLAG_SYN, &[2, 4, 5, 180], b"")[20..];
         let sum_of = |tcp: &[u8]| {
@@ -215,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_no_whole_syn_with_the_option_is_left_alone() {
+    fn only_unfragmented_syns_with_a_valid_mss_option_are_clamped() {
         let size = [2, 4, 5, 180];
         let mut fragment = segment(FLAG_SYN, &size, b"");
         fragment[6] = 0x20;
@@ -254,13 +258,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_safe(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let _ = View::parse(&bytes).map(|view| (view.source_port(), view.flags()));
             let _ = opens(&bytes);
         }
 
         #[test]
-        fn any_options_are_safe(words in 0usize..10, options: [u8; 40], largest in 0usize..70_000) {
+        fn mss_clamping_keeps_the_checksum_valid_with_arbitrary_options(words in 0usize..10, options: [u8; 40], largest in 0usize..70_000) {
             let mut packet = segment(FLAG_SYN, &options[..words * 4], b"data");
             clamp_segment_size(&mut packet, largest);
             prop_assert!(sum_of(&packet[20..]).is_valid());

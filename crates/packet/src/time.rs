@@ -1,73 +1,74 @@
-//! Time as an argument.
+//! Monotonic timestamps, which are passed as arguments instead of being read from a clock.
 
-/// Monotonic nanoseconds since an arbitrary start; only the shell reads a clock.
+/// A monotonic timestamp in nanoseconds since an arbitrary origin. Only the outer I/O layer reads a
+/// clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Nanos(pub u64);
 
 impl Nanos {
-    /// The arbitrary start.
+    /// The origin.
     pub const ZERO: Self = Self(0);
-    /// A moment that never comes.
+    /// A time that is never reached.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// `ms` milliseconds after the start.
+    /// Returns the time `ms` milliseconds after the origin.
     pub const fn from_ms(ms: u64) -> Self {
         Self(ms.saturating_mul(1_000_000))
     }
 
-    /// `us` microseconds after the start.
+    /// Returns the time `us` microseconds after the origin.
     pub const fn from_us(us: u64) -> Self {
         Self(us.saturating_mul(1_000))
     }
 
-    /// `s` seconds after the start.
+    /// Returns the time `s` seconds after the origin.
     pub const fn from_secs(s: u64) -> Self {
         Self(s.saturating_mul(1_000_000_000))
     }
 
-    /// The moment `ms` milliseconds later; stops at [`Nanos::MAX`].
+    /// Adds `ms` milliseconds, saturating at [`Nanos::MAX`].
     #[must_use]
     pub const fn plus_ms(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms.saturating_mul(1_000_000)))
     }
 
-    /// The moment `us` microseconds later; stops at [`Nanos::MAX`].
+    /// Adds `us` microseconds, saturating at [`Nanos::MAX`].
     #[must_use]
     pub const fn plus_us(self, us: u64) -> Self {
         Self(self.0.saturating_add(us.saturating_mul(1_000)))
     }
 
-    /// The moment `s` seconds later; stops at [`Nanos::MAX`].
+    /// Adds `s` seconds, saturating at [`Nanos::MAX`].
     #[must_use]
     pub const fn plus_secs(self, s: u64) -> Self {
         Self(self.0.saturating_add(s.saturating_mul(1_000_000_000)))
     }
 
-    /// The moment `ns` nanoseconds later; stops at [`Nanos::MAX`].
+    /// Adds `ns` nanoseconds, saturating at [`Nanos::MAX`].
     #[must_use]
     pub const fn plus_ns(self, ns: u64) -> Self {
         Self(self.0.saturating_add(ns))
     }
 
-    /// The moment `ms` milliseconds earlier; stops at the start.
+    /// Subtracts `ms` milliseconds, saturating at zero.
     #[must_use]
     pub const fn minus_ms(self, ms: u64) -> Self {
         Self(self.0.saturating_sub(ms.saturating_mul(1_000_000)))
     }
 
-    /// Nanoseconds elapsed since `earlier`; 0 when `earlier` is in the future.
+    /// Returns the nanoseconds elapsed since `earlier`, or 0 if `earlier` is in the future.
     #[inline]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// Whole milliseconds elapsed since `earlier`; 0 when `earlier` is in the future.
+    /// Returns the whole milliseconds elapsed since `earlier`, or 0 if `earlier` is in the future.
     #[inline]
     pub const fn ms_since(self, earlier: Self) -> u64 {
         self.since(earlier) / 1_000_000
     }
 
-    /// Whole milliseconds since the start.
+    /// Returns the whole milliseconds since the origin.
     pub const fn ms(self) -> u64 {
         self.0 / 1_000_000
     }
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn units_agree() {
+    fn time_unit_conversions_are_consistent() {
         assert_eq!(Nanos::from_secs(2).ms(), 2_000);
         assert_eq!(Nanos::from_ms(2), Nanos::from_us(2_000));
         assert_eq!(Nanos::ZERO.plus_secs(1).plus_us(5).plus_ns(7), Nanos(1_000_005_007));

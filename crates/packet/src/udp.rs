@@ -1,4 +1,4 @@
-//! UDP headers (RFC 768) and what UDP port 4500, or another in its place, carries (RFC 3948).
+//! UDP headers (RFC 768) and the payloads on the NAT traversal port, by default 4500 (RFC 3948).
 //!
 //! ```text
 //!   0             2             4             6             8
@@ -13,27 +13,27 @@ use crate::field::{emit, put, rest, u16_at};
 use crate::ipv4::PROTOCOL_UDP;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Bytes before the payload.
+/// The length of a UDP header, in bytes.
 pub const HEADER_LEN: usize = 8;
-/// IKE (RFC 7296, 2).
+/// The IKE port (RFC 7296, 2).
 pub const PORT_IKE: u16 = 500;
-/// IKE and ESP through address translation (RFC 3948), unless an operator chose another port.
+/// The default port for IKE and ESP with NAT traversal (RFC 3948). The operator can choose another.
 pub const PORT_NAT_TRAVERSAL: u16 = 4500;
-/// Four zero bytes where ESP has its SPI: an IKE message follows (RFC 3948, 2.2).
+/// The four zero bytes, in place of an ESP SPI, that precede an IKE message (RFC 3948, 2.2).
 pub const NON_ESP_MARKER: [u8; 4] = [0; 4];
-/// The one payload byte of a NAT keepalive (RFC 3948, 2.3).
+/// The single payload byte of a NAT keepalive (RFC 3948, 2.3).
 pub const NAT_KEEPALIVE: u8 = 0xff;
 
-/// A header and its payload, with its length checked.
+/// A UDP datagram whose length has been validated.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a>(&'a [u8]);
 
 impl<'a> View<'a> {
-    /// Checks the length, not the checksum.
+    /// Parses a datagram. Validates the length but not the checksum.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when header or length field exceed `bytes`,
-    /// [`WireError::BadLength`] when the length field is below 8.
+    /// Returns [`WireError::Truncated`] if `bytes` is shorter than the header or the length field,
+    /// and [`WireError::BadLength`] if the length field is less than 8.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, WireError> {
         if bytes.len() < HEADER_LEN {
             return Err(WireError::Truncated);
@@ -45,17 +45,17 @@ impl<'a> View<'a> {
         Ok(Self(bytes.get(..len).ok_or(WireError::Truncated)?))
     }
 
-    /// The sender's port.
+    /// Returns the source port.
     pub fn source_port(&self) -> u16 {
         u16_at(self.0, 0)
     }
 
-    /// The receiver's port.
+    /// Returns the destination port.
     pub fn destination_port(&self) -> u16 {
         u16_at(self.0, 2)
     }
 
-    /// True when the checksum adds up over the pseudo header, or the sender computed none (0).
+    /// Returns whether the checksum is correct for these IPv4 addresses, or is absent (zero).
     pub fn checksum_is_valid(&self, source: Ipv4Addr, destination: Ipv4Addr) -> bool {
         let len = u16::try_from(self.0.len()).unwrap_or(u16::MAX);
         u16_at(self.0, 6) == 0
@@ -65,40 +65,44 @@ impl<'a> View<'a> {
                 .is_valid()
     }
 
-    /// True when the checksum adds up over the pseudo header of IPv6, where 0 (none) is wrong (RFC 8200, 8.1).
+    /// Returns whether the checksum is correct for these IPv6 addresses. A zero checksum is invalid
+    /// over IPv6 (RFC 8200, 8.1).
     pub fn checksum_is_valid_v6(&self, source: Ipv6Addr, destination: Ipv6Addr) -> bool {
         u16_at(self.0, 6) != 0 && sum_v6(self.0, source, destination).is_valid()
     }
 
-    /// Everything behind the header, up to the length field.
+    /// Returns the payload, which ends where the length field says.
     pub fn payload(&self) -> &'a [u8] {
         rest(self.0, HEADER_LEN)
     }
 }
 
-/// The meaning of a UDP header.
+/// The parsed fields of a UDP header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// The sender's port.
+    /// The source port.
     pub source_port: u16,
-    /// The receiver's port.
+    /// The destination port.
     pub destination_port: u16,
 }
 
 impl Repr {
+    /// Parses a UDP header.
+    ///
     /// # Errors
-    /// Those of [`View::parse`].
+    /// Returns the same errors as [`View::parse`].
     pub fn parse(bytes: &[u8]) -> Result<Self, WireError> {
         let view = View::parse(bytes)?;
         Ok(Self { source_port: view.source_port(), destination_port: view.destination_port() })
     }
 
-    /// Bytes [`Repr::emit`] writes: the header alone.
+    /// Returns the number of bytes that [`Repr::emit`] writes, which is the header length.
     pub const fn buffer_len(&self) -> usize {
         HEADER_LEN
     }
 
-    /// The header for `payload_len` bytes without checksum (0), as RFC 3948 2.1 wants it for ESP.
+    /// Returns the header for `payload_len` bytes of payload with a zero checksum, as RFC 3948 2.1
+    /// specifies for ESP.
     pub fn bytes_without_checksum(&self, payload_len: usize) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
         put(&mut header, 0, &self.source_port.to_be_bytes());
@@ -107,7 +111,7 @@ impl Repr {
         header
     }
 
-    /// The header for `payload` with its checksum.
+    /// Returns the header for `payload`, including the checksum.
     pub fn bytes(
         &self,
         source: Ipv4Addr,
@@ -120,16 +124,17 @@ impl Repr {
             .with(&header)
             .with(payload)
             .finish();
-        // A computed zero is sent as all ones, for zero means "no checksum" (RFC 768).
+        // A computed checksum of zero is sent as all ones, because zero means "no checksum" (RFC
+        // 768).
         let sum = if sum == 0 { 0xffff } else { sum };
         put(&mut header, 6, &sum.to_be_bytes());
         header
     }
 
-    /// Writes the header for `payload` with its checksum at the front of `into`.
+    /// Writes the header for `payload`, including the checksum, to the start of `into`.
     ///
     /// # Errors
-    /// [`WireError::Truncated`] when `into` is shorter than [`Repr::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
     pub fn emit(
         &self,
         source: Ipv4Addr,
@@ -141,8 +146,8 @@ impl Repr {
     }
 }
 
-/// Completes a datagram between two IPv6 addresses, header and payload, with its checksum. No effect on
-/// less than a header.
+/// Computes and stores the checksum of `datagram` (header and payload) for these IPv6 addresses.
+/// Does nothing if `datagram` is shorter than a header.
 pub fn write_checksum_v6(datagram: &mut [u8], source: Ipv6Addr, destination: Ipv6Addr) {
     put(datagram, 6, &[0, 0]);
     let sum = sum_v6(datagram, source, destination).finish();
@@ -156,21 +161,21 @@ fn sum_v6(datagram: &[u8], source: Ipv6Addr, destination: Ipv6Addr) -> Sum {
     Sum::new().with_pseudo_header_v6(source, destination, PROTOCOL_UDP, len).with(datagram)
 }
 
-/// What a datagram on the port for address translation carries.
+/// The payload of a datagram on the NAT traversal port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NatTraversal<'a> {
     /// A keepalive, to be ignored.
     KeepAlive,
-    /// An IKE message, the marker taken off.
+    /// An IKE message, without the non-ESP marker.
     Ike(&'a [u8]),
     /// An ESP packet.
     Esp(&'a [u8]),
-    /// None of them: too short.
+    /// A payload that is too short to be IKE or ESP and is not a keepalive.
     Malformed,
 }
 
 impl<'a> NatTraversal<'a> {
-    /// Tells the three kinds of payload apart (RFC 3948, 2).
+    /// Classifies a payload as a keepalive, IKE or ESP (RFC 3948, 2).
     pub fn parse(payload: &'a [u8]) -> Self {
         match payload {
             [NAT_KEEPALIVE] => Self::KeepAlive,
@@ -194,7 +199,7 @@ mod tests {
     const B: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
 
     #[test]
-    fn port_4500_payloads_are_told_apart() {
+    fn nat_traversal_payloads_are_classified() {
         assert_eq!(NatTraversal::parse(&[0xff]), NatTraversal::KeepAlive);
         assert_eq!(NatTraversal::parse(&[0, 0, 0, 0, 9]), NatTraversal::Ike(&[9]));
         assert_eq!(NatTraversal::parse(&[0, 0, 1, 0]), NatTraversal::Esp(&[0, 0, 1, 0]));
@@ -226,7 +231,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             if let Ok(view) = View::parse(&bytes) {
                 let _ = (NatTraversal::parse(view.payload()), view.checksum_is_valid(A, B));
             }

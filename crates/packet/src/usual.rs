@@ -1,43 +1,45 @@
-//! IPv4 headers as nearly all are, told from the others at one look.
+//! Fast-path parsing of common IPv4 headers.
 //!
-//! The views of the other modules find out step by step what is wrong with a packet. Here there is one
-//! question, whether anything is unusual, and no reason: whoever gets a no asks them.
+//! The views in the other modules validate a packet step by step and report what is wrong with it.
+//! This module only decides whether a packet qualifies for the fast path. If it does not, the
+//! caller falls back to the views.
 
 use crate::checksum;
 use crate::ipv4::{HEADER_LEN, PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::{MacAddr, PackedFlow, ethernet};
 use std::net::Ipv4Addr;
 
-/// A header without options, and four octets behind it.
+/// The number of bytes examined: a header without options and the first four payload bytes.
 const LOOK_LEN: usize = HEADER_LEN + 4;
-/// Of the first eight octets those that say how the packet is made: version and length of the header, flags but
-/// for the ban on fragmentation, and offset.
+/// A mask over the first eight header bytes that selects the version, the header length, all flags
+/// except Don't Fragment, and the fragment offset.
 const MAKE: u64 = u64::from_be_bytes([0xff, 0, 0, 0, 0, 0, 0xbf, 0xff]);
-/// Version 4, five words of header, a whole packet.
+/// The expected value of the masked bits: version 4, no options, not a fragment.
 const USUAL: u64 = u64::from_be_bytes([0x45, 0, 0, 0, 0, 0, 0, 0]);
 
-/// What the header of a whole packet says: it has no options, its lengths are right, and its checksum
-/// adds up.
+/// The fields of an unfragmented IPv4 packet with no options, valid lengths and a correct header
+/// checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UsualHeader {
-    /// Bytes of the packet without link padding.
+    /// The packet length in bytes, without link-layer padding.
     pub len: u16,
-    /// Type of service: code point and congestion notification.
+    /// The type of service byte: DSCP and ECN.
     pub service: u8,
-    /// Hops left.
+    /// The time to live.
     pub ttl: u8,
-    /// What the payload is.
+    /// The IP protocol number of the payload.
     pub protocol: u8,
-    /// Who sent it.
+    /// The source address.
     pub source: Ipv4Addr,
-    /// Who is to receive it.
+    /// The destination address.
     pub destination: Ipv4Addr,
-    /// The first octets behind the header: the ports of TCP and UDP, the SPI of ESP.
+    /// The first four payload bytes: the TCP or UDP ports, or the ESP SPI.
     pub next: [u8; 4],
 }
 
 impl UsualHeader {
-    /// The header in front of `packet`. `None` says that something about it is unusual or wrong.
+    /// Parses the header at the start of `packet`. Returns `None` if the packet is invalid or does
+    /// not qualify for the fast path.
     #[inline]
     pub fn parse(packet: &[u8]) -> Option<Self> {
         let front: &[u8; LOOK_LEN] = packet.first_chunk()?;
@@ -84,13 +86,14 @@ impl UsualHeader {
         })
     }
 
-    /// The header in a frame for the station `own`.
+    /// Parses the header in an Ethernet frame. Returns `None` unless the frame is addressed to the
+    /// MAC address `own` and qualifies for the fast path.
     #[inline]
     pub fn in_frame(frame: &[u8], own: Station) -> Option<Self> {
         Self::parse(packet_for(frame, own, ethernet::TYPE_IPV4)?)
     }
 
-    /// What connection the packet belongs to; `None` unless it is of TCP or UDP.
+    /// Returns the packet's flow key, or `None` if the packet is neither TCP nor UDP.
     #[inline]
     pub const fn flow(&self) -> Option<PackedFlow> {
         if self.protocol != PROTOCOL_UDP && self.protocol != PROTOCOL_TCP {
@@ -100,19 +103,20 @@ impl UsualHeader {
         Some(PackedFlow::new([a, b, c, d, e, f, g, h], self.protocol, self.next))
     }
 
-    /// Explicit congestion notification (RFC 3168), 2 bits.
+    /// Returns the 2-bit ECN field (RFC 3168).
     #[inline]
     pub const fn ecn(&self) -> u8 {
         self.service & 3
     }
 }
 
-/// The address of a station, ready to be compared with that in front of many frames.
+/// A MAC address in a form that is fast to compare with the destination address of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Station(u64);
 
 impl Station {
-    /// Bits of a frame's first word that are behind the address, and are shifted out.
+    /// The number of bits after the destination address in a frame's first 64-bit word. They are
+    /// shifted out before the comparison.
     const OTHERS: u32 = 16;
 }
 
@@ -122,7 +126,8 @@ impl From<MacAddr> for Station {
     }
 }
 
-/// What is in a frame of this type for the station `own`.
+/// Returns the payload of `frame` if the frame is addressed to `own` and has the given
+/// `ether_type`.
 #[inline]
 pub(crate) fn packet_for(frame: &[u8], own: Station, ether_type: u16) -> Option<&[u8]> {
     let link: &[u8; ethernet::HEADER_LEN] = frame.first_chunk()?;
@@ -139,7 +144,7 @@ mod tests {
     use crate::{FlowKey, ipv4};
     use proptest::prelude::*;
 
-    /// What the views say of the same bytes.
+    /// Computes the expected result with the general parser.
     fn stepwise(packet: &[u8]) -> Option<UsualHeader> {
         let view = ipv4::View::parse(packet).ok()?;
         let usual = view.header_len() == HEADER_LEN
@@ -159,7 +164,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn says_what_the_views_say(
+        fn fast_path_parser_agrees_with_the_general_parser(
             first in prop::sample::select(vec![0x45, 0x45, 0x45, 0x46, 0x65]),
             tos: u8, len in 18u16..60, flags in prop::sample::select(vec![0, 0x2000, 0x4000, 0x8000, 1]),
             ttl: u8, protocol in prop::sample::select(vec![1u8, 6, 17, 50]),
@@ -194,7 +199,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let _ = UsualHeader::parse(&bytes);
             let _ = UsualHeader::in_frame(&bytes, MacAddr::ZERO.into());
         }

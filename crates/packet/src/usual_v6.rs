@@ -1,5 +1,5 @@
-//! IPv6 headers as nearly all are, told from the others at one look: as in `usual`, with a payload of TCP or UDP
-//! right behind the header.
+//! Fast-path parsing of IPv6 headers that are directly followed by TCP or UDP. This is the IPv6
+//! counterpart of the `usual` module.
 
 use crate::field::u16_at;
 use crate::flow_v6::LOOK_LEN;
@@ -8,25 +8,27 @@ use crate::ipv6::HEADER_LEN;
 use crate::usual::{Station, packet_for};
 use crate::{PackedFlowV6, ethernet};
 
-/// What the header of a whole packet of TCP or UDP says: it has no extension headers, and its length is right.
+/// The fields of an unfragmented IPv6 TCP or UDP packet with a valid length and no extension
+/// headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UsualHeaderV6 {
-    /// Bytes of the packet without link padding.
+    /// The packet length in bytes, without link-layer padding.
     pub len: u16,
-    /// Hops left.
+    /// The hop limit.
     pub hop_limit: u8,
-    /// What connection it belongs to.
+    /// The packet's flow key.
     pub flow: PackedFlowV6,
 }
 
 impl UsualHeaderV6 {
-    /// The header in front of `packet`. `None` says that something about it is unusual or wrong.
+    /// Parses the header at the start of `packet`. Returns `None` if the packet is invalid or does
+    /// not qualify for the fast path.
     #[inline]
     pub fn parse(packet: &[u8]) -> Option<Self> {
         let front: &[u8; LOOK_LEN] = packet.first_chunk()?;
         let first = u64::from_be_bytes(*front.first_chunk()?);
         let [_, _, _, _, _, _, protocol, hop_limit] = first.to_be_bytes();
-        // The length is at most that of the largest payload and a header.
+        // The total length must fit in a `u16`.
         let len = u16_at(front, 4).checked_add(HEADER_LEN as u16)?;
         let is_usual = first >> 60 == 6
             && (protocol == PROTOCOL_UDP || protocol == PROTOCOL_TCP)
@@ -35,7 +37,8 @@ impl UsualHeaderV6 {
         is_usual.then(|| Self { len, hop_limit, flow: PackedFlowV6::in_front(front, protocol) })
     }
 
-    /// The header in a frame for the station `own`.
+    /// Parses the header in an Ethernet frame. Returns `None` unless the frame is addressed to the
+    /// MAC address `own` and qualifies for the fast path.
     #[inline]
     pub fn in_frame(frame: &[u8], own: Station) -> Option<Self> {
         Self::parse(packet_for(frame, own, ethernet::TYPE_IPV6)?)
@@ -48,7 +51,7 @@ mod tests {
     use crate::{FlowKeyV6, MacAddr, ipv6, tcp};
     use proptest::prelude::*;
 
-    /// What the views say of the same bytes.
+    /// Computes the expected result with the general parser.
     fn stepwise(packet: &[u8]) -> Option<UsualHeaderV6> {
         let view = ipv6::View::parse(packet).ok()?;
         let flow = FlowKeyV6::of(&view)?;
@@ -64,7 +67,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn says_what_the_views_say(
+        fn fast_path_parser_agrees_with_the_general_parser(
             version in prop::sample::select(vec![6u32, 6, 6, 4, 7]), class: u8, label in 0u32..1 << 20,
             len in 0u16..50, protocol in prop::sample::select(vec![0u8, 6, 17, 17, 44, 50, 58, 60]),
             hop_limit: u8, addresses: [u8; 32], payload in prop::collection::vec(any::<u8>(), 0..60),
@@ -96,7 +99,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let _ = UsualHeaderV6::parse(&bytes);
             let _ = UsualHeaderV6::in_frame(&bytes, MacAddr::ZERO.into());
             let _ = tcp::may_open_v6(&bytes);

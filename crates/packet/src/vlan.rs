@@ -1,8 +1,8 @@
-//! The tag that tells the networks of one link apart (IEEE 802.1Q).
+//! VLAN tags (IEEE 802.1Q).
 //!
 //! ```text
-//!   destination, source | 0x8100 | priority (3) eligible (1) id (12) | type | payload
-//!                       +--------- the tag: 4 bytes -----------------+
+//!   destination, source | 0x8100 | priority (3)  DEI (1)  VLAN ID (12) | type | payload
+//!                       +--------- the tag: 4 bytes -------------------+
 //! ```
 
 use crate::ethernet::TYPE_TAGGED;
@@ -10,27 +10,27 @@ use crate::field::u16_at;
 use crate::{NoRoom, PacketBuf};
 use std::fmt;
 
-/// Bytes of a tag.
+/// The length of a VLAN tag, in bytes.
 pub const TAG_LEN: usize = 4;
-/// Bytes of both station addresses, behind which it stands.
+/// The length of the two MAC addresses that precede the tag, in bytes.
 const ADDRESSES_LEN: usize = 12;
-/// The bits of a tag that are the id.
+/// The mask for the VLAN ID in a tag.
 const ID_MASK: u16 = 0x0fff;
 
-/// The number of a VLAN: 1 to 4094. Id 0 names none, 4095 is reserved.
+/// A VLAN ID from 1 to 4094. ID 0 means "no VLAN" and 4095 is reserved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct VlanId(u16);
 
 impl VlanId {
-    /// The least and the greatest number.
+    /// The range of valid VLAN IDs.
     pub const RANGE: std::ops::RangeInclusive<u16> = 1..=4094;
 
-    /// `None` for a number that names no VLAN.
+    /// Creates a VLAN ID. Returns `None` if `id` is out of range.
     pub const fn new(id: u16) -> Option<Self> {
         if id >= *Self::RANGE.start() && id <= *Self::RANGE.end() { Some(Self(id)) } else { None }
     }
 
-    /// The number.
+    /// Returns the ID as a number.
     pub const fn get(self) -> u16 {
         self.0
     }
@@ -42,14 +42,14 @@ impl fmt::Display for VlanId {
     }
 }
 
-/// The id in the tag of a frame; `None` for a frame without one, and 0 in one that gives a priority alone.
+/// Returns the VLAN ID of a frame, or `None` if the frame is untagged. A priority tag has ID 0.
 #[inline]
 pub fn id_of(frame: &[u8]) -> Option<u16> {
     (u16_at(frame, ADDRESSES_LEN) == TYPE_TAGGED)
         .then(|| u16_at(frame, ADDRESSES_LEN + 2) & ID_MASK)
 }
 
-/// Takes the tag of a frame away; one without is left as it is.
+/// Removes the VLAN tag from a frame. An untagged frame is left unchanged.
 #[inline]
 pub fn untag(buf: &mut impl PacketBuf) {
     if id_of(buf.bytes()).is_none() {
@@ -60,10 +60,12 @@ pub fn untag(buf: &mut impl PacketBuf) {
     buf.trim_front(TAG_LEN);
 }
 
-/// Puts a frame into a VLAN, without a priority. A runt stays as it is.
+/// Inserts a VLAN tag with priority 0. A frame that is too short to contain both MAC addresses is
+/// left unchanged.
 ///
 /// # Errors
-/// [`NoRoom`] when there are no four bytes in front of the frame; it is unchanged then.
+/// Returns [`NoRoom`] and leaves the frame unchanged if there are fewer than four bytes of
+/// headroom.
 #[inline]
 pub fn tag(buf: &mut impl PacketBuf, id: VlanId) -> Result<(), NoRoom> {
     if buf.bytes().len() < ADDRESSES_LEN {
@@ -89,7 +91,7 @@ mod tests {
     const FRAME: &[u8] = &[1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2, 2, 8, 0, 0x45];
 
     #[test]
-    fn a_tag_stands_behind_the_addresses_and_goes_without_a_trace() {
+    fn tag_is_inserted_after_the_addresses_and_untag_restores_the_frame() {
         let mut buf = HeapBuf::from_frame(FRAME);
         tag(&mut buf, VlanId::new(0x123).unwrap()).unwrap();
         assert_eq!(buf.bytes(), [&FRAME[..12], &[0x81, 0, 1, 0x23], &FRAME[12..]].concat());
@@ -101,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_priority_is_no_part_of_the_id() {
+    fn vlan_id_excludes_the_priority_bits() {
         let tagged = [&FRAME[..12], &[0x81, 0, 0xf0, 7], &FRAME[12..]].concat();
         assert_eq!(id_of(&tagged), Some(7));
         assert_eq!(id_of(FRAME), None);
@@ -122,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_that_name_no_vlan_are_none() {
+    fn reserved_vlan_ids_are_rejected() {
         assert_eq!(
             [0, 1, 4094, 4095].map(|id| VlanId::new(id).is_some()),
             [false, true, true, false]

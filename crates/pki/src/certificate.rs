@@ -1,4 +1,5 @@
-//! What a certificate says of itself. None of it counts before its path is verified.
+//! Certificate parsing. The contents of a certificate must not be trusted until its path has been
+//! verified.
 
 use crate::record::{KeyHash, serial_of, short_hash};
 use crate::{DistinguishedName, Name, PkiError};
@@ -10,32 +11,33 @@ use x509_parser::der_parser::asn1_rs::{Any, Tag};
 use x509_parser::extensions::{DistributionPointName, GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
-/// One certificate, taken apart.
+/// A parsed X.509 certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct Certificate {
     pub(crate) der: Vec<u8>,
-    /// The names it was issued for, the subject as a whole last.
+    /// The certificate's identities, with the subject last.
     pub(crate) names: Vec<Name>,
-    /// The name under which its user logs in to Windows, if it has one.
+    /// The Windows login name (user principal name), if the certificate has one.
     pub(crate) principal: Option<String>,
-    /// Seconds since 1970 in which it is valid, both included.
+    /// The first and the last second of the validity period, in Unix time.
     pub(crate) validity: (u64, u64),
-    /// Whether its key may sign anything but certificates.
+    /// Whether the key usage allows digital signatures.
     pub(crate) may_sign: bool,
-    /// Whether its key may sign certificates.
+    /// Whether the key usage allows signing certificates.
     pub(crate) may_issue: bool,
-    /// Whether it is that of an authority.
+    /// Whether this is a CA certificate.
     pub(crate) is_authority: bool,
-    /// Whether its extended key usage has serverAuth; `None` if it has no such extension.
+    /// Whether the extended key usage includes serverAuth; `None` if there is no such extension.
     pub(crate) is_for_servers: Option<bool>,
-    /// Whether it says where its issuer's certificate can be fetched, as those of intermediate CAs do.
+    /// Whether the certificate says where to fetch its issuer's certificate, as certificates issued
+    /// by intermediate CAs do.
     pub(crate) points_to_issuer: bool,
     /// SubjectPublicKeyInfo.
     pub(crate) key: Vec<u8>,
     pub(crate) key_hash: KeyHash,
     /// The serial number, in the form of [`serial_of`].
     pub(crate) serial: Vec<u8>,
-    /// The names of its CRL distribution points.
+    /// The names of the CRL distribution points.
     pub(crate) crl_points: Vec<Vec<u8>>,
     pub(crate) subject: Vec<u8>,
     pub(crate) issuer: Vec<u8>,
@@ -109,12 +111,13 @@ impl Certificate {
         })
     }
 
-    /// Whether it names itself as its authority: nobody needs such a one from its peer.
+    /// Returns whether the subject equals the issuer. Such a certificate does not need to be sent
+    /// to a peer.
     pub(crate) fn is_self_issued(&self) -> bool {
         self.subject == self.issuer
     }
 
-    /// Returns whether it names `ca` as its issuer and is signed with that CA's key.
+    /// Returns whether this certificate names `ca` as its issuer and is signed with that CA's key.
     pub(crate) fn is_issued_by(&self, ca: &Self) -> bool {
         self.issuer == ca.subject
             && X509::from_der(&self.der).is_ok_and(|own| {
@@ -145,7 +148,8 @@ const CA_ISSUERS: [u8; 8] = [0x2b, 6, 1, 5, 5, 7, 0x30, 2];
 /// szOID_NT_PRINCIPAL_NAME, 1.3.6.1.4.1.311.20.2.3.
 const PRINCIPAL: [u8; 10] = [0x2b, 6, 1, 4, 1, 0x82, 0x37, 20, 2, 3];
 
-/// Microsoft's own kind of name: a text in an explicit tag.
+/// Returns the Microsoft user principal name in an otherName, which is an explicitly tagged
+/// UTF8String.
 fn principal(name: &GeneralName<'_>) -> Option<String> {
     let GeneralName::OtherName(kind, value) = name else { return None };
     let (_, tagged) = Any::from_der(value).ok()?;

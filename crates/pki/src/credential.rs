@@ -1,4 +1,4 @@
-//! What we prove ourselves with.
+//! The local certificate chain and private key, with which the gateway authenticates.
 
 use crate::certificate::Certificate;
 use crate::distinguished::text_of;
@@ -11,16 +11,17 @@ use rustls_pki_types::pem::PemObject;
 use std::fmt;
 use zeroize::Zeroize;
 
-/// Certificates of ours, the first one with its private key.
+/// A local certificate, its private key, and the CA certificates to send with it.
 pub struct Credential {
     own: Certificate,
-    /// The other certificates of its file that lead upwards from it, its issuer first.
+    /// The CA certificates in the file that form the chain above `own`, its issuer first.
     issuers: Vec<Certificate>,
-    /// The remaining certificates of its file.
+    /// The remaining certificates in the file.
     others: Vec<Certificate>,
-    /// As they are sent: the own one first, then its issuers in order, and none that names itself as its authority.
+    /// The DER certificates to send: `own` first, then its issuers in order, then the rest.
+    /// Self-issued CA certificates are omitted.
     chain: Vec<Vec<u8>>,
-    /// The digests of the same certificates: the own one first, then the others in the order of the file.
+    /// The fingerprints of the certificates in `chain`: `own` first, then the others in file order.
     digests: Vec<String>,
     key: PKey<Private>,
     kind: Kind,
@@ -44,11 +45,13 @@ pub enum ChainProblem {
 }
 
 impl Credential {
-    /// Takes the certificates of one PEM text, in any order, and the private key of another one or the same: PKCS#8,
-    /// SEC 1 or PKCS#1; RSA, ECDSA with P-256, P-384 or P-521, or Ed25519.
+    /// Loads the certificates from a PEM text, in any order, and the private key from the same or
+    /// another PEM text. The key can be in PKCS#8, SEC 1 or PKCS#1 format, and can be RSA, ECDSA
+    /// with P-256, P-384 or P-521, or Ed25519.
     ///
     /// # Errors
-    /// Says what is missing or does not belong together. Time is nobody's business here: see [`Self::validity`].
+    /// Fails if the certificate or the key is missing or unusable, or if they do not match. Expiry
+    /// is not checked: see [`Self::validity`].
     pub fn from_pem(certificates: &[u8], private_key: &[u8]) -> Result<Self, PkiError> {
         let key = read_key(private_key)?;
         let kind = kind_of(&key)?;
@@ -76,8 +79,9 @@ impl Credential {
         Ok(Self { own, issuers, others, chain, digests, key, kind })
     }
 
-    /// Returns the sign, if there is one, that an intermediate CA is missing from the chain. A missing root is not a problem,
-    /// but only `known` CAs or the certificate itself can tell which of the two the issuer is.
+    /// Returns evidence, if there is any, that an intermediate CA is missing from the chain. A
+    /// missing root CA is not a problem, but only the `known` CAs or the certificate itself can
+    /// show whether the missing issuer is a root.
     #[must_use]
     pub fn chain_problem(&self, known: Option<&CaStore>) -> Option<ChainProblem> {
         let top = self.issuers.last().unwrap_or(&self.own);
@@ -98,69 +102,72 @@ impl Credential {
             .then_some(ChainProblem::Incomplete { issuer })
     }
 
-    /// Returns whether the certificate's extended key usage has serverAuth, or `None` if it has no such extension.
+    /// Returns whether the certificate's extended key usage has serverAuth, or `None` if it has no
+    /// such extension.
     #[must_use]
     pub const fn is_for_servers(&self) -> Option<bool> {
         self.own.is_for_servers
     }
 
-    /// The certificates to send, ours first (RFC 7296 section 3.6).
+    /// Returns the certificates to send, the local certificate first (RFC 7296 section 3.6).
     #[must_use]
     pub fn chain(&self) -> &[Vec<u8>] {
         &self.chain
     }
 
-    /// The names it proves, the subject as a whole last.
+    /// Returns the certificate's identities, with the subject last.
     #[must_use]
     pub fn names(&self) -> &[Name] {
         &self.own.names
     }
 
-    /// Seconds since 1970 in which our certificate is valid, both included.
+    /// Returns the first and the last second of the certificate's validity period, in Unix time.
     #[must_use]
     pub const fn validity(&self) -> (u64, u64) {
         self.own.validity
     }
 
-    /// Whether its key is one of RSA, which every peer knows.
+    /// Returns whether the key is an RSA key, which every peer supports.
     #[must_use]
     pub fn is_rsa(&self) -> bool {
         self.kind == Kind::Rsa
     }
 
-    /// Whether a peer that announced these hashes can check what it signs.
+    /// Returns whether the key can make a signature that a peer which announced `hashes` can
+    /// verify.
     #[must_use]
     pub fn can_sign_for(&self, hashes: Hashes) -> bool {
         can_sign(self.kind, hashes)
     }
 
-    /// Signs the octets that an AUTH payload covers, for a peer that announced these hashes.
+    /// Signs the bytes that an AUTH payload covers, for a peer that announced `hashes`.
     ///
     /// # Errors
-    /// [`PkiError::Method`] when the peer cannot check it.
+    /// [`PkiError::Method`] if the peer supports no signature scheme for this key.
     pub fn sign(&self, hashes: Hashes, octets: &[u8]) -> Result<AuthData, PkiError> {
         sign((&self.key, self.kind), hashes, octets)
     }
 }
 
-/// The same key for EAP-TLS.
+/// Signing for EAP-TLS.
 impl Credential {
-    /// The ways to sign that its key has in TLS, by their numbers (RFC 8446 section 4.2.3), the best first.
+    /// Returns the TLS signature schemes for this key (RFC 8446 section 4.2.3), most preferred
+    /// first.
     #[must_use]
     pub const fn tls_schemes(&self) -> &'static [u16] {
         of_tls(self.kind)
     }
 
-    /// Signs in one of these ways.
+    /// Signs `octets` with a TLS signature scheme.
     ///
     /// # Errors
-    /// [`PkiError::Method`] when it is none of them.
+    /// [`PkiError::Method`] if `scheme` is not one of [`Self::tls_schemes`].
     pub fn sign_for_tls(&self, scheme: u16, octets: &[u8]) -> Result<Vec<u8>, PkiError> {
         sign_for_tls((&self.key, self.kind), scheme, octets)
     }
 }
 
-/// Equal where the certificates are: each has one private key.
+/// Compares only the certificates, because a certificate determines its private key.
 impl PartialEq for Credential {
     fn eq(&self, other: &Self) -> bool {
         self.digests == other.digests
@@ -169,7 +176,8 @@ impl PartialEq for Credential {
 
 impl Eq for Credential {}
 
-/// Tells the certificates apart, and nothing of the key. Members of different releases compare a digest of this text.
+/// Shows the fingerprints of the certificates, and never the key. Members running different
+/// releases compare a digest of this text.
 impl fmt::Debug for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credential").field("chain", &self.digests).finish_non_exhaustive()
@@ -177,7 +185,7 @@ impl fmt::Debug for Credential {
 }
 
 fn read_key(pem: &[u8]) -> Result<PKey<Private>, PkiError> {
-    // Either form of a key with a passphrase has this word in it, and none without one has.
+    // Both PEM formats for encrypted keys contain this word, and unencrypted keys do not.
     if pem.windows(9).any(|part| part == b"ENCRYPTED") {
         return Err(PkiError::Passphrase);
     }
@@ -190,10 +198,11 @@ fn read_key(pem: &[u8]) -> Result<PKey<Private>, PkiError> {
     key.map_err(|_| PkiError::NoKey)
 }
 
-/// The private part of a key of Ed25519 that has its public part behind it (RFC 5958), as programs without OpenSSL write
-/// it: OpenSSL does not read that form.
+/// Returns the private seed of an Ed25519 key that also includes its public key (RFC 5958). Some
+/// tools write this format, but OpenSSL cannot read it.
 fn ed25519_with_public_key(der: &[u8]) -> Option<&[u8]> {
-    // Version 2, the algorithm, and the key in two strings.
+    // Version 2, the algorithm identifier, and the headers of the two nested OCTET STRINGs that
+    // hold the key.
     const START: [u8; 14] = [2, 1, 1, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
     der.get(2..)?.strip_prefix(&START)?.get(..32)
 }

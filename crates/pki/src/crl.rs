@@ -1,6 +1,7 @@
 //! One certificate revocation list (RFC 5280 section 5), parsed once.
 //!
-//! webpki is not used for CRLs, because it reads only version 2 with extensions and finds a CRL by the bytes of a name.
+//! webpki is not used for CRLs, because it reads only version 2 with extensions and finds a CRL by
+//! the bytes of a name.
 
 use crate::PkiError;
 use crate::certificate::{Certificate, point_names};
@@ -31,12 +32,12 @@ pub(crate) struct Crl {
     pub(crate) hint: IssuerHint,
     this_update: i64,
     number: Option<BigUint>,
-    /// The time after which it is stale, in seconds since 1970.
+    /// The time after which the CRL is stale, in seconds since 1970.
     pub(crate) next_update: Option<u64>,
     scope: Scope,
     revoked: BTreeSet<Vec<u8>>,
-    /// Whether it was found among CA certificates. Nobody may be keeping it up to date, so it revokes what it lists and
-    /// has no other effect.
+    /// Whether the CRL was found in a file of CA certificates. Such a CRL might not be kept up to
+    /// date, so it revokes the certificates that it lists and has no other effect.
     pub(crate) only_revokes: bool,
 }
 
@@ -49,7 +50,7 @@ struct Scope {
 }
 
 impl Crl {
-    /// Reads the CRLs of a PEM text, or one in DER.
+    /// Parses all CRLs in a PEM text, or a single DER CRL.
     pub(crate) fn read_all(bytes: &[u8]) -> Result<Vec<Arc<Self>>, PkiError> {
         ders(bytes)?.into_iter().map(|der| Self::parse(der).map(Arc::new)).collect()
     }
@@ -125,12 +126,14 @@ impl Crl {
         })
     }
 
-    /// Returns whether this serial number is revoked. A CA's serial numbers are unique, so the scope does not matter.
+    /// Returns whether this serial number is revoked. A CA's serial numbers are unique, so the
+    /// scope does not matter.
     pub(crate) fn lists(&self, serial: &[u8]) -> bool {
         self.revoked.contains(serial)
     }
 
-    /// Returns whether this CRL would list `certificate`, which is of the same CA, if it were revoked.
+    /// Returns whether this CRL would list `certificate`, which is from the same CA, if it were
+    /// revoked.
     pub(crate) fn covers(&self, certificate: &Certificate) -> bool {
         let Scope { points, only_peers, only_cas } = &self.scope;
         let is_other_kind = if certificate.is_authority { *only_peers } else { *only_cas };
@@ -140,7 +143,8 @@ impl Crl {
             && (points.is_empty() || named.is_empty() || named.iter().any(|it| points.contains(it)))
     }
 
-    /// Returns whether this CRL replaces `other`, which is of the same CA. If dates and numbers disagree, both count.
+    /// Returns whether this CRL replaces `other`, which is from the same CA. If their dates and CRL
+    /// numbers disagree, both apply.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
         let numbers = self.number.as_ref().zip(other.number.as_ref());
         let by_number = numbers.map_or(Ordering::Equal, |(own, other)| own.cmp(other));
@@ -152,7 +156,8 @@ impl Crl {
     }
 }
 
-/// Refuses the extensions that would make the list mean something else than "these certificates of the signer are revoked".
+/// Rejects extensions that would make the CRL mean anything other than "these certificates of the
+/// signer are revoked".
 fn check(extension: &X509Extension<'_>) -> Result<(), PkiError> {
     let is_understood = !matches!(
         extension.parsed_extension(),
@@ -162,7 +167,8 @@ fn check(extension: &X509Extension<'_>) -> Result<(), PkiError> {
         [0x55, 29, 27] => Err(PkiError::DeltaCrl),
         [0x55, 29, 29] => Err(PkiError::IndirectCrl),
         [0x55, 29, 28] if !is_understood => Err(PkiError::Crl),
-        // Issuer's other names, CRL number, reason, invalidity date, distribution point and authority key identifier.
+        // Issuer alternative name, CRL number, reason code, invalidity date, issuing distribution
+        // point and authority key identifier.
         [0x55, 29, 18 | 20 | 21 | 24 | 28 | 35] => Ok(()),
         _ if extension.critical => Err(PkiError::CrlExtension),
         _ => Ok(()),

@@ -1,9 +1,9 @@
-//! Compares the CRLs in force with those that are about to replace them.
+//! Compares the current CRLs with the CRLs that are about to replace them.
 
 use crate::crl::Crl;
 use std::sync::Arc;
 
-/// A way in which a change of CRLs can take back revocations.
+/// A change of CRLs that could undo revocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrlLoss {
     /// A CA's CRL is replaced by an older one.
@@ -12,18 +12,20 @@ pub enum CrlLoss {
     Removed,
 }
 
-/// The CRLs of a new configuration. They are compared as one set, because a CRL counts in whichever entry it is configured.
+/// The CRLs of a new configuration. They are compared as one set, because a CRL applies no matter
+/// which entry contains it.
 #[derive(Debug)]
 pub struct NewCrls(Vec<Arc<Crl>>);
 
 impl NewCrls {
-    /// Parses PEM texts. It skips an unreadable one, which the check of the configuration reports.
+    /// Parses PEM texts. Skips unreadable texts, which configuration validation reports.
     #[must_use]
     pub fn new(texts: &[String]) -> Self {
         Self(texts.iter().flat_map(|text| read(text)).collect())
     }
 
-    /// Returns the first loss if these CRLs replace those in the PEM text `in_force`. Signatures are not checked.
+    /// Returns the first [`CrlLoss`] that replacing the CRLs in the PEM text `in_force` with these
+    /// CRLs would cause. Signatures are not checked.
     #[must_use]
     pub fn loss(&self, in_force: &str) -> Option<CrlLoss> {
         read(in_force).iter().find_map(|old| {

@@ -24,12 +24,12 @@ const ATTRIBUTES: &[(&str, &[u8])] = &[
     ("UID", &[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 1]),
     ("DC", &[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25]),
 ];
-/// Those that are always in ASCII (RFC 4519, RFC 5280 appendix A).
+/// The attributes whose values are always ASCII (RFC 4519, RFC 5280 appendix A).
 const IN_ASCII: &[&str] = &["emailAddress", "E", "DC"];
-/// Octets of a name that we write: more than any certificate has.
+/// The maximum length in bytes of a name in text form. Names in real certificates are shorter.
 const TEXT_LEN_MAX: usize = 1_000;
 
-/// One attribute: its object identifier, its value, and whether that is a text.
+/// An attribute of a distinguished name: its OID, its value, and whether the value is text.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Attribute {
     oid: Vec<u8>,
@@ -37,8 +37,9 @@ struct Attribute {
     value: Vec<u8>,
 }
 
-/// The name of a certificate's subject. Two are equal when they have the same attributes in the same order, whatever
-/// type of string each is in (RFC 5280 section 7.1); blanks and case count.
+/// A distinguished name, such as a certificate's subject. Two names are equal if they have the same
+/// attributes in the same order, regardless of ASN.1 string type (RFC 5280 section 7.1). White
+/// space and case are significant.
 #[derive(Clone, Debug)]
 pub struct DistinguishedName {
     der: Vec<u8>,
@@ -60,8 +61,8 @@ impl Hash for DistinguishedName {
 }
 
 impl DistinguishedName {
-    /// Reads one as a certificate or an Identification payload has it; `None` for anything else, and for an empty one,
-    /// which names nobody.
+    /// Parses a DER name from a certificate or an Identification payload. Returns `None` if the
+    /// name is malformed or empty.
     #[must_use]
     pub fn from_der(der: &[u8]) -> Option<Self> {
         let (rest, name) = X509Name::from_der(der).ok()?;
@@ -72,14 +73,14 @@ impl DistinguishedName {
         (rest.is_empty() && !parts.is_empty()).then(|| Self { der: der.to_vec(), parts })
     }
 
-    /// Its octets.
+    /// Returns the DER encoding.
     #[must_use]
     pub fn der(&self) -> &[u8] {
         &self.der
     }
 
-    /// Returns whether this name has the attributes of `pattern` in the same order, and with the same values wherever the
-    /// pattern's value is not `*`.
+    /// Returns whether this name has the attributes of `pattern` in the same order, and with the
+    /// same values wherever the pattern's value is not `*`.
     #[must_use]
     pub fn matches(&self, pattern: &Self) -> bool {
         let fits = |(own, wanted): (&Attribute, &Attribute)| {
@@ -95,12 +96,13 @@ impl DistinguishedName {
         self.parts.iter().flatten().filter(|attribute| attribute.is_wildcard()).count()
     }
 
-    /// Returns a form that ignores string types, ASCII case, blanks and the order of attributes. It finds the CA that a CRL
-    /// means and never compares peers. A hash of it is stored in [`CertificatePath`](crate::CertificatePath), so it must
-    /// not change.
+    /// Returns a normalized form that ignores string types, ASCII case, white space and the order
+    /// of attributes. The form is used to find the CA of a CRL, and never to compare peers. Its
+    /// hash is stored in [`CertificatePath`](crate::CertificatePath), so the form must not change.
     pub(crate) fn folded(&self) -> Vec<u8> {
         let fold = |Attribute { oid, is_text, value }: &Attribute| {
-            // Other values start with four bytes of tag. Without its zeros, ASCII in a BMPString is plain ASCII.
+            // Non-text values start with a four-byte tag. Dropping zero bytes turns ASCII in a
+            // BMPString into plain ASCII.
             let value = value.iter().skip(if *is_text { 0 } else { 4 });
             let value = value.filter(|byte| **byte > b' ').map(u8::to_ascii_lowercase);
             oid.iter().copied().chain(value).chain([0]).collect()
@@ -129,7 +131,7 @@ fn attribute(oid: &[u8], value: &Any<'_>) -> Attribute {
         Tag::PrintableString | Tag::Ia5String | Tag::T61String | Tag::NumericString if is_ascii => {
             (true, value.data.to_vec())
         }
-        // Whatever it is, it is equal to itself alone.
+        // Any other value is compared by its exact tag and bytes.
         other => (false, [&other.0.to_be_bytes()[..], value.data].concat()),
     };
     Attribute { oid: oid.to_vec(), is_text, value: octets }
@@ -165,8 +167,8 @@ impl fmt::Display for DistinguishedName {
     }
 }
 
-/// Attributes with commas between them, in the order of the certificate, as `openssl x509 -noout -subject` tells them;
-/// a backslash stands before a comma that is part of a value.
+/// Parses comma-separated attributes in certificate order, as `openssl x509 -noout -subject` prints
+/// them. A comma within a value is escaped with a backslash.
 impl FromStr for DistinguishedName {
     type Err = &'static str;
 
@@ -198,12 +200,12 @@ impl FromStr for DistinguishedName {
     }
 }
 
-/// The characters of ASN.1's PrintableString.
+/// Returns whether an ASN.1 PrintableString can contain `c`.
 fn is_printable(c: char) -> bool {
     c.is_ascii_alphanumeric() || " '()+,-./:=?".contains(c)
 }
 
-/// Cuts at commas without a backslash before them.
+/// Splits the text at unescaped commas.
 fn parts(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut characters = text.chars();
@@ -218,7 +220,7 @@ fn parts(text: &str) -> Vec<String> {
     parts
 }
 
-/// A value of DER with its tag and its length.
+/// Encodes a DER value with its tag and length.
 fn wrapped(tag: u8, value: &[u8]) -> Vec<u8> {
     let length = value.len().to_be_bytes();
     let short: Vec<u8> = length.into_iter().skip_while(|octet| *octet == 0).collect();

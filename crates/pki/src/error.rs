@@ -1,57 +1,58 @@
-//! Why a certificate or a key is of no use.
+//! The errors of certificate, key and CRL processing.
 
-/// Why a certificate or a key is of no use: a peer's at its arrival, or one of ours when it is read.
+/// The reason why a certificate, key or CRL is rejected, whether it comes from a peer or from the
+/// configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PkiError {
     /// There is no certificate.
     #[error("no certificate was found")]
     Missing,
-    /// The octets are no certificate, or one that no authority should issue.
+    /// The data is not a certificate, or is a certificate that no CA should issue.
     #[error("the certificate is malformed")]
     Malformed,
-    /// There are more certificates than are looked at, or one stands deeper below its authority than it may.
+    /// There are too many certificates, or a path length constraint is violated.
     #[error("the certificate chain is too long")]
     ChainTooLong,
     /// A certificate is larger than any that a CA issues.
     #[error("the certificate is larger than 16 KiB")]
     TooLarge,
-    /// No path leads to a trusted authority.
+    /// No path leads to a trusted CA.
     #[error(
         "the certificate was not issued by a trusted CA, or an intermediate certificate is missing"
     )]
     Untrusted,
-    /// Its time is over, or that of one above it.
+    /// The certificate or one of its issuers has expired.
     #[error("the certificate has expired")]
     Expired,
-    /// Its time has not come, or that of one above it.
+    /// The certificate or one of its issuers is not valid yet.
     #[error("the certificate is not valid yet")]
     NotYetValid,
-    /// Its authority has taken it back.
+    /// The certificate or one of its issuers has been revoked.
     #[error("the certificate has been revoked")]
     Revoked,
-    /// The list of revoked certificates is too old to go by.
+    /// The CRL is past its next update time.
     #[error("the CRL for the certificate has expired")]
     StaleCrl,
-    /// The list of revoked certificates there is does not say anything about it.
+    /// No configured CRL covers the certificate.
     #[error("no CRL of the issuing CA covers the certificate")]
     NotInCrl,
-    /// Its authority issued it for something else.
+    /// The certificate's key usage or constraints do not allow this use.
     #[error("the certificate's key usage or constraints do not allow this use")]
     Usage,
-    /// It does not bear the name that its owner gives.
+    /// The certificate does not contain the identity that the peer claims.
     #[error("the certificate does not contain the claimed identity")]
     Identity,
-    /// Its key is too short, or of a kind that gives it away.
+    /// The RSA key's size, modulus or public exponent is not acceptable.
     #[error("the certificate has a weak key")]
     WeakKey,
-    /// Its key or a signature on it is of a kind that is not supported.
+    /// The certificate uses an unsupported key type, signature algorithm or critical extension.
     #[error("the certificate uses an unsupported algorithm or critical extension")]
     Unsupported,
-    /// The signature is not one of its key over these octets.
+    /// The signature does not match the certificate's key and the signed data.
     #[error("the signature is invalid")]
     Signature,
-    /// The signature is made in a way that is not accepted.
+    /// The authentication method or signature algorithm is not accepted.
     #[error("the signature algorithm is not accepted")]
     Method,
     /// There is no private key.
@@ -66,18 +67,18 @@ pub enum PkiError {
     /// The bundle is encrypted with a cipher that OpenSSL 3 has only in its legacy provider.
     #[error("the PKCS#12 bundle is encrypted with an obsolete cipher such as RC2")]
     ObsoleteCipher,
-    /// OpenSSL's trust settings behind the certificate reject it.
+    /// The OpenSSL trust settings that follow the certificate mark it as rejected.
     #[error(
         "the certificate is in OpenSSL's TRUSTED CERTIFICATE format, and its trust settings mark it as rejected"
     )]
     Rejected,
-    /// One file has more items than are read.
+    /// A file contains too many items.
     #[error("the file contains more than 4096 certificates, keys or CRLs")]
     TooManyItems,
     /// None of the certificates is for the private key.
     #[error("the private key does not match any of the certificates")]
     OtherKey,
-    /// The certificate is none of an authority.
+    /// The certificate is not a CA certificate.
     #[error("the certificate is not a CA certificate")]
     NoAuthority,
     /// The bytes are not a CRL.
@@ -86,7 +87,7 @@ pub enum PkiError {
     /// The CRL lists only the changes since another CRL.
     #[error("the CRL is a delta CRL, which lists only recent changes and is not supported")]
     DeltaCrl,
-    /// The CRL lists certificates of other CAs than its signer.
+    /// The CRL lists certificates from CAs other than its signer.
     #[error(
         "the CRL is an indirect CRL, which lists the certificates of other CAs and is not supported"
     )]
@@ -96,10 +97,10 @@ pub enum PkiError {
         "the CRL covers only some revocation reasons or only attribute certificates, which is not supported"
     )]
     PartialCrl,
-    /// The CRL has an extension that must be understood and is not.
+    /// The CRL has an unsupported critical extension.
     #[error("the CRL has an unsupported critical extension")]
     CrlExtension,
-    /// One file has more CRLs than are read.
+    /// A file contains too many CRLs.
     #[error("the file contains more than 4096 CRLs")]
     TooManyCrls,
 }

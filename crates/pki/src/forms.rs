@@ -1,7 +1,8 @@
-//! Converts the forms in which certificates, private keys and CRLs are handed out into plain PEM.
+//! Converts certificates, private keys and CRLs from common file formats to plain PEM.
 //!
-//! Input is DER, PEM (also indented, on one line, or without its BEGIN line), PKCS#7, PKCS#12, or OpenSSL's TRUSTED
-//! CERTIFICATE. The output is what every release reads, and it needs no passphrase.
+//! The input can be DER, PEM (even indented, on one line, or without its BEGIN line), PKCS#7,
+//! PKCS#12, or OpenSSL's TRUSTED CERTIFICATE. Every release can read the output, which needs no
+//! passphrase.
 
 use crate::PkiError;
 use crate::certificate::Certificate;
@@ -23,15 +24,16 @@ const DASHES: &str = "-----";
 const CERTIFICATE: &str = "CERTIFICATE";
 const CRL: &str = "X509 CRL";
 const KEY: &str = "PRIVATE KEY";
-/// A word of this length is Base64 and not prose.
+/// The length from which a word is assumed to be Base64 rather than prose.
 const BASE64_WORD_LEN: usize = 40;
-/// The number of items that are taken from one file: as many small CRLs as fit into an `[[authority]]`.
+/// The maximum number of items read from one file: as many small CRLs as fit into one CA entry of
+/// the configuration.
 const ITEMS_MAX: usize = 4_096;
 
-/// The kind of item that is taken from a file.
+/// The kind of item to extract from a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// Certificates, and the CRLs that are among them.
+    /// Certificates, and any CRLs in the same file.
     Certificates,
     /// Private keys.
     Keys,
@@ -48,7 +50,8 @@ impl Wanted {
         })
     }
 
-    /// Returns whether an item that was not asked for is kept too, because dropping it would admit revoked peers.
+    /// Returns whether an item that was not asked for is kept too, because dropping it would admit
+    /// revoked peers.
     fn keeps(self, label: &str) -> bool {
         self == Self::Certificates && Self::Crls.takes(label)
     }
@@ -62,12 +65,14 @@ impl Wanted {
     }
 }
 
-/// Returns the wanted items of a file as plain PEM. A file that already is plain PEM is returned unchanged, so that it
-/// still equals what earlier releases have stored, unless that would put a private key among certificates or CRLs. A file
-/// without any wanted item is returned unchanged too, and its parser reports that.
+/// Returns the wanted items of a file as plain PEM. A file that already is plain PEM is returned
+/// unchanged, so that it still equals what earlier releases have stored, unless that would put a
+/// private key among certificates or CRLs. A file without any wanted item is returned unchanged
+/// too, and its parser reports that.
 ///
-/// If a file has a CA certificate in plain PEM, only its plain certificates are taken. Earlier releases read no others, so
-/// operators have disabled CAs by indenting them or by putting anything before the BEGIN line.
+/// If a file has a CA certificate in plain PEM, only its plain certificates are taken. Earlier
+/// releases read no others, so operators have disabled CAs by indenting them or by putting anything
+/// before the BEGIN line.
 ///
 /// # Errors
 /// The file is damaged, needs another passphrase, or is encrypted with an obsolete cipher.
@@ -103,7 +108,7 @@ pub fn plain_pem(
         return Ok(text);
     }
     found.items.extend(found.crls.into_iter().map(|der| (CRL.to_owned(), der)));
-    // A string that grows would leave copies of a key behind.
+    // Allocate the full size up front, so that no reallocation leaves a copy of a key in memory.
     let size = found.items.iter().map(|(label, der)| 2 * (label.len() + der.len()) + 64).sum();
     let mut pem = Zeroizing::new(String::with_capacity(size));
     found.items.iter().for_each(|(label, der)| write_pem(&mut pem, label, "", der));
@@ -145,7 +150,8 @@ struct Found<'a> {
     items: Vec<(String, Zeroizing<Vec<u8>>)>,
     /// The CRLs among wanted certificates.
     crls: Vec<Zeroizing<Vec<u8>>>,
-    /// Whether only the plain certificates count. The rest is then searched for CRLs, and its errors are ignored.
+    /// Whether only the plain PEM certificates are used. The rest of the file is then searched for
+    /// CRLs, and its errors are ignored.
     has_plain_ca: bool,
     /// Whether a TRUSTED CERTIFICATE was left out because it is marked as rejected.
     has_rejected: bool,
@@ -161,7 +167,8 @@ impl Found<'_> {
         if self.items.len() > ITEMS_MAX { Err(PkiError::TooManyItems) } else { Ok(()) }
     }
 
-    /// Returns whether a strict parser finds the same items in `text`, and no private key that does not belong there.
+    /// Returns whether a strict parser finds the same items in `text`, and no private key that does
+    /// not belong there.
     fn is_plain(&self, text: &str) -> bool {
         let items = self.items.iter().map(|(_, der)| der);
         let forbidden = if self.wanted == Wanted::Keys { "ENCRYPTED" } else { "PRIVATE KEY-----" };
@@ -171,7 +178,7 @@ impl Found<'_> {
             && !is_der(text.as_bytes())
     }
 
-    /// Adds PEM sections, and the DER values that `cat` has put before, between or behind them.
+    /// Adds PEM sections, and any DER values that were concatenated before, between or after them.
     fn add_mixed(&mut self, mut bytes: &[u8]) -> Result<(), PkiError> {
         while !bytes.is_empty() {
             let start = find_der(bytes).filter(|_| self.wanted != Wanted::Keys);
@@ -214,7 +221,7 @@ impl Found<'_> {
         if !is_container && !self.wanted.takes(label) && !self.wanted.keeps(label) {
             return Ok(());
         }
-        // JSON and environment files write line ends like this.
+        // JSON and environment files escape line breaks like this.
         let body = Zeroizing::new(body.replace("\\r", " "));
         let body = Zeroizing::new(body.replace("\\n", " "));
         // The traditional form of an encrypted key names its cipher in a header.
@@ -240,7 +247,8 @@ impl Found<'_> {
         }
     }
 
-    /// Adds a certificate that is followed by OpenSSL's trust settings, unless these reject it for some purpose.
+    /// Adds a certificate that is followed by OpenSSL's trust settings, unless these reject it for
+    /// some purpose.
     fn add_trusted(&mut self, der: &[u8]) -> Result<(), PkiError> {
         let (certificate, settings) = first_value(der);
         let is_rejection =
@@ -252,7 +260,7 @@ impl Found<'_> {
         self.add(CERTIFICATE, certificate)
     }
 
-    /// Adds DER values that follow each other, whatever each is.
+    /// Adds a sequence of concatenated DER values of any type.
     fn add_der(&mut self, mut der: &[u8]) -> Result<(), PkiError> {
         for _ in 0..ITEMS_MAX {
             let (value, rest) = first_value(der);
@@ -284,7 +292,8 @@ impl Found<'_> {
             (_, Wanted::Keys) if is_encrypted_key => {
                 self.add_encrypted(|it| PKey::private_key_from_pkcs8_passphrase(der, it))
             }
-            // The parser of the wanted kind reports what this is not, so nothing is dropped silently.
+            // Pass unrecognized values on, so that the parser for the wanted kind rejects them and
+            // nothing is dropped silently.
             (_, Wanted::Crls) => self.add(CRL, der),
             (Ok(PrivateKeyDer::Pkcs1(_)), _) => self.add("RSA PRIVATE KEY", der),
             (Ok(PrivateKeyDer::Sec1(_)), _) => self.add("EC PRIVATE KEY", der),
@@ -343,7 +352,8 @@ fn find_der(bytes: &[u8]) -> Option<usize> {
     })
 }
 
-/// Splits off the first DER value. Anything else, such as a PKCS#12 bundle in BER, is taken as one value.
+/// Splits off the first DER value. Anything else, such as a PKCS#12 bundle in BER, is taken as one
+/// value.
 fn first_value(der: &[u8]) -> (&[u8], &[u8]) {
     let rest = Any::from_der(der).map_or(0, |(rest, _)| rest.len());
     der.split_at(der.len().saturating_sub(rest))

@@ -1,15 +1,17 @@
-//! Public keys that are strong enough, of the kinds that IKE signs with.
+//! The supported public key types, and their minimum strength.
 
 use crate::PkiError;
 use openssl::nid::Nid;
 use openssl::pkey::{HasPublic, Id, PKey, PKeyRef, Public};
 
-/// Bits of an RSA key: shorter ones can be broken (RFC 8247 section 4.1), with longer ones a peer could keep us busy.
+/// The accepted RSA key sizes in bits. Shorter keys can be broken (RFC 8247 section 4.1), and
+/// longer keys would let a peer waste CPU time.
 const RSA_BITS: std::ops::RangeInclusive<u32> = 2_048..=8_192;
-/// RSA's public exponent: lower ones have a history of forgeries, no authority uses higher ones.
+/// The accepted RSA public exponents. Smaller exponents have a history of signature forgeries, and
+/// no CA uses larger ones.
 const RSA_EXPONENTS: std::ops::RangeInclusive<u64> = 65_537..=u32::MAX as u64;
 
-/// What a key can sign with.
+/// The type of a signing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Rsa,
@@ -25,7 +27,8 @@ pub(crate) enum Curve {
 }
 
 impl Curve {
-    /// Octets of each half of a signature (RFC 4754 section 7).
+    /// Returns the length in bytes of each of a signature's two integers, r and s (RFC 4754 section
+    /// 7).
     pub(crate) const fn half_len(self) -> i32 {
         match self {
             Self::P256 => 32,
@@ -35,7 +38,7 @@ impl Curve {
     }
 }
 
-/// The kind of a key, public or private.
+/// Returns the type of a public or private key, and checks its strength.
 ///
 /// # Errors
 /// [`PkiError::WeakKey`], [`PkiError::Unsupported`]
@@ -52,7 +55,7 @@ pub(crate) fn kind_of<T: HasPublic>(key: &PKeyRef<T>) -> Result<Kind, PkiError> 
             if is_strong && is_usual { Ok(Kind::Rsa) } else { Err(PkiError::WeakKey) }
         }
         Id::EC => {
-            // A curve that is described and not named could be anyone's.
+            // Only named curves are accepted, because explicit parameters could describe any curve.
             let key = key.ec_key().map_err(unsupported)?;
             match key.group().curve_name() {
                 Some(Nid::X9_62_PRIME256V1) => Ok(Kind::Ecdsa(Curve::P256)),

@@ -1,23 +1,25 @@
-//! Certificates that authenticate both ends of IKEv2 (RFC 7296 section 2.15, RFC 7427, RFC 4945).
+//! X.509 certificate authentication for both ends of IKEv2 (RFC 7296 section 2.15, RFC 7427, RFC
+//! 4945).
 //!
-//! It is not a protocol and no store: octets and the time are arguments, and nothing is fetched, whatever a
-//! certificate points at. Nobody is trusted but the authorities it is given.
+//! The crate does no I/O: data and the current time are passed in as arguments, and URLs in
+//! certificates are never fetched. Only the CAs that the caller supplies are trusted.
 //!
 //! ```text
-//!   DER, PKCS#7, PKCS#12 ──plain_pem──> PEM            any file that an operator is handed
-//!   PEM ──> Credential ──sign──> AuthData              ours: certificates, their private key, their names
-//!   PEM, DER ──> Trust ──verify_peer──> CertificatePath  theirs: path ─> usage ─> name ─> signature
-//!                      ──identify──> name              the same, where TLS checks the signature
-//!                      ──vouches_for──> bool            a stored path under a later configuration
-//!                                   └──> PkiError      each refusal has a name
-//!   PEM ──> Shown                                      ours as clients see it, and the authority that they need
+//!   DER, PKCS#7, PKCS#12 ──plain_pem──> PEM              converts the operator's files
+//!   PEM ──> Credential ──sign──> AuthData                local certificates, private key and names
+//!   PEM, DER ──> Trust ──verify_peer──> CertificatePath  checks path, usage, name and signature
+//!                      ──identify──> name                for EAP-TLS; TLS checks the signature
+//!                      ──vouches_for──> bool             rechecks a stored path after a change
+//!                                   └──> PkiError        the reason for a rejection
+//!   PEM ──> Shown                                        local certificate and the CA clients need
 //! ```
 //!
 //! # Contract
-//! * A signature is checked with a key out of a path that was verified at that moment, and with no other.
-//! * An encoding that could be written in another way is refused: algorithms are compared octet by octet, RSA's padding
-//!   is built anew and compared.
-//! * Signatures with RSA and Ed25519 follow from their input alone; those of ECDSA differ each time.
+//! * A signature is checked only with a key from a path that was verified in the same call.
+//! * Non-canonical encodings are rejected: algorithm identifiers are compared byte by byte, and RSA
+//!   padding is rebuilt and compared.
+//! * RSA and Ed25519 signatures in AUTH payloads are deterministic; ECDSA signatures differ each
+//!   time.
 #![forbid(unsafe_code)]
 
 mod certificate;

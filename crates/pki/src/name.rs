@@ -1,10 +1,10 @@
-//! Names that a certificate can bear (RFC 4945 section 3.1).
+//! The identities that a certificate can contain (RFC 4945 section 3.1).
 
 use crate::DistinguishedName;
 use std::net::IpAddr;
 
-/// A name of one end. Domain names and e-mail addresses that differ in case alone are equal; nothing in them stands for
-/// anything else.
+/// An identity in a certificate. Domain names and e-mail addresses are compared without regard to
+/// ASCII case. Wildcards have no special meaning.
 #[derive(Clone, Debug)]
 pub enum Name {
     /// A domain name.
@@ -13,7 +13,7 @@ pub enum Name {
     Email(String),
     /// An IP address.
     Address(IpAddr),
-    /// The subject as a whole. A common name by itself is nobody's.
+    /// The complete subject. A common name alone is not an identity.
     Subject(DistinguishedName),
 }
 

@@ -1,23 +1,27 @@
 //! Orders a peer's certificates into a few candidate paths before any signature is checked.
 //!
-//! webpki tries every order of the certificates whose names fit, so seven certificates with one name cost it thousands of
-//! attempts. It is therefore given one candidate path at a time, in which no name occurs more than twice.
+//! webpki tries every order of the certificates whose names fit, so seven certificates with one
+//! name cost it thousands of attempts. It is therefore given one candidate path at a time, in which
+//! no name occurs more than twice.
 
 use crate::certificate::Certificate;
 
-/// The number of candidate paths that are verified. Cross-signed and re-keyed CAs produce two or three.
+/// The number of candidate paths that are verified. Cross-signed and re-keyed CAs produce two or
+/// three.
 pub(crate) const PATHS_MAX: usize = 4;
 /// The number of partial paths that are considered. Each costs a few comparisons of names.
 const STEPS_MAX: usize = 64;
-/// The number of certificates with the same subject in one path: a re-keyed CA has one for its old key and one for its new.
+/// The number of certificates with the same subject in one path: a re-keyed CA has one for its old
+/// key and one for its new.
 const SAME_SUBJECT_MAX: usize = 2;
-/// The penalty for an issuer that is not valid now. It exceeds the mismatches of the longest path, because such a path
-/// is only good for naming the error.
+/// The penalty for an issuer that is not currently valid. It exceeds the mismatch penalties of the
+/// longest path, because a path with such an issuer is useful only for reporting the right error.
 const NOT_VALID: usize = 16;
 
-/// Returns the sequences of intermediate certificates that lead by name from `leaf` to one of `anchors`. Paths that are
-/// valid at `unix_s` come first, then those whose key identifiers match, and then shorter paths. A mismatch does not
-/// exclude a path, because the identifier of a key can change when its CA's certificate is reissued.
+/// Returns the sequences of intermediate certificates that lead by name from `leaf` to one of
+/// `anchors`. Paths that are valid at `unix_s` come first, then those whose key identifiers match,
+/// and then shorter paths. A mismatch does not exclude a path, because the identifier of a key can
+/// change when its CA's certificate is reissued.
 pub(crate) fn candidates<'a>(
     unix_s: u64,
     leaf: &'a Certificate,
@@ -45,8 +49,8 @@ pub(crate) fn candidates<'a>(
     complete.into_iter().take(PATHS_MAX).map(|(_, path)| path).collect()
 }
 
-/// Returns `None` if `issuer` has the wrong name. Otherwise returns a penalty: 1 if its key identifier is not the expected
-/// one, plus [`NOT_VALID`] if it has expired or is not valid yet.
+/// Returns `None` if `issuer` has the wrong name. Otherwise returns a penalty: 1 if its key
+/// identifier is not the expected one, plus [`NOT_VALID`] if it has expired or is not valid yet.
 fn link(unix_s: u64, certificate: &Certificate, issuer: &Certificate) -> Option<usize> {
     let identifiers = certificate.issuer_key_id.as_ref().zip(issuer.key_id.as_ref());
     let differs = identifiers.is_some_and(|(expected, actual)| expected != actual);
@@ -55,7 +59,8 @@ fn link(unix_s: u64, certificate: &Certificate, issuer: &Certificate) -> Option<
     (certificate.issuer == issuer.subject).then_some(penalty)
 }
 
-/// Returns whether `issuer` can be added without a loop (RFC 4158 section 5.2) and without repeating a name too often.
+/// Returns whether `issuer` can be added without a loop (RFC 4158 section 5.2) and without
+/// repeating a name too often.
 fn may_extend(path: &[&Certificate], issuer: &Certificate) -> bool {
     let namesakes = || path.iter().filter(|known| known.subject == issuer.subject);
     namesakes().count() < SAME_SUBJECT_MAX && namesakes().all(|known| known.key != issuer.key)

@@ -1,7 +1,8 @@
 //! The record of a verified certificate path, which is stored with an IKE SA.
 //!
 //! ```text
-//!   version 1 | count | count x (issuer key 16 | issuer name 8 | issuer key ID 8 | length | serial) | subject in DER, if any
+//!   record = version 1 | count | count x link | subject in DER, if any
+//!   link   = issuer key 16 | issuer name 8 | issuer key ID 8 | length | serial
 //! ```
 
 use crate::DistinguishedName;
@@ -9,11 +10,13 @@ use crate::certificate::Certificate;
 use openssl::sha::sha256;
 
 const VERSION: u8 = 1;
-/// The number of certificates in a record: those that a peer may send, and as many configured CAs above them.
+/// The maximum number of certificates in a record: as many as a peer may send, plus the same number
+/// of configured CAs above them.
 pub(crate) const LINKS_MAX: usize = 16;
-/// The size of a stored serial number. RFC 5280 allows 20 bytes; a longer number than this is stored as its hash.
+/// The maximum size of a stored serial number in bytes. RFC 5280 allows 20 bytes. A number that
+/// exceeds this limit is stored as its hash.
 const SERIAL_LEN_MAX: usize = 32;
-/// The size of a stored subject, in bytes of DER.
+/// The maximum size of a stored subject, in bytes of DER.
 const SUBJECT_LEN_MAX: usize = 2_048;
 
 /// The truncated SHA-256 of a SubjectPublicKeyInfo.
@@ -24,13 +27,15 @@ pub(crate) fn short_hash<const N: usize>(bytes: &[u8]) -> [u8; N] {
     sha256(bytes).first_chunk().copied().unwrap_or([0; N])
 }
 
-/// Returns the form in which serial numbers are compared. Some CAs pad them differently in certificates and in CRLs.
+/// Returns the form in which serial numbers are compared. Some CAs pad them differently in
+/// certificates and in CRLs.
 pub(crate) fn serial_of(integer: &[u8]) -> Vec<u8> {
     let digits: Vec<u8> = integer.iter().copied().skip_while(|byte| *byte == 0).collect();
     if digits.len() > SERIAL_LEN_MAX { sha256(&digits).to_vec() } else { digits }
 }
 
-/// The way a certificate or a CRL refers to its issuer. It is compared only where the issuer's key is not configured.
+/// The way a certificate or a CRL refers to its issuer. It is compared only where the issuer's key
+/// is not configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IssuerHint {
     name: [u8; 8],
@@ -47,7 +52,8 @@ impl IssuerHint {
         }
     }
 
-    /// Returns whether both refer to the same CA: by key identifier if both have one, and otherwise by name.
+    /// Returns whether both refer to the same CA: by key identifier if both have one, and otherwise
+    /// by name.
     pub(crate) fn agrees_with(&self, other: &Self) -> bool {
         match self.key_id == [0; 8] || other.key_id == [0; 8] {
             true => self.has_name_of(other),
@@ -86,11 +92,13 @@ impl Link {
     }
 }
 
-/// A compact record of a verified certificate path. With it, [`Trust::vouches_for`](crate::Trust::vouches_for) can judge
-/// the peer again later, without its certificates, without public-key work and without a clock.
+/// A compact record of a verified certificate path. It lets
+/// [`Trust::vouches_for`](crate::Trust::vouches_for) recheck the peer later, without the
+/// certificates, public-key operations or a clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificatePath {
-    /// The peer's own certificate comes first. There are between 1 and [`LINKS_MAX`].
+    /// The certificates of the path, the peer's own certificate first. There are between 1 and
+    /// [`LINKS_MAX`].
     pub(crate) links: Vec<Link>,
     subject: Option<DistinguishedName>,
 }
@@ -100,19 +108,21 @@ impl CertificatePath {
         Self { links: links.take(LINKS_MAX).collect(), subject: None }
     }
 
-    /// Records that the user is known by this subject. Returns `None` if the subject is too long to be stored.
+    /// Records that the user is known by this subject. Returns `None` if the subject is too long to
+    /// be stored.
     pub(crate) fn with_subject(self, subject: DistinguishedName) -> Option<Self> {
         (subject.der().len() <= SUBJECT_LEN_MAX).then_some(Self { subject: Some(subject), ..self })
     }
 
-    /// Returns the certificate's subject if that is the name of an EAP-TLS user. Otherwise the user's name is a plain name,
-    /// whatever it looks like.
+    /// Returns the certificate's subject if that is the name of an EAP-TLS user. Otherwise the
+    /// user's name is a plain name, whatever it looks like.
     #[must_use]
     pub const fn subject(&self) -> Option<&DistinguishedName> {
         self.subject.as_ref()
     }
 
-    /// Returns the stored form: at most 53 bytes for each usual certificate below the root, plus the subject if there is one.
+    /// Serializes the record. It takes at most 53 bytes for each typical certificate below the
+    /// root, plus the subject if there is one.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION, self.links.len() as u8];

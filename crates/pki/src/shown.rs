@@ -1,4 +1,4 @@
-//! One of our certificates as those see it who are to believe it.
+//! The public details of a local certificate, which clients need in order to trust the gateway.
 
 use crate::certificate::Certificate;
 use crate::key::{self, Curve, Kind};
@@ -6,10 +6,11 @@ use crate::{Name, PkiError, trust};
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Name;
 
-/// Authorities above a certificate: more than any path has.
+/// The maximum number of CAs above a certificate. Real paths are shorter.
 const PATH_MAX: usize = 8;
 
-/// A certificate without its private key, and the authority that a client must know for it.
+/// A local certificate without its private key, and the CA that a client must trust in order to
+/// accept it.
 #[derive(Clone, Debug)]
 pub struct Shown {
     own: Certificate,
@@ -18,11 +19,12 @@ pub struct Shown {
 }
 
 impl Shown {
-    /// Takes the certificates of one text, ours and those between it and its authority in any order, and what is known
-    /// of authorities.
+    /// Parses `certificates`, which holds the local certificate and its intermediate CAs in any
+    /// order, and looks for its trust anchor there and in `authorities`.
     ///
     /// # Errors
-    /// Says what cannot be read.
+    /// Fails if a certificate cannot be parsed, or if there is no end-entity certificate with a
+    /// supported key.
     pub fn new(certificates: &[u8], authorities: &[&[u8]]) -> Result<Self, PkiError> {
         let all = trust::read_certificates(certificates)?;
         let own = all.iter().find(|it| !it.is_authority).ok_or(PkiError::Usage)?.clone();
@@ -40,18 +42,18 @@ impl Shown {
             let Some(next) = above.find(|it| last.is_issued_by(it)) else { break };
             last = next.clone();
         }
-        // An authority that the operator names is believed, whoever is above it.
+        // A configured CA is a trust anchor even if it is not a root.
         let is_anchor = last.is_self_issued() || named.iter().any(|it| it.der == last.der);
         Ok(Self { own, kind, anchor: is_anchor.then_some(last) })
     }
 
-    /// The names it proves, the subject as a whole last.
+    /// Returns the certificate's identities, with the subject last.
     #[must_use]
     pub fn names(&self) -> &[Name] {
         &self.own.names
     }
 
-    /// Bits of the curve of its key, if that is one for ECDSA.
+    /// Returns the size of the key's curve in bits, or `None` if it is not an ECDSA key.
     #[must_use]
     pub const fn curve_bits(&self) -> Option<u16> {
         match self.kind {
@@ -62,13 +64,13 @@ impl Shown {
         }
     }
 
-    /// Whether its key is one of RSA.
+    /// Returns whether the key is an RSA key.
     #[must_use]
     pub fn is_rsa(&self) -> bool {
         self.kind == Kind::Rsa
     }
 
-    /// The common name of whoever issued it.
+    /// Returns the common name of the issuer.
     #[must_use]
     pub fn issuer_common_name(&self) -> Option<String> {
         let (_, name) = X509Name::from_der(&self.own.issuer).ok()?;
@@ -76,8 +78,9 @@ impl Shown {
         common.as_str().ok().map(str::to_owned)
     }
 
-    /// The certificate that makes a client believe it, in DER: that of its authority, or itself where it has none.
-    /// `None` when nobody here knows the authority, as with public ones.
+    /// Returns the DER certificate that a client must trust: the CA certificate, or the certificate
+    /// itself if it is self-signed. Returns `None` if the CA is not known locally, as is usual for
+    /// public CAs.
     #[must_use]
     pub fn anchor(&self) -> Option<&[u8]> {
         self.anchor.as_ref().map(|it| it.der.as_slice())

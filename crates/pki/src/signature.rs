@@ -1,9 +1,13 @@
-//! Signatures in AUTH payloads: RFC 7427, and the older methods of RFC 7296 section 3.8 and RFC 4754.
+//! Signatures in AUTH payloads: RFC 7427, and the older methods of RFC 7296 section 3.8 and
+//! RFC 4754.
+//!
+//! The table shows the authentication method and signature format for each key type, depending on
+//! the hash algorithms that the peer announced.
 //!
 //! ```text
-//!   the peer announced       RSA                       ECDSA                      Ed25519
-//!   hashes we have           14, PKCS#1 v1.5, SHA-2    14, DER, SHA-2             14, if it announced "identity"
-//!   none                     1, PKCS#1 v1.5, SHA-1     9, 10, 11, fixed width     none
+//!   announced hashes   RSA                      ECDSA                    Ed25519
+//!   supported          14, PKCS#1 v1.5, SHA-2   14, DER, SHA-2           14, needs "identity"
+//!   none               1, PKCS#1 v1.5, SHA-1    9, 10, 11, fixed width   cannot sign
 //! ```
 
 use crate::PkiError;
@@ -16,7 +20,7 @@ use openssl::pkey::{PKeyRef, Private, Public};
 use openssl::rsa::Padding;
 use openssl::sign::{RsaPssSaltlen, Signer, Verifier};
 
-/// The method of a pre-shared key, which is none of ours.
+/// The authentication method number for pre-shared keys, which this crate does not handle.
 pub const METHOD_SHARED_KEY: u8 = 2;
 const METHOD_RSA: u8 = 1;
 const METHOD_ECDSA_256: u8 = 9;
@@ -24,12 +28,12 @@ const METHOD_ECDSA_384: u8 = 10;
 const METHOD_ECDSA_521: u8 = 11;
 const METHOD_DIGITAL_SIGNATURE: u8 = 14;
 
-/// What an AUTH payload holds: its method and its data (RFC 7296 section 3.8).
+/// The contents of an AUTH payload (RFC 7296 section 3.8).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthData {
     /// The authentication method.
     pub method: u8,
-    /// The signature, and before it what RFC 7427 asks for.
+    /// The signature. With RFC 7427, it is preceded by a length byte and the AlgorithmIdentifier.
     pub data: Vec<u8>,
 }
 
@@ -44,7 +48,7 @@ pub(crate) enum Hash {
 impl Hash {
     const SHA2: [Self; 3] = [Self::Sha256, Self::Sha384, Self::Sha512];
 
-    /// Its number in SIGNATURE_HASH_ALGORITHMS (RFC 7427 section 7).
+    /// Returns the hash's number in SIGNATURE_HASH_ALGORITHMS (RFC 7427 section 7).
     const fn number(self) -> u16 {
         match self {
             Self::Sha1 => 1,
@@ -63,7 +67,8 @@ impl Hash {
         }
     }
 
-    /// The last octet of the object identifiers of the three kinds of SHA-2, which count alike.
+    /// Returns the last byte of a SHA-2 hash's OID. The OIDs of the signature algorithms are
+    /// numbered in the same order.
     const fn arc(self) -> u8 {
         match self {
             Self::Sha1 => 0,
@@ -73,7 +78,7 @@ impl Hash {
         }
     }
 
-    /// Its AlgorithmIdentifier.
+    /// Returns the hash's DER AlgorithmIdentifier.
     fn identifier(self) -> Vec<u8> {
         match self {
             Self::Sha1 => vec![0x30, 9, 6, 5, 0x2b, 0x0e, 3, 2, 0x1a, 5, 0],
@@ -83,18 +88,19 @@ impl Hash {
     }
 }
 
-/// RFC 8420: the signature algorithm hashes by itself.
+/// The "identity" hash of RFC 8420, for signature algorithms that hash the message themselves.
 const IDENTITY: u16 = 5;
 
-/// The hash algorithms that one end takes in signatures (RFC 7427 section 4); none of one that knows but the older
-/// methods.
+/// The hash algorithms that one end accepts in signatures (RFC 7427 section 4). The set is empty
+/// for a peer that supports only the older methods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hashes(u8);
 
 impl Hashes {
-    /// Nothing was announced.
+    /// The empty set, for a peer that announced nothing.
     pub const NONE: Self = Self(0);
-    /// What we take: SHA-2, and Ed25519. SHA-1 in the older method alone (RFC 8247 section 3.2).
+    /// The locally accepted hashes: SHA-2, and "identity" for Ed25519. SHA-1 is accepted only in
+    /// the older RSA method (RFC 8247 section 3.2).
     pub const OURS: Self = Self(0b11_1100);
 
     /// Reads the data of a SIGNATURE_HASH_ALGORITHMS notification.
@@ -105,7 +111,7 @@ impl Hashes {
         Self(numbers.filter(|number| *number < 8).fold(0, |all, number| all | 1 << number))
     }
 
-    /// The data of a SIGNATURE_HASH_ALGORITHMS notification.
+    /// Returns the data of a SIGNATURE_HASH_ALGORITHMS notification.
     #[must_use]
     pub fn emit(self) -> Vec<u8> {
         (0..8_u16).filter(|number| self.has(*number)).flat_map(u16::to_be_bytes).collect()
@@ -115,27 +121,28 @@ impl Hashes {
         self.0 >> number & 1 == 1
     }
 
-    /// The first of these that was announced.
+    /// Returns the first hash in `wanted` that is in this set.
     fn first(self, wanted: &[Hash]) -> Option<Hash> {
         wanted.iter().copied().find(|hash| self.has(hash.number()))
     }
 }
 
-/// How octets are signed.
+/// A signature scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scheme {
     Pkcs1(Hash),
     Pss(Hash),
-    /// With both halves in DER.
+    /// ECDSA with r and s encoded in DER.
     Ecdsa(Hash),
-    /// With both halves in as many octets as the curve has.
+    /// ECDSA with r and s padded to the size of the curve.
     EcdsaFixed(Curve, Hash),
     Ed25519,
 }
 
 impl Scheme {
-    /// Every one that RFC 7427 is used with, and its AlgorithmIdentifier. That of PSS may have its trailer field
-    /// (appendix A.4.3 there), as FortiGate writes it, or not, as DER wants it.
+    /// Returns every scheme that is supported with RFC 7427, and its AlgorithmIdentifier. The PSS
+    /// identifier is accepted with the trailer field (RFC 7427 appendix A.4.3), as FortiGate sends
+    /// it, and without it, as DER requires.
     fn identified() -> impl Iterator<Item = (Self, Vec<u8>)> {
         let of = |hash| {
             let pss = |has_trailer| (Self::Pss(hash), pss_identifier(hash, has_trailer));
@@ -150,7 +157,7 @@ impl Scheme {
         Hash::SHA2.into_iter().flat_map(of).chain([ed25519])
     }
 
-    /// What a signature is made with, and the rest of it.
+    /// Splits the data of an AUTH payload into the scheme and the signature.
     fn read(method: u8, data: &[u8]) -> Result<(Self, &[u8]), PkiError> {
         let scheme = match method {
             METHOD_RSA => Self::Pkcs1(Hash::Sha1),
@@ -168,7 +175,7 @@ impl Scheme {
         Ok((scheme, data))
     }
 
-    /// How a key signs for a peer that announced these hashes.
+    /// Selects the scheme for a key type and a peer that announced `hashes`.
     fn of(kind: Kind, hashes: Hashes) -> Option<Self> {
         let by_strength = |own: Hash| {
             let others = Hash::SHA2.into_iter().filter(move |hash| *hash != own);
@@ -189,7 +196,7 @@ impl Scheme {
         })
     }
 
-    /// An AUTH payload of a signature of this kind.
+    /// Builds the AUTH payload for a signature made with this scheme.
     fn payload(self, signature: Vec<u8>) -> AuthData {
         let method = match self {
             Self::Pkcs1(Hash::Sha1) => METHOD_RSA,
@@ -207,7 +214,8 @@ impl Scheme {
     }
 }
 
-/// An AlgorithmIdentifier below 1.2.840.113549.1.1; `end` is the rest of it, its parameters included.
+/// Returns an AlgorithmIdentifier under the OID 1.2.840.113549.1.1. `end` is the last OID byte
+/// followed by the parameters.
 fn rsa_identifier(end: &[u8]) -> Vec<u8> {
     let length = 10 + end.len() as u8;
     let start = [0x30, length, 6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1];
@@ -218,7 +226,8 @@ fn ecdsa_identifier(hash: Hash) -> Vec<u8> {
     vec![0x30, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 1 + hash.arc()]
 }
 
-/// RSASSA-PSS with the same hash in the mask, and a salt as long as it (RFC 4055 section 3.1).
+/// Returns the AlgorithmIdentifier of RSASSA-PSS with the same hash for MGF1, and a salt as long as
+/// the hash (RFC 4055 section 3.1).
 fn pss_identifier(hash: Hash, has_trailer: bool) -> Vec<u8> {
     let identifier = hash.identifier();
     let tagged = |tag: u8, value: &[u8]| [&[tag, value.len() as u8], value].concat();
@@ -230,7 +239,7 @@ fn pss_identifier(hash: Hash, has_trailer: bool) -> Vec<u8> {
     rsa_identifier(&[&[10], tagged(0x30, &parameters).as_slice()].concat())
 }
 
-/// How TLS signs with a key of a kind, by the numbers it has for that (RFC 8446 section 4.2.3), the best first.
+/// Returns the TLS signature schemes for a key type (RFC 8446 section 4.2.3), most preferred first.
 pub(crate) const fn of_tls(kind: Kind) -> &'static [u16] {
     match kind {
         Kind::Rsa => &[0x0804, 0x0805, 0x0806, 0x0401, 0x0501, 0x0601],
@@ -241,7 +250,7 @@ pub(crate) const fn of_tls(kind: Kind) -> &'static [u16] {
     }
 }
 
-/// Signs as TLS does by this number.
+/// Signs `octets` with the TLS signature scheme `number`.
 pub(crate) fn sign_for_tls(
     (key, kind): (&PKeyRef<Private>, Kind),
     number: u16,
@@ -265,7 +274,7 @@ pub(crate) fn sign_for_tls(
     signature(key, scheme, octets).map_err(|_| PkiError::Unsupported)
 }
 
-/// Whether a key can sign for a peer that announced these hashes.
+/// Returns whether a key of this type can sign for a peer that announced `hashes`.
 pub(crate) fn can_sign(kind: Kind, hashes: Hashes) -> bool {
     Scheme::of(kind, hashes).is_some()
 }
@@ -291,7 +300,8 @@ fn signature(key: &PKeyRef<Private>, scheme: Scheme, octets: &[u8]) -> Result<Ve
             signer.sign_oneshot_to_vec(octets)
         }
         Scheme::Pkcs1(hash) => {
-            // By hand, for policies of the system may forbid its library to sign with SHA-1.
+            // Build the DigestInfo manually, because the system's crypto policy may forbid OpenSSL
+            // to sign with SHA-1.
             let rsa = key.rsa()?;
             let mut signature = vec![0; key.size()];
             let info = digest_info(hash, octets)?;
@@ -313,7 +323,7 @@ fn digest(hash_algorithm: Hash, octets: &[u8]) -> Result<Vec<u8>, ErrorStack> {
     hash(hash_algorithm.algorithm(), octets).map(|digest| digest.to_vec())
 }
 
-/// RFC 8017 section 9.2: what PKCS#1 v1.5 signs.
+/// Returns the DigestInfo that PKCS#1 v1.5 signs (RFC 8017 section 9.2).
 fn digest_info(hash: Hash, octets: &[u8]) -> Result<Vec<u8>, ErrorStack> {
     let (identifier, digest) = (hash.identifier(), digest(hash, octets)?);
     let length = identifier.len() + digest.len() + 2;
@@ -333,7 +343,7 @@ pub(crate) fn verify(key: &[u8], method: u8, data: &[u8], octets: &[u8]) -> Resu
         (Scheme::EcdsaFixed(wanted, _), Kind::Ecdsa(curve)) => wanted == curve,
         _ => false,
     };
-    // Whatever the library stumbles over is no signature.
+    // Any OpenSSL error counts as an invalid signature.
     let is_good = fits && is_signature(&key, scheme, signature, octets).unwrap_or(false);
     if is_good { Ok(()) } else { Err(PkiError::Signature) }
 }
@@ -346,7 +356,8 @@ fn is_signature(
 ) -> Result<bool, ErrorStack> {
     match scheme {
         Scheme::Pkcs1(hash) => {
-            // Built anew and compared as a whole: nothing is left to read in more than one way.
+            // Rebuild the expected block and compare all of it, so that no lenient parsing can be
+            // exploited.
             let mut opened = vec![0; key.size()];
             if signature.len() != opened.len() {
                 return Ok(false);

@@ -1,8 +1,9 @@
 //! All configured CAs and their CRLs, which the [`Trust`](crate::Trust) of every connection shares.
 //!
-//! Contract: a CRL belongs to the CA whose key signed it, in whichever entry either is configured. Parsing and signature
-//! checks happen once, when the store is built. A CRL that no configured CA signed is *unbound*: it may be that of an
-//! intermediate CA which only peers send, so its signature is checked once for each such CA that a verified path contains.
+//! Contract: a CRL belongs to the CA whose key signed it, in whichever entry either is configured.
+//! Parsing and signature checks happen once, when the store is built. A CRL that no configured CA
+//! signed is *unbound*: it may be that of an intermediate CA which only peers send, so its
+//! signature is checked once for each such CA that a verified path contains.
 
 use crate::PkiError;
 use crate::certificate::Certificate;
@@ -17,12 +18,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The number of unconfigured intermediate CAs whose CRLs are remembered.
 const LEARNED_MAX: usize = 256;
 
-/// The CA certificates and CRLs of one `[[authority]]`.
+/// The CA certificates and CRLs of one `[[ca]]` section of the configuration.
 #[derive(Debug)]
 pub struct CaEntry {
     pub(crate) certificates: Vec<Certificate>,
     pub(crate) crls: Vec<Arc<Crl>>,
-    /// The CRLs that were found among the certificates. They only revoke.
+    /// The CRLs that were found in the certificate files. They revoke certificates and have no
+    /// other effect.
     pub(crate) embedded_crls: Vec<Arc<Crl>>,
     /// The reason why a CRL among the certificates cannot be applied.
     embedded_error: Option<PkiError>,
@@ -31,12 +33,13 @@ pub struct CaEntry {
 }
 
 impl CaEntry {
-    /// Parses CA certificates and CRLs, each text in PEM or DER. If there is a CRL, every CA that issues peers'
-    /// certificates needs one, unless `allow_missing_crl` is set. A CRL among the certificates revokes what it lists, and
-    /// never refuses another peer or causes an error.
+    /// Parses CA certificates and CRLs, each in PEM or DER. If there is any CRL, every CA that
+    /// issues peers' certificates needs a CRL, unless `allow_missing_crl` is set. A CRL in a
+    /// certificate file revokes the certificates that it lists, but never causes an error or the
+    /// rejection of any other peer.
     ///
     /// # Errors
-    /// Says which kind of thing cannot be used.
+    /// Fails if a certificate or a CRL cannot be used.
     pub fn new(
         certificates: &[&[u8]],
         crls: &[&[u8]],
@@ -64,7 +67,8 @@ impl CaEntry {
     }
 }
 
-/// A problem with the revocation of a configured CA's certificates. All variants but the last hold the CA's name.
+/// A problem with the revocation of a configured CA's certificates. All variants but the last hold
+/// the CA's name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CrlProblem {
     /// No configured CA has signed a CRL with this issuer.
@@ -99,7 +103,7 @@ impl fmt::Display for CrlProblem {
 }
 
 impl CrlProblem {
-    /// Returns what the operator can do about it.
+    /// Returns the suggested fix for the operator.
     #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self {
@@ -124,11 +128,13 @@ impl CrlProblem {
 #[derive(Debug)]
 pub(crate) struct Ca {
     pub(crate) certificate: Certificate,
-    /// The index of its entry.
+    /// The index of the entry that contains the certificate.
     pub(crate) entry: usize,
-    /// Its place in a CRL; `None` for a root.
+    /// The issuer and serial number by which a CRL would list the certificate; `None` for a root
+    /// CA.
     pub(crate) link: Option<Link>,
-    /// Whether a CRL lists it, a configured CA above it, or a certificate for the same key that is valid at least as long.
+    /// Whether a CRL lists this certificate, a configured CA above it, or a certificate for the
+    /// same key that is valid at least as long.
     pub(crate) is_revoked: bool,
 }
 
@@ -142,9 +148,11 @@ pub struct CaStore {
     /// For each configured key, the other keys that have the same subject in the same entry.
     other_keys: BTreeMap<KeyHash, BTreeSet<KeyHash>>,
     unbound: Vec<Arc<Crl>>,
-    /// The unbound CRLs that no other with the same key identifier supersedes. A name may be that of several CAs.
+    /// The unbound CRLs that no other with the same key identifier supersedes. A name may be that
+    /// of several CAs.
     current_unbound: Vec<Arc<Crl>>,
-    /// The current CRLs of the intermediate CAs that peers have sent. It is only a cache and decides nothing.
+    /// The current CRLs of the intermediate CAs that peers have sent. This is only a cache, and
+    /// does not affect any result.
     learned: Mutex<BTreeMap<KeyHash, Vec<Arc<Crl>>>>,
 }
 
@@ -157,11 +165,13 @@ impl CaStore {
         let names: Vec<_> =
             all.iter().map(|it| (IssuerHint::new(&it.subject, None), *it)).collect();
         let (mut unbound, mut seen) = (Vec::new(), BTreeSet::new());
-        // The embedded CRLs come last, so that a CRL which is given both ways has its full effect.
+        // The embedded CRLs come last, so that a CRL that is both embedded and configured has its
+        // full effect.
         let embedded = entries.iter().flat_map(|it| &it.embedded_crls);
         let crls = entries.iter().flat_map(|it| &it.crls).chain(embedded);
         for crl in crls.filter(|it| seen.insert(&it.digest)) {
-            // The name only saves work: some tools reorder or drop attributes when they write a CRL.
+            // The name is only a hint for the search order: some tools reorder or drop attributes
+            // when they write a CRL.
             let mut cas: Vec<_> = names.iter().collect();
             cas.sort_by_key(|(name, _)| !name.has_name_of(&crl.hint));
             let signer = crl.signer(cas.into_iter().map(|(_, ca)| *ca));
@@ -186,7 +196,8 @@ impl CaStore {
         store
     }
 
-    /// Marks the CAs that are listed, and then, level by level, those whose issuer has only revoked certificates.
+    /// Marks the CAs that are listed, and then, level by level, those whose issuer has only revoked
+    /// certificates.
     fn mark_revoked(&mut self) {
         for _ in 0..LINKS_MAX {
             let good = self.cas.iter().filter(|ca| !ca.is_revoked);
@@ -195,8 +206,8 @@ impl CaStore {
                 self.lists(link)
                     || (self.bound.contains_key(&link.issuer) && !good.contains(&link.issuer))
             };
-            // An established SA is judged without a clock, so an older certificate for the key of a revoked CA would
-            // keep its peers connected even after it has expired.
+            // Established SAs are rechecked without a clock, so an older certificate for the key of
+            // a revoked CA would keep its peers connected even after it has expired.
             let mut revoked_until = BTreeMap::new();
             for Ca { certificate, .. } in self.cas.iter().filter(|ca| ca.is_revoked) {
                 let until = revoked_until.entry(certificate.key_hash).or_insert(0);
@@ -212,14 +223,14 @@ impl CaStore {
         }
     }
 
-    /// Returns whether a CRL lists this certificate. The result depends on the configuration alone, so that all members
-    /// agree: an unbound CRL counts for an unconfigured issuer that it names.
+    /// Returns whether a CRL lists this certificate. The result depends on the configuration alone,
+    /// so that all members agree: an unbound CRL counts for an unconfigured issuer that it names.
     pub(crate) fn lists(&self, link: &Link) -> bool {
         let lists = |crl: &Arc<Crl>| crl.lists(&link.serial);
         match self.bound.get(&link.issuer) {
             Some(crls) => {
-                // After a re-key, some CAs list the certificates of all their keys in the CRL of the newest key. Those
-                // that keep a CRL for each key do not repeat serial numbers.
+                // After a re-key, some CAs list the certificates of all their keys in the CRL of
+                // the newest key. Those that keep a CRL for each key do not repeat serial numbers.
                 let others = self.other_keys.get(&link.issuer).into_iter().flatten();
                 crls.iter().chain(others.filter_map(|key| self.bound.get(key)).flatten()).any(lists)
             }
@@ -267,7 +278,8 @@ impl CaStore {
         self.current_unbound.iter().filter(|crl| own.iter().any(|it| it.digest == crl.digest))
     }
 
-    /// Returns the times, in seconds since 1970, at which the first certificate and the first current CRL of an entry expire.
+    /// Returns the times, in seconds since 1970, at which the first certificate and the first
+    /// current CRL of an entry expire.
     #[must_use]
     pub fn ends(&self, entry: usize) -> (u64, Option<u64>) {
         let certificates = self.cas_of(entry).map(|ca| ca.certificate.validity.1).min();
@@ -281,7 +293,8 @@ impl CaStore {
     pub fn problems(&self, entry: usize) -> BTreeSet<CrlProblem> {
         let unbound = self.unbound_of(entry).map(|crl| CrlProblem::Unbound(crl.issuer.clone()));
         let mut problems: BTreeSet<_> = unbound.collect();
-        // An unbound CRL is the cause of a missing one, or it shows that an intermediate CA issues.
+        // An unbound CRL either explains a missing CRL, or shows that an intermediate CA issues the
+        // peers' certificates.
         let expects_crl =
             problems.is_empty() && self.entries.get(entry).is_some_and(|it| it.requires_crl);
         for ca in self.cas_of(entry) {
@@ -303,7 +316,8 @@ impl CaStore {
     }
 }
 
-/// Returns, for each key of a re-keyed CA, the other keys that have the same subject in the same entry.
+/// Returns, for each key of a re-keyed CA, the other keys that have the same subject in the same
+/// entry.
 fn other_keys(entries: &[CaEntry]) -> BTreeMap<KeyHash, BTreeSet<KeyHash>> {
     let mut all: BTreeMap<KeyHash, BTreeSet<KeyHash>> = BTreeMap::new();
     for entry in entries {

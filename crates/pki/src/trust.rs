@@ -1,4 +1,4 @@
-//! Whom we believe about others.
+//! Verification of peers' certificates against the trusted CAs.
 
 use crate::certificate::Certificate;
 use crate::path::candidates;
@@ -18,12 +18,14 @@ use webpki::{
     RequiredEkuNotFoundContext,
 };
 
-/// Certificates that a peer may send, its own included: more than any path has.
+/// The maximum number of certificates that a peer may send, including its own. Real paths are
+/// shorter.
 const CERTIFICATES_MAX: usize = 8;
-/// The size limit for a peer's certificate, in bytes. Real certificates have 1 or 2 KiB. webpki and [`crate::key`] limit
-/// RSA keys to 8192 bits and small exponents.
+/// The size limit for a peer's certificate, in bytes. Real certificates have 1 or 2 KiB. webpki and
+/// [`crate::key`] limit RSA keys to 8192 bits and small exponents.
 const CERTIFICATE_LEN_MAX: usize = 16 * 1024;
-/// Certificates in one text of ours: the authorities of a large company.
+/// The maximum number of certificates in one configured file, which is enough for the CAs of a
+/// large company.
 const AUTHORITIES_MAX: usize = 64;
 
 /// The CAs that a connection trusts, and the CRLs of the whole configuration.
@@ -35,18 +37,18 @@ pub struct Trust {
     keys: BTreeSet<KeyHash>,
 }
 
-/// What a peer presents to prove who it is.
+/// The certificates, identity and signature with which a peer authenticates.
 #[derive(Clone, Copy, Debug)]
 pub struct Presented<'a> {
-    /// Its certificates, its own first.
+    /// The peer's DER certificates, its own certificate first.
     pub certificates: &'a [&'a [u8]],
-    /// Who it says it is.
+    /// The identity that the peer claims.
     pub name: &'a Name,
-    /// The authentication method of its AUTH payload.
+    /// The authentication method in the peer's AUTH payload.
     pub method: u8,
-    /// The data of its AUTH payload.
+    /// The authentication data in the peer's AUTH payload.
     pub data: &'a [u8],
-    /// What its signature covers.
+    /// The bytes that the peer's signature covers.
     pub octets: &'a [u8],
 }
 
@@ -54,13 +56,13 @@ impl Trust {
     /// Trusts the CAs of a single entry: see [`CaEntry::new`].
     ///
     /// # Errors
-    /// Says which kind of thing cannot be used.
+    /// Fails if a certificate or a CRL cannot be used.
     pub fn new(authorities: &[&[u8]], crls: &[&[u8]]) -> Result<Self, PkiError> {
         let store = CaStore::new(vec![CaEntry::new(authorities, crls, false)?]);
         Ok(Self::of(&Arc::new(store), &[0]))
     }
 
-    /// Trusts the CAs of these entries of `store`. The CRLs of all its entries count.
+    /// Trusts the CAs of the given entries of `store`. The CRLs of all entries of `store` apply.
     #[must_use]
     pub fn of(store: &Arc<CaStore>, entries: &[usize]) -> Self {
         let cas = store.cas.iter().filter(|ca| !ca.is_revoked && entries.contains(&ca.entry));
@@ -88,7 +90,8 @@ impl Trust {
         self.cas().map(|ca| sha1(&ca.certificate.key)).collect()
     }
 
-    /// Returns the times, in seconds since 1970, at which the first CA certificate and the first current CRL expire.
+    /// Returns the times, in seconds since 1970, at which the first CA certificate and the first
+    /// current CRL expire.
     #[must_use]
     pub fn ends(&self) -> (u64, Option<u64>) {
         let ends: Vec<_> = self.entries.iter().map(|at| self.store.ends(*at)).collect();
@@ -102,7 +105,8 @@ impl Trust {
         self.entries.iter().flat_map(|at| self.store.problems(*at)).collect()
     }
 
-    /// Checks that a peer is who it says it is, at a moment in seconds since 1970, and returns the verified path.
+    /// Verifies a peer's certificate path, identity and signature at the Unix time `unix_s`, and
+    /// returns the verified path.
     ///
     /// # Errors
     /// The reason for refusing the peer.
@@ -119,17 +123,20 @@ impl Trust {
         Ok(path)
     }
 
-    /// Returns whether a path that was once verified still leads to a trusted CA key without passing a revoked certificate.
-    /// Expiry and stale or missing CRLs do not count, and there is no public-key work.
+    /// Returns whether a previously verified path still leads to a trusted CA key without passing
+    /// through a revoked certificate. Ignores expiry and stale or missing CRLs, and does no
+    /// public-key operations.
     #[must_use]
     pub fn vouches_for(&self, path: &CertificatePath) -> bool {
         let mut unrevoked = path.links.iter().take_while(|link| !self.store.lists(link));
         unrevoked.any(|link| self.keys.contains(&link.issuer))
     }
 
-    /// Verifies the certificates of a user who proves in TLS that it has the key of the first, and returns the user's name
-    /// and the path. The name is the claimed one if the certificate has it, and otherwise the first of the Windows login
-    /// name, the e-mail addresses, the domain names and the subject. See [`CertificatePath::subject`] for the last.
+    /// Verifies the certificates of an EAP-TLS user, and returns the user's name and the path. TLS
+    /// must prove that the user has the private key of the first certificate. The name is `claimed`
+    /// if the certificate contains it, and otherwise the first of the Windows login name, the
+    /// e-mail addresses, the domain names and the subject. See [`CertificatePath::subject`] for the
+    /// last case.
     ///
     /// # Errors
     /// The reason for refusing the user.
@@ -142,7 +149,8 @@ impl Trust {
         let Proven(certificate, path) = self.prove_path(unix_s, certificates)?;
         let (mut emails, mut hosts, mut subject) = (Vec::new(), Vec::new(), None);
         for name in certificate.names {
-            // Only the `@` tells these two kinds apart later, so neither may pass for the other.
+            // Later, only the `@` distinguishes e-mail addresses from domain names, so neither may
+            // look like the other.
             match name {
                 Name::Email(name) if name.contains('@') => emails.push(name),
                 Name::Dns(name) if !name.contains('@') && !name.is_empty() => hosts.push(name),
@@ -167,12 +175,12 @@ impl Trust {
         self.cas().any(|ca| ca.certificate.subject == ca.certificate.issuer)
     }
 
-    /// The subjects of the authorities, in DER: what a peer chooses its certificate by.
+    /// Returns the DER subjects of the trusted CAs, which a peer uses to choose its certificate.
     pub fn subjects(&self) -> impl Iterator<Item = &[u8]> {
         self.cas().map(|ca| ca.certificate.subject.as_slice())
     }
 
-    /// Finds a path from an authority to the first of these certificates.
+    /// Finds and verifies a path from a trusted CA to the first of `certificates`.
     fn prove_path(&self, unix_s: u64, certificates: &[&[u8]]) -> Result<Proven, PkiError> {
         let [own, others @ ..] = certificates else { return Err(PkiError::Missing) };
         if certificates.len() > CERTIFICATES_MAX {
@@ -188,7 +196,7 @@ impl Trust {
         // Even without a candidate, webpki reports what is wrong with the peer's own certificate.
         let mut verdict = self.verify_path(unix_s, &parsed, &paths.next().unwrap_or_default());
         while let (Err(error), Some(path)) = (&verdict, paths.next()) {
-            // The first error is kept, unless it says only that the path led nowhere.
+            // Keep the first error, unless it is only that the path reached no trusted CA.
             let next = self.verify_path(unix_s, &parsed, &path);
             if next.is_ok() || *error == PkiError::Untrusted {
                 verdict = next;
@@ -208,7 +216,8 @@ impl Trust {
         leaf: &Certificate,
         intermediates: &[&Certificate],
     ) -> Result<CertificatePath, PkiError> {
-        // webpki trusts an anchor unconditionally, so it is given only those that are valid and not revoked.
+        // webpki trusts an anchor unconditionally, so it is given only those that are valid and not
+        // revoked.
         let (usable, unusable): (Vec<&Ca>, Vec<&Ca>) = self.cas().partition(|ca| {
             let (since, until) = ca.certificate.validity;
             (since..=until).contains(&unix_s) && !ca.is_revoked
@@ -226,7 +235,8 @@ impl Trust {
         }
     }
 
-    /// Checks the CRLs of a verified `chain`, which starts with the peer's certificate and ends below `anchor`.
+    /// Checks the CRLs of a verified `chain`, which starts with the peer's certificate and ends
+    /// below `anchor`.
     fn check_revocation<'a>(
         &'a self,
         unix_s: u64,
@@ -235,7 +245,8 @@ impl Trust {
     ) -> Result<CertificatePath, PkiError> {
         let below_anchor = chain.len();
         chain.push(&anchor.certificate);
-        // The CAs above are recorded too, so that the peer stays if the anchor is replaced by its root.
+        // Also record the CAs above the anchor, so that the peer stays connected if the anchor is
+        // replaced by its root CA.
         chain.extend(self.store.above(anchor));
         let requires_crl = self.own_entries().any(|entry| {
             entry.requires_crl
@@ -263,7 +274,8 @@ impl Trust {
         unknown.map_or_else(|| Ok(CertificatePath::new(links.into_iter())), Err)
     }
 
-    /// Returns everything that decides about a peer: for each entry of the store, whether it is trusted and what it holds.
+    /// Returns all data that affects the verification of a peer: for each entry of the store,
+    /// whether it is trusted and what it contains.
     fn contents(&self) -> impl Iterator<Item = (bool, bool, usize, Vec<&[u8]>)> {
         self.store.entries.iter().enumerate().map(|(at, entry)| {
             let certificates = entry.certificates.iter().map(|it| it.der.as_slice());
@@ -278,7 +290,8 @@ impl Trust {
     }
 }
 
-/// Has webpki verify a path from `leaf` to one of `cas`. Returns the certificates below the CA, `leaf` first, and the CA.
+/// Verifies a path from `leaf` to one of `cas` with webpki. Returns the certificates below the CA,
+/// `leaf` first, and the CA.
 fn find_path<'a>(
     unix_s: u64,
     leaf: &'a Certificate,
@@ -298,14 +311,15 @@ fn find_path<'a>(
     let mut chain = vec![leaf];
     for used in path.intermediate_certificates() {
         let used = intermediates.iter().copied().find(|it| *it.der == *used.der());
-        // What webpki leaves out: an authority's key may be for something else than certificates.
+        // webpki does not check that an intermediate CA's key usage allows signing certificates.
         chain.push(used.filter(|it| it.may_issue).ok_or(PkiError::Usage)?);
     }
     let anchor = cas.iter().zip(&anchors).find(|(_, anchor)| *anchor == path.anchor());
     Ok((chain, *anchor.ok_or(PkiError::Untrusted)?.0))
 }
 
-/// Lists the digests of the trusted entries. Members of different releases compare a digest of this text.
+/// Lists the digests of the trusted entries. Members of different releases compare a digest of this
+/// text.
 impl fmt::Debug for Trust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let authorities: Vec<String> = self.cas().map(|ca| digest(&ca.certificate.der)).collect();
@@ -331,16 +345,18 @@ impl PartialEq for Trust {
 
 impl Eq for Trust {}
 
-/// What tells one certificate from another in texts.
+/// Returns the hexadecimal SHA-256 fingerprint of a certificate or a CRL.
 pub(crate) fn digest(der: &[u8]) -> String {
     sha256(der).iter().map(|octet| format!("{octet:02x}")).collect()
 }
 
-/// A certificate whose path was verified: the only one whose names and key count.
+/// A certificate with its verified path. Only the names and the key of such a certificate may be
+/// trusted.
 struct Proven(Certificate, CertificatePath);
 
-/// Purposes that are as good as IKE's own, which hardly any authority writes (RFC 4945 section 5.1.3.12): any, server,
-/// client, the three of IPsec's first years, IKE, and Microsoft's for IKE.
+/// The accepted extended key usages: anyExtendedKeyUsage, serverAuth, clientAuth, the three
+/// obsolete IPsec usages, ipsecIKE, and Microsoft's IKE intermediate. Few CAs issue certificates
+/// with ipsecIKE itself (RFC 4945 section 5.1.3.12).
 const PURPOSES: [&[usize]; 8] = [
     &[2, 5, 29, 37, 0],
     &[1, 3, 6, 1, 5, 5, 7, 3, 1],
@@ -352,7 +368,7 @@ const PURPOSES: [&[usize]; 8] = [
     &[1, 3, 6, 1, 5, 5, 8, 2, 2],
 ];
 
-/// A certificate that says what it is for must name one of these purposes.
+/// A validator that requires one of `PURPOSES` if the certificate has an extended key usage.
 struct ForIke;
 
 impl ExtendedKeyUsageValidator for ForIke {
@@ -381,12 +397,12 @@ pub fn to_pem(der: &[u8]) -> String {
     pem
 }
 
-/// Whether octets are a single value of DER and no text.
+/// Returns whether the bytes look like DER rather than text: they start with a SEQUENCE tag.
 pub(crate) fn is_der(octets: &[u8]) -> bool {
     octets.first() == Some(&0x30)
 }
 
-/// Reads the certificates of a text in PEM, or the one in DER.
+/// Parses all certificates in a PEM text, or a single DER certificate.
 pub(crate) fn read_certificates(octets: &[u8]) -> Result<Vec<Certificate>, PkiError> {
     if is_der(octets) {
         return Certificate::parse(octets).map(|one| vec![one]);

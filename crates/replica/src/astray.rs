@@ -1,11 +1,14 @@
-//! A member whose log has committed entries that the others have lost: a disk among theirs went back while too few of
-//! those that had the entries were there. Their history is the one that goes on, and raft-rs, which knows no such
-//! thing, would count this member's old entries as theirs. So it takes nothing but a snapshot from then on, and goes on
-//! behind that as if it had just joined, but with its term and its vote:
+//! Recovery of a member whose committed log has diverged from the cluster's.
+//!
+//! This happens when another member's disk is restored from a backup while too few members that
+//! hold the latest entries are running. The others' history is the one that continues. raft-rs does
+//! not expect this and would treat this member's old entries as matching. The member therefore
+//! accepts only a snapshot, and continues from it as if it had just joined, but keeps its term and
+//! its vote:
 //!
 //! ```text
-//!   append that contradicts a committed entry --> astray: asks for a snapshot with it, votes for nobody
-//!                                   snapshot  --> another log, another state, and on as before
+//!   append conflicts with a committed entry --> diverged: requests a snapshot, does not vote
+//!                          snapshot arrives --> log and state are replaced, normal operation
 //! ```
 
 use crate::config::raft_config;
@@ -16,7 +19,7 @@ use raft::RawNode;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
 impl Replica {
-    /// Takes notice of a leader's message that shows that this member has gone astray, or ends that.
+    /// Detects divergence from a leader's append, and recovers from it when the snapshot arrives.
     pub(crate) fn mind_history(&mut self, message: &Message) {
         if message.term < self.term() {
             return;
@@ -25,8 +28,9 @@ impl Replica {
             MessageType::MsgAppend => {
                 if let Some(index) = self.contradiction(message) {
                     self.astray = true;
-                    // Every append is answered with this from now on. An older snapshot would end before what this
-                    // member has acknowledged, and the leader goes on behind that.
+                    // From now on, every append is answered with this snapshot request. An older
+                    // snapshot would end before the entries that this member has acknowledged, and
+                    // the leader continues after those entries.
                     self.node.raft.pending_request_snapshot = index;
                 }
             }
@@ -39,11 +43,12 @@ impl Replica {
         }
     }
 
-    /// The first place in the log where a leader has another entry than the committed one here.
+    /// Returns the first index at which the leader's entry conflicts with a locally committed
+    /// entry.
     fn contradiction(&self, message: &Message) -> Option<u64> {
         let log = &self.node.raft.raft_log;
         let differs = |index: u64, term: u64| {
-            // Terms begin at 1; 0 stands for what is not in the log any more.
+            // Terms start at 1; 0 stands for an entry that is no longer in the log.
             let known = log.term(index).unwrap_or(0);
             index <= log.committed && known != 0 && known != term
         };
@@ -52,7 +57,7 @@ impl Replica {
         places.find(|(index, term)| *index > 0 && differs(*index, *term)).map(|(index, _)| index)
     }
 
-    /// Goes on with the history of a snapshot instead of its own.
+    /// Discards this member's own history and continues from the snapshot.
     fn start_over(&mut self, snapshot: &Snapshot) -> Result<(), ReplicaError> {
         let metadata = snapshot.get_metadata();
         let (index, term) = (metadata.index, metadata.term);

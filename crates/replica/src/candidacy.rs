@@ -1,27 +1,31 @@
-//! Who asks for votes, and when: the order in which members stand after a leader fell silent.
+//! The order in which members campaign after the leader falls silent.
 //!
 //! ```text
-//!   silence   6 ticks     7      9      11     13      15
-//!   (default) |promises   |full, fit    |full, not     |witnesses
-//!             |have ended |A     B      |A     B       |
+//!   silence   6 ticks     7      9        11     13          15
+//!   (default) |promises   |full, healthy  |full, unhealthy   |witnesses
+//!             |have ended |A     B        |A     B           |
 //! ```
 //!
-//! Each place is [`Timing::stagger_ticks`](crate::Timing) behind the one before, and taken by the ids
-//! of those that are left: the leader that fell silent has none. So the successor does not depend on
-//! chance, and two members ask in the same moment only when they disagree about who led; pre-votes
-//! and the next, unequal timeouts settle that.
+//! Each rank waits [`Timing::stagger_ticks`](crate::Timing) longer than the previous one. Ranks are
+//! assigned by member ID, leaving out the silent leader, so the successor is deterministic. Two
+//! members campaign at the same time only if they disagree about who the leader was. Pre-votes and
+//! their next, unequal timeouts resolve that.
 //!
-//! A member that is *not fit* (the member above says so: its SAs are not ready, a port is down) or
-//! *behind* (its leader named an entry as committed that it has not) stands behind all that may be fit.
-//! It waits no longer: if nobody else stands, an unprepared owner is better than none. With `n`
-//! full members left it stands `n` places later, 20 ms with the default timing and three members.
+//! A member campaigns after all healthy members if it is *unhealthy* (as reported by the caller:
+//! its SAs are not ready, or a port is down) or *behind* (it lacks an entry that its leader
+//! reported as committed). It does not wait longer than that, because an unprepared owner is better
+//! than none. With `n` full members (non-witnesses) left, the delay is `n` ranks, which is 20 ms
+//! with the default timing and three members.
 //!
-//! A member whose election timed out stands behind all others, witnesses included, until a leader is known. Its link
-//! or disk may be too slow for it ever to win, and each of its requests for votes restarts the timers of the others.
+//! A member whose election timed out campaigns after all others, including witnesses, until a
+//! leader is known. Its link or disk may be too slow for it ever to win, and each of its vote
+//! requests restarts the timers of the others.
 //!
-//! Where the leader's death is proved (`deaths`), the first in this order stands at once.
+//! If the leader is proven dead (see `deaths`), the first member in this order campaigns
+//! immediately.
 //!
-//! None of this is a safeguard: whoever stands, [`lease`](crate::lease) holds.
+//! Safety does not depend on this order: the [`lease`](crate::lease) holds whichever member
+//! campaigns.
 
 use crate::config::RANK_MAX;
 use crate::replica::Replica;
@@ -31,8 +35,8 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 impl Replica {
-    /// Tells whether this member could serve at once if it were elected. One that could not lets
-    /// others stand first; until told otherwise a member could.
+    /// Sets whether this member could serve immediately if it were elected. A member that could not
+    /// lets the others campaign first. The initial value is `true`.
     pub fn set_fit(&mut self, fit: bool) {
         if self.fit != fit {
             self.fit = fit;
@@ -48,7 +52,7 @@ impl Replica {
         self.stagger();
     }
 
-    /// Replaces the election timeout that raft-rs drew by the one of this member's rank.
+    /// Replaces raft-rs' random election timeout with the timeout of this member's rank.
     pub(crate) fn stagger(&mut self) {
         self.election_timed_out &= self.leader().is_none();
         let ticks = self.config.timing.election_ticks_of(self.rank());
@@ -56,10 +60,11 @@ impl Replica {
         raft.set_randomized_election_timeout(usize::try_from(ticks).unwrap_or(usize::MAX));
     }
 
-    /// The place of this member among those that may stand: fit full members, full members that are
-    /// not, witnesses; each by their ids, without the leader this member waits for.
+    /// Returns this member's position in the campaign order: healthy full members, then unhealthy
+    /// full members, then witnesses. Each group is ordered by ID, and the silent leader is left
+    /// out.
     pub(crate) fn rank(&self) -> u64 {
-        // Known to a follower only: who asked in vain forgets it, and counts everybody.
+        // Only a follower knows the leader. After a failed campaign, a member counts everyone.
         let silent = MemberId(self.node.raft.leader_id);
         let own = self.config.id;
         let left = || {
@@ -75,12 +80,12 @@ impl Replica {
             (false, false) => full,
             (true, _) => full.saturating_mul(2),
         };
-        // A full member has a place as a fit one and a place as an unfit one; a witness has one.
+        // A full member has two ranks (healthy and unhealthy); a witness has one.
         let all_places = if self.election_timed_out { full + left().count() } else { 0 };
         (all_places.saturating_add(places_ahead).saturating_add(before) as u64).min(RANK_MAX)
     }
 
-    /// Whether this member may ask for votes outside of its ticks, which see to the same.
+    /// Returns whether this member may campaign outside a tick. Ticks enforce the same conditions.
     pub(crate) fn may_campaign(&self, now: Nanos) -> bool {
         now >= self.quarantine_until
             && self.node.raft.promotable()
@@ -89,14 +94,16 @@ impl Replica {
             && !self.is_blank()
     }
 
-    /// Whether this member lacks an entry of which it knows that it is committed.
+    /// Returns whether this member lacks an entry that it knows to be committed.
     fn is_behind(&self) -> bool {
         self.commit_heard > self.node.raft.raft_log.last_index()
     }
 
-    /// After a transfer that came to nothing this leader has no lease in its term any more. It
-    /// campaigns for the next one, with the force of a transfer: the only lease the others could
-    /// be loyal to was its own. Returns whether it did.
+    /// Campaigns for the next term if this leader has given up its lease, as after a failed
+    /// transfer. Returns whether it campaigned.
+    ///
+    /// The campaign overrides promises as a transfer does. This is safe because the only lease that
+    /// the promises could protect was this leader's own.
     pub(crate) fn reclaim_leadership(&mut self) -> bool {
         let term = self.term();
         let stranded = self.is_leader()
@@ -114,8 +121,10 @@ impl Replica {
         stranded
     }
 
-    /// A witness is elected only when its log is longer than that of every full member that
-    /// lives: it hands on what they lack, and then the leadership. Returns whether it began to.
+    /// Starts a leadership transfer if this leader is a witness. Returns whether it started one.
+    ///
+    /// A witness is elected only if its log is longer than that of every live full member. It
+    /// replicates the missing entries and then transfers leadership.
     pub(crate) fn abdicate(&mut self) -> bool {
         let raft = &self.node.raft;
         if !self.is_leader() || !self.is_witness(self.config.id) || raft.lead_transferee.is_some() {

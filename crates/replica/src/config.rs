@@ -1,41 +1,46 @@
-//! What a replica is started with, and the errors it can answer.
+//! The configuration of a replica, and its error types.
 
 use crate::{MEMBERS_MAX, Timing, TimingError};
 use holdfast_cluster::{CodecError, Incarnation, MemberId, Mutation, mutated};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bytes of entries in one append message; also keeps a message within one transport frame.
+/// The maximum bytes of entries in one append message. This also keeps a message within one
+/// transport frame.
 const APPEND_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Append messages on their way to one follower: with the size above, what a slow one may cost.
+/// The maximum number of unacknowledged append messages per follower. Together with
+/// `APPEND_BYTES_MAX`, this bounds the memory that a slow follower can tie up.
 const APPENDS_IN_FLIGHT_MAX: usize = 64;
 
-/// Bytes of entries proposed but not committed; beyond, proposals are refused as busy.
+/// The maximum bytes of proposed but uncommitted entries. Further proposals are rejected as busy.
 const UNCOMMITTED_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// The rank of whoever comes after all members, old and new ones in the middle of a change: each
-/// full member has two places, one for when it is fit and one for when it is not.
+/// The highest election rank. During a membership change both old and new members have ranks, and
+/// each full member has two: one when it is healthy and one when it is not.
 pub(crate) const RANK_MAX: u64 = 4 * MEMBERS_MAX as u64;
 
-/// When to cut the log.
+/// The thresholds for log compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
-    /// Snapshot after this many entries.
+    /// The number of entries after which a snapshot is taken.
     pub entries: u64,
-    /// Snapshot after this many bytes of entries, if that comes first.
+    /// The bytes of entries after which a snapshot is taken, if this limit is reached first.
     pub bytes: u64,
-    /// Entries kept in memory before the cut, for followers that lag a little; at most `bytes`.
+    /// The number of compacted entries that stay in memory for slightly lagging followers. Their
+    /// size is limited to `bytes`.
     pub retained_entries: u64,
-    /// After a key was cleared (an SA deleted, an entry with keys overwritten) it is gone from
-    /// every file this long after, or one second per MiB of the last snapshot after if that is
-    /// longer: so a large store is not rewritten all the time. Also the shortest time between two
-    /// snapshots for this reason.
+    /// The time after which a deleted key is gone from every file. A key counts as deleted when its
+    /// SA is deleted or when a log entry containing it is overwritten.
+    ///
+    /// The time is extended to one second per MiB of the last snapshot if that is longer, so that a
+    /// large state is not rewritten constantly. It is also the minimum interval between two
+    /// snapshots that are taken to remove keys.
     pub keys_gone_ms: u64,
 }
 
 impl Default for Compaction {
-    /// A snapshot every few minutes of a busy cluster; a restart reads at most 8 MiB of log. A key
-    /// outlives its SA on disk by ten seconds.
+    /// Returns thresholds that make a busy cluster take a snapshot every few minutes. A restart
+    /// reads at most 8 MiB of log, and a key stays on disk for ten seconds after its SA is deleted.
     fn default() -> Self {
         Self {
             entries: 16_384,
@@ -46,44 +51,47 @@ impl Default for Compaction {
     }
 }
 
-/// What a replica is started with.
+/// The configuration of a replica.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member.
+    /// This member's ID.
     pub id: MemberId,
-    /// All members, this one included; equal everywhere.
+    /// The IDs of all members, including this one. Must be the same on every member.
     pub members: Vec<MemberId>,
-    /// Those of them that vote and never own: last to campaign, and when one of them is elected
-    /// for its longer log it hands over at once. Equal everywhere.
+    /// The members that vote but never become the owner. Must be the same on every member.
+    ///
+    /// A witness campaigns last. If it is elected because its log is the longest, it transfers
+    /// leadership immediately.
     pub witnesses: BTreeSet<MemberId>,
-    /// Where members listen for each other, as far as the configuration says; opaque here.
+    /// The members' cluster addresses from the configuration file. This crate does not parse them.
     pub addresses: BTreeMap<MemberId, String>,
-    /// Whether this member was added to a running cluster: with nothing stored it votes for
-    /// nobody and is nobody until the leader's snapshot says who the members are.
+    /// Whether this member was added to a running cluster. With an empty log, such a member does
+    /// not vote or campaign until the leader's snapshot gives it the membership.
     pub join: bool,
-    /// The release of the program, as it is told to the others.
+    /// The software version that this member advertises to the others.
     pub release: String,
-    /// Equal everywhere.
+    /// The election timing. Must be the same on every member.
     pub timing: Timing,
     /// The boot counter of this member.
     pub incarnation: Incarnation,
-    /// A number drawn at this start, so that two processes with the same boot counter are told apart.
+    /// A random number chosen at startup. It distinguishes two processes with the same boot
+    /// counter.
     pub process: u64,
-    /// A term that no process of this member before this one can have gone beyond, such as the clock's seconds at this
-    /// start; 0 where nothing is known.
+    /// An upper bound on the terms that earlier processes of this member can have reached, such as
+    /// the Unix time in seconds at startup. It is 0 if unknown.
     pub term_floor: u64,
-    /// The cluster's level is not raised beyond this while the member runs: an upgrade can be taken back
-    /// until then.
+    /// The highest feature level that the cluster may reach while this member runs. An upgrade can
+    /// be rolled back until the level is raised.
     pub level_max: u32,
-    /// The cluster's level rises only when an operator says so, on whoever's side: an upgrade can be taken back until
-    /// then.
+    /// Whether the cluster's feature level rises only on an operator's command. Setting this on any
+    /// one member is enough. An upgrade can be rolled back until the level is raised.
     pub level_by_hand: bool,
-    /// When to cut the log.
+    /// The thresholds for log compaction.
     pub compaction: Compaction,
 }
 
 impl Config {
-    /// With the usual compaction.
+    /// Creates a configuration with defaults for all other fields.
     #[must_use]
     pub fn new(
         id: MemberId,
@@ -109,66 +117,66 @@ impl Config {
     }
 }
 
-/// Why a replica cannot start, or cannot go on.
+/// An error that prevents a replica from starting or from continuing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicaError {
-    /// The operator's list of members is unusable.
+    /// The configured member list is invalid.
     #[error(
         "the member list must have 1 to {MEMBERS_MAX} distinct IDs, each at least 1, and must include this member's ID"
     )]
     Members,
-    /// The operator's timing is unusable.
+    /// The configured timing is invalid.
     #[error("the cluster timing is invalid: {0}")]
     Timing(#[from] TimingError),
-    /// The stored log does not fit together.
+    /// The stored log is inconsistent.
     #[error("the replicated log on disk is inconsistent: {0}")]
     Log(&'static str),
-    /// This member acknowledged more than its log holds: its disk lost synced data or was put
-    /// back to an older state. It must not vote under its id again.
+    /// This member acknowledged entries that are not in its log: its disk lost synced data or was
+    /// restored to an older state. The member must not vote under its ID again.
     #[error(
         "this member acknowledged the replicated log up to entry {commit}, but its copy ends at entry \
          {last}: its disk lost data; empty its data directory and add the member under a new ID"
     )]
     LogLost {
-        /// What the leader says was acknowledged.
+        /// The commit index from the leader, which this member had acknowledged.
         commit: u64,
-        /// What is there.
+        /// The index of the last entry in the local log.
         last: u64,
     },
     /// A committed entry cannot be read, most likely because a newer release wrote it.
     #[error("cannot read entry {index} of the replicated log: {error}")]
     Entry {
-        /// Its place in the log.
+        /// The entry's log index.
         index: u64,
-        /// What is wrong with it.
+        /// The decoding error.
         error: CodecError,
     },
     /// A snapshot cannot be read.
     #[error("cannot read the snapshot at log entry {index}: {error}")]
     Snapshot {
-        /// The last entry in it.
+        /// The index of the last entry that the snapshot covers.
         index: u64,
-        /// What is wrong with it.
+        /// The decoding error.
         error: CodecError,
     },
-    /// This member was taken out of the cluster.
+    /// This member was removed from the cluster.
     #[error("member {0} was removed from the cluster; its ID cannot be used again")]
     Removed(MemberId),
-    /// Another process has this member's id, its certificate and its address.
+    /// Another process is using this member's ID, certificate and address.
     #[error(
         "member {0} is also running elsewhere, from a copy of this machine or of its data directory; \
          stop one of the two copies, and give any additional machine its own member ID"
     )]
     StartedElsewhere(MemberId),
-    /// The files of the members disagree.
+    /// The configured members differ from those recorded in the log.
     #[error(
         "the cluster was created with members {recorded:?}, but this member is configured with \
          {configured:?}; use the same member list on every member"
     )]
     OtherMembers {
-        /// What the log says.
+        /// The member IDs in the log.
         recorded: Vec<u64>,
-        /// What the file says.
+        /// The member IDs in the configuration file.
         configured: Vec<u64>,
     },
     /// A member that joins with an empty disk has voted before.
@@ -177,38 +185,38 @@ pub enum ReplicaError {
          entries that it acknowledged; add it under an ID that was never used before"
     )]
     VotedBefore(MemberId),
-    /// Raft refused its configuration.
+    /// raft-rs rejected its configuration.
     #[error("Raft reported an error: {0}")]
     Raft(String),
 }
 
-/// Why a proposal was not taken. None of these leaves a trace in the log.
+/// The reason why a proposal was rejected. A rejected proposal is not written to the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Only the leader proposes; proposals are never forwarded, so none is ever doubled.
+    /// This member is not the leader. Proposals are never forwarded, so they are never duplicated.
     #[error("this member is not the leader{}", leader.map_or(String::new(), |id| format!(" (member {id} is)")))]
     NotLeader {
-        /// Who leads, where known.
+        /// The current leader, if known.
         leader: Option<MemberId>,
     },
     /// The command names an owner other than this process in this term.
     #[error("the change was prepared under an earlier ownership and is no longer valid")]
     OtherOwner,
-    /// A transfer is under way, or too much is waiting for its commit: try again.
+    /// A leadership transfer is in progress, or too many entries are uncommitted. Retry later.
     #[error("a switchover is in progress, or too many changes are waiting to be replicated")]
     Busy,
-    /// The command does not fit into an entry.
+    /// The command is too large for one log entry.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// Some member runs a release that could not read it.
+    /// The command needs a higher feature level than the cluster has.
     #[error(
         "every member must first run a release with feature level {needed}; the cluster is at feature level \
          {cluster} (`holdfast cluster status` shows every member's release)"
     )]
     Level {
-        /// What the command needs.
+        /// The feature level that the command needs.
         needed: u32,
-        /// What all members are known to read.
+        /// The feature level that all members are known to support.
         cluster: u32,
     },
     /// The replica stopped after an error.
@@ -216,16 +224,16 @@ pub enum ProposeError {
     Halted,
 }
 
-/// Why leadership is not handed over.
+/// The reason why a leadership transfer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// Only the leader can.
+    /// Only the leader can transfer leadership.
     #[error("this member is not the leader")]
     NotLeader,
-    /// Not another configured member.
+    /// The successor is not another voting member.
     #[error("member {0} is not one of the other members of the cluster")]
     NoSuchMember(MemberId),
-    /// A witness owns nothing.
+    /// The successor is a witness, which cannot become the owner.
     #[error("member {0} is a witness and cannot become the owner")]
     Witness(MemberId),
 }
@@ -247,8 +255,8 @@ pub(crate) fn raft_config(config: &Config, applied: u64) -> raft::Config {
         id: config.id.0,
         election_tick: ticks(config.timing.election_ticks),
         heartbeat_tick: ticks(config.timing.heartbeat_ticks),
-        // The range a member's own timeout comes from; what raft-rs draws from it is replaced by
-        // the timeout of the rank, so that no two members campaign in the same tick.
+        // raft-rs picks a random timeout from this range. It is then replaced by the timeout of
+        // this member's rank, so that no two members campaign in the same tick.
         min_election_tick: ticks(config.timing.election_ticks),
         max_election_tick: longest.saturating_add(1),
         applied,

@@ -1,38 +1,43 @@
-//! Law 2 where disks go back: whether a new leader's log is all there ever was.
+//! Decides whether a new leader's log is complete. This upholds invariant 2 ("commit before use")
+//! when disks are restored from a backup.
 //!
-//! Raft's own proof rests on disks that keep what was synced. A directory that is restored from a copy does
-//! not, nor does a machine that is reverted, and the octets do not show it: what a member had acknowledged may
-//! be gone, sequence numbers granted and used among it. A loss of power everywhere looks just the same. So a
-//! leader asks who elected it:
+//! Raft assumes that disks keep synced data. A restored data directory or a rolled-back VM breaks
+//! this assumption, and the stored bytes do not show it. Acknowledged entries may be gone,
+//! including grants of sequence numbers that were already used. A cluster-wide power failure looks
+//! exactly the same. A leader therefore checks which members elected it:
 //!
 //! ```text
-//!   a process starts      an owner hears it                 a leader is elected
-//!   draws a number  ----> Started{member, number} is  ----> votes of members that are told, a majority of all?
-//!                         committed: the member is          yes: carry on        TakeOwnership
-//!                         *told* where the log stands       no:  spend all keys  TakeAnew
+//!   a process starts     the owner hears from it        a leader is elected
+//!   and picks a    ----> Started{member, number}  ----> did a majority of registered members vote?
+//!   random number        is committed: the member       yes: keep the keys      TakeOwnership
+//!                        is *registered* (`told`)       no:  retire all keys    TakeAnew
 //! ```
 //!
-//! # Why no number is used twice
+//! # Why no sequence number is used twice
 //!
-//! Let a grant `e` have been committed in term T0, by members each of which had stored it, and let L be elected
-//! in a later term T by a majority that is told. Both majorities have a member F in common (in joint
-//! configurations as in [`lease`](crate::lease)).
+//! Let a grant `e` be committed in term T0 by a majority that stored it, and let L be elected in a
+//! later term T by a majority of registered members. The two majorities share a member F (for joint
+//! configurations, see [`lease`](crate::lease)).
 //!
-//! 1. *F runs since it stored `e`.* Then it had `e` when it voted: no disk goes back under a running process. It
-//!    votes only for logs that are no older than its own, so L has `e`.
-//! 2. *F has started since.* Then its log has the entry `s` that names its present process, made after that began,
-//!    by an owner O whose claim was applied before. In term T0 itself `e` is before `s` in O's log, and so in F's.
-//!    In a later term O was elected by members that are told, and has `e` by this very proof; or it was not, and its
-//!    claim, which is before `s`, has spent the keys that `e` is about. Either way L's log holds as much.
+//! 1. *F has been running since it stored `e`.* Then F had `e` when it voted, because a disk is not
+//!    restored under a running process. F votes only for logs that are at least as recent as its
+//!    own, so L has `e`.
+//! 2. *F has restarted since.* Then its log has the entry `s` that registers its current process.
+//!    An owner O, whose ownership claim was already applied, wrote `s` after that process started.
+//!    If O wrote `s` in term T0, then `e` precedes `s` in O's log, and so in F's log. If O wrote
+//!    `s` in a later term, either O was elected by registered members and has `e` by this same
+//!    proof, or O's claim, which precedes `s`, retired the keys to which `e` applies. In both cases
+//!    L's log contains the same entries.
 //!
-//! Of an even number of voters half is enough: it has a member in common with every majority as well.
+//! With an even number of voters, half is enough, because any half also intersects every majority.
 //!
-//! So L knows of every number that was granted under keys it may use. Without such a majority it uses none of
-//! them. An O of an *earlier* term would be a leader that was deposed and has not noticed yet; it notices within two
-//! election timeouts, and nobody stops a member, puts its disk back and starts it in less.
+//! So L knows of every sequence number granted under the keys that it may use. Without such a
+//! majority, L uses none of these keys. An O of an *earlier* term would be a deposed leader that
+//! has not noticed yet. Such a leader notices within two election timeouts, and a member cannot be
+//! stopped, restored and restarted in less time.
 //!
-//! Whoever goes back together with its memory believes that nothing happened: that is beyond this proof, and lasts
-//! no longer than the lease it believes in.
+//! The proof does not cover a machine that is rolled back together with its memory. Such a member
+//! does not notice the rollback, but acts on its old state only until its old lease expires.
 
 use crate::Replica;
 use crate::envelope::Envelope;
@@ -41,24 +46,24 @@ use holdfast_packet::Nanos;
 use raft::eraftpb::MessageType;
 use std::collections::BTreeMap;
 
-/// Whether a leader's log holds everything that was ever granted.
+/// The result of checking whether a leader's log holds every sequence number grant ever committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Continuity {
-    /// It does: carry on.
+    /// The log is complete, so the existing keys can still be used.
     Unbroken,
-    /// Nobody can know: use no key of before.
+    /// The log may be incomplete, so no existing key may be used.
     Broken,
-    /// Votes that would tell may be on their way: ask again.
+    /// Votes that would decide the question may still arrive. Check again later.
     Open,
 }
 
-/// The answers to this member's last candidature.
+/// The responses to this member's most recent vote request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Electors {
     term: u64,
-    /// Whether each voted for this member and was told where the log stands.
+    /// For each respondent, whether it granted its vote and its process is registered in the log.
     told: BTreeMap<MemberId, bool>,
-    /// When it was first asked what they mean.
+    /// The time of the first continuity check in this term.
     asked: Option<Nanos>,
 }
 
@@ -71,12 +76,12 @@ impl Electors {
 }
 
 impl Replica {
-    /// This process, as the others are to know it.
+    /// Returns the identity of this process.
     pub(crate) fn start(&self) -> Start {
         Start { incarnation: self.config.incarnation, process: self.config.process }
     }
 
-    /// Whether an owner has heard this process and told it so.
+    /// Returns whether an owner has registered this process in the log.
     pub(crate) fn is_told(&self) -> bool {
         self.state.membership().start(self.config.id) == Some(self.start())
     }
@@ -91,8 +96,8 @@ impl Replica {
         }
     }
 
-    /// Whether this leader may carry on with the keys there are. While some members cannot know of the question they
-    /// do, as they always did.
+    /// Checks whether this leader may keep using the existing keys. While some members run a
+    /// release without this check, the keys stay in use.
     pub fn continuity(&mut self, now: Nanos) -> Continuity {
         let (term, own) = (self.term(), self.config.id);
         if mutated(Mutation::ContinuityAssumed) {
@@ -102,7 +107,8 @@ impl Replica {
         if self.state.membership().level() < level::CONTINUITY {
             let asked = *self.electors.asked.get_or_insert(now);
             let is_early = now.since(asked) < self.config.timing.promise_ns();
-            // A log from before an upgrade may be a copy that was put back: it counts for what its members are now.
+            // A log from before an upgrade may be a restored backup, so use the level that the
+            // members support now.
             return match self.level_to_come() {
                 Some(to_come) if to_come >= level::CONTINUITY => Continuity::Open,
                 None if is_early => Continuity::Open,
@@ -115,7 +121,7 @@ impl Replica {
         let told = |id: MemberId| answers.get(&id).filter(|told| **told).map(drop);
         let voters = &self.configuration.voters;
         let untold = voters.iter().filter(|id| told(**id).is_none()).count();
-        // Of an even number half is enough: the others alone could commit nothing.
+        // With an even number of voters half is enough, because the rest alone cannot commit.
         let alone = untold <= voters.len() / 2 && !self.configuration.is_joint();
         if alone || self.configuration.reached(told).is_some() {
             return Continuity::Unbroken;
@@ -130,9 +136,12 @@ impl Replica {
         }
     }
 
-    /// Leads on in a term above `floor`, if it is not there yet: whoever remembers an owner of a history that this
-    /// log has lost, a target for instance, is to take the next one for newer. Returns whether it gave up its term, and
-    /// waits for an election like any other: one by force could end another leader's lease early.
+    /// Makes a leader whose term is below `floor` step down and jump to term `floor`. Returns
+    /// whether it stepped down.
+    ///
+    /// The next owner then looks newer to any host, such as a target, that remembers an owner from
+    /// a history that this log has lost. The member waits for a normal election, because a forced
+    /// election could end another leader's lease early.
     pub fn skip_terms(&mut self, now: Nanos, floor: u64) -> bool {
         if !self.is_leader() || self.term() >= floor {
             return false;
@@ -144,7 +153,8 @@ impl Replica {
         true
     }
 
-    /// Members of which this owner has heard a process that the log does not name yet.
+    /// Returns the members whose current process this owner has heard from but not yet registered
+    /// in the log.
     pub(crate) fn untold(&self) -> Vec<(MemberId, Start)> {
         let membership = self.state.membership();
         if membership.level() < level::CONTINUITY || self.state.owner() != Some(self.owner_claim())

@@ -1,19 +1,21 @@
-//! Deaths that somebody proved: what was promised to a process ends with it, not with its time.
+//! Fast failover after a proven crash. A promise not to vote ends as soon as the leader's process
+//! is known to be dead, instead of when the promise expires.
 //!
 //! ```text
-//!   owner killed     its guardian saw it      promises to that process are over
-//!      |             "process 7 of member 1 is dead" ---> first successor: asks for votes at once,
-//!      0 ms          0.2 ms                                |  and says why
-//!                                                          '--> others: learn it by that, if not before
+//!   owner killed     crash monitor reports it     promises to that process end
+//!      |             "process 7 of member 1 is dead" ---> first successor: requests votes at once,
+//!      0 ms          0.2 ms                                |  and includes the report
+//!                                                          '--> others: learn of it by then
 //! ```
 //!
-//! [`lease`](crate::lease) has the proof. What it needs of whoever proves a death: the process named never
-//! runs again. Everything else may happen: the news comes late, twice, to some members only, or never. Then
-//! promises last as long as they ever did.
+//! See [`lease`](crate::lease) for the proof. Its only requirement is that a process reported as
+//! dead never runs again. The report may arrive late, twice, at only some members, or never.
+//! Without it, promises simply last their full duration.
 //!
-//! Messages that the dead process sent may arrive after the news, and would renew the promise: for as long as
-//! that would last they are dropped. Not for ever: a machine that is put back together with its memory runs a
-//! process again that was dead, and must be able to take part.
+//! Messages from the dead process may arrive after the report and would renew the promise, so they
+//! are dropped for one promise interval. They are not dropped forever, because a machine that is
+//! rolled back together with its memory revives a dead process, which must be able to take part
+//! again.
 
 use crate::Replica;
 use crate::lease::Process;
@@ -22,28 +24,30 @@ use holdfast_packet::Nanos;
 use raft::StateRole;
 use std::collections::BTreeMap;
 
-/// Deaths remembered: one for each member of a cluster, old and new ones in the middle of a change.
+/// The maximum number of remembered deaths: one per member, counting both old and new members
+/// during a membership change.
 const DEATHS_MAX: usize = 2 * crate::MEMBERS_MAX;
 
 /// A process that is known to be dead.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Death {
-    /// Whose it was.
+    /// The ID of the member that ran the process.
     #[prost(uint64, tag = "1")]
     pub(crate) member: u64,
-    /// The number that it drew at its start.
+    /// The random number that the process chose at startup.
     #[prost(fixed64, tag = "2")]
     pub(crate) process: u64,
 }
 
-/// The last death of each member, for as long as a message of the dead may be on its way.
+/// The most recently dead process of each member, remembered while its messages may still be in
+/// flight.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Deaths {
     known: BTreeMap<MemberId, (u64, Nanos)>,
 }
 
 impl Deaths {
-    /// Takes note of a death until `until`. Returns whether it is news.
+    /// Remembers a death until `until`. Returns whether it was newly recorded.
     fn learn(&mut self, now: Nanos, death: Death, until: Nanos) -> bool {
         self.known.retain(|_, (_, until)| now < *until);
         let member = MemberId(death.member);
@@ -56,17 +60,17 @@ impl Deaths {
         true
     }
 
-    /// Whether this process died a moment ago.
+    /// Returns whether this process died recently.
     pub(crate) fn include(&self, now: Nanos, member: MemberId, process: u64) -> bool {
         self.known.get(&member).is_some_and(|(dead, until)| *dead == process && now < *until)
     }
 
-    /// Whether a process of `member` died a moment ago.
+    /// Returns whether any process of `member` died recently.
     pub(crate) fn bereave(&self, now: Nanos, member: MemberId) -> bool {
         self.known.get(&member).is_some_and(|(_, until)| now < *until)
     }
 
-    /// Those of a moment ago, for others to know.
+    /// Returns the recent deaths, to pass on to other members.
     pub(crate) fn recent(&self, now: Nanos) -> Vec<Death> {
         let recent = self.known.iter().filter(|(_, (_, until))| now < *until);
         recent.map(|(member, (process, _))| Death { member: member.0, process: *process }).collect()
@@ -74,14 +78,15 @@ impl Deaths {
 }
 
 impl Replica {
-    /// The process of `member` that drew the number `process` at its start is dead, and whoever says so has
-    /// proved it: it will never send anything again.
+    /// Reports that a process of `member` is dead. `process` is the random number that it chose at
+    /// startup. The caller must have proof that the process will never send again.
     ///
-    /// May be called late, repeatedly, and for processes nobody has heard of.
+    /// May be called late, repeatedly, and for unknown processes.
     pub fn process_died(&mut self, now: Nanos, member: MemberId, process: u64) {
         if !self.halted && self.learn_death(now, Death { member: member.0, process }) {
-            // Should it get no answer, for instance from members that cannot know why it asks, it asks again when
-            // it would have asked without the news: the ticks since it heard its leader go on counting.
+            // The election timer keeps running. If this campaign gets no response, for example from
+            // older releases that ignore crash reports, the member campaigns again at its usual
+            // time.
             if self.rank() == 0 && self.may_campaign(now) {
                 let _ignored = self.node.campaign();
             } else {
@@ -91,29 +96,31 @@ impl Replica {
         }
     }
 
-    /// Whether `member` runs a release that knows of deaths, as far as it has said so.
+    /// Returns whether `member` has advertised that its release handles crash reports.
     #[must_use]
     pub fn hears_deaths(&self, member: MemberId) -> bool {
         self.notes.get(&member).is_some_and(|note| note.hears_deaths)
     }
 
-    /// Whether a process of `member` was proved dead a moment ago.
+    /// Returns whether a process of `member` was recently proven dead.
     #[must_use]
     pub fn has_died(&self, now: Nanos, member: MemberId) -> bool {
         self.deaths.bereave(now, member)
     }
 
-    /// A member that asks for votes says whose death is why.
+    /// Processes the crash reports that a candidate included in its vote request.
     pub(crate) fn told_of_deaths(&mut self, now: Nanos, deaths: Vec<Death>) {
         for death in deaths {
             if self.learn_death(now, death) {
-                // As long as raft-rs wants it before it votes: there is somebody who stands already.
+                // Advance the timer just enough for raft-rs to vote, because there is already a
+                // candidate.
                 self.have_waited(self.config.timing.election_ticks);
             }
         }
     }
 
-    /// Returns whether this member waited for the dead process to be heard again, and is free now.
+    /// Records a death. Returns whether this member was following the dead process and is now free
+    /// to vote.
     fn learn_death(&mut self, now: Nanos, death: Death) -> bool {
         let (member, number) = (MemberId(death.member), death.process);
         let until = now.plus_ns(self.config.timing.promise_ns());
@@ -126,13 +133,13 @@ impl Replica {
         is_news && waits && !self.promise.binds(now)
     }
 
-    /// Counts the silence of the leader for at least so many ticks.
+    /// Advances the election timer to at least `ticks`.
     fn have_waited(&mut self, ticks: u64) {
         let elapsed = &mut self.node.raft.election_elapsed;
         *elapsed = usize::try_from(ticks).unwrap_or(usize::MAX).max(*elapsed);
     }
 
-    /// Whether a message is one of a process that is dead.
+    /// Returns whether the sender of a message is a process that recently died.
     pub(crate) fn is_of_the_dead(&self, now: Nanos, sender: Process) -> bool {
         sender.number != 0 && self.deaths.include(now, sender.member, sender.number)
     }

@@ -1,15 +1,21 @@
-//! What travels between members around each Raft message.
+//! The wire format that wraps each Raft message between members.
 //!
 //! ```text
 //!    0        1       2          4       12     20        28       36            44
 //!    version  flags   reserved   from    term   sent_ns   echo_ns  promise_ns    raft message
 //! ```
-//! All numbers little endian. What members tell each other beside Raft ([`Note`]) rides in
-//! heartbeats, their answers and requests for votes, as field 1000 of the Raft message, and which process of the sender
-//! it is in each message, as field 1001; an answer to a pre-vote may say from which term on there are votes, as field
-//! 1002: raft-rs does not know them and earlier releases ignore them. The content of a
-//! snapshot comes last, so that it can be sent without being copied into the message ([`MessageBytes`]). The transport under it is mutual TLS: the peer is authenticated,
-//! but its bytes are checked all the same.
+//!
+//! All numbers are little-endian. The Raft message has three extension fields, which raft-rs does
+//! not know and older releases ignore:
+//!
+//! * Field 1000 holds the sender's [`Note`], in heartbeats, heartbeat responses and vote requests.
+//! * Field 1001 identifies the sender's process, in every message.
+//! * Field 1002, optional in a pre-vote response, holds the last term in which the sender does not
+//!   vote.
+//!
+//! The content of a snapshot comes last, so that it can be sent without being copied into the
+//! message ([`MessageBytes`]). The transport is mutual TLS, so the sender is authenticated, but its
+//! messages are still validated.
 
 use crate::MessageBytes;
 use crate::deaths::Death;
@@ -27,55 +33,56 @@ use zeroize::Zeroizing;
 const VERSION: u8 = 1;
 const HEADER_LEN: usize = 44;
 const FLAG_ECHO: u8 = 1;
-/// Of a vote; releases that know nothing of it are told nothing.
+/// Set in a vote response if the voter's process is registered in the log. Processes of releases
+/// that do not know this flag are never registered.
 const FLAG_TOLD: u8 = 2;
 
-/// The field of a Raft message that raft-rs leaves to others.
+/// The extension field for the sender's `Note`.
 const NOTE_FIELD: u32 = 1_000;
-/// Likewise: the number that the sender's process drew.
+/// The extension field for the random number that identifies the sender's process.
 const PROCESS_FIELD: u32 = 1_001;
 
-/// Likewise: the last term in which the sender does not vote, in its answer to a pre-vote.
+/// The extension field of a pre-vote response for the last term in which the sender does not vote.
 const FORGOTTEN_FIELD: u32 = 1_002;
 
-/// The field of a Raft message that holds a snapshot, and that of a snapshot which holds its content, each
-/// with the wire type of what has a length.
+/// The protobuf keys (field number and length-delimited wire type) of a Raft message's snapshot and
+/// of that snapshot's content.
 const SNAPSHOT_KEY: u8 = 9 << 3 | 2;
 const SNAPSHOT_DATA_KEY: u8 = 1 << 3 | 2;
 
-/// Bytes of the largest message: a snapshot with its header.
+/// The maximum size of a message in bytes, which is that of a snapshot with its header.
 pub const ENVELOPE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Messages of this length and beyond share their content with what is made of them. No append is as long: its
-/// entries would keep each other.
+/// The size from which a message is parsed without copying its content. Appends are always smaller,
+/// which matters because their entries would otherwise keep one shared buffer alive.
 const SHARED_BYTES_MIN: usize = 8 * 1024 * 1024;
 
-/// Why a message of a peer was not taken.
+/// The reason why a message from another member was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// Shorter than the header or longer than allowed.
+    /// The message is shorter than the header or longer than the limit.
     #[error("the replication message has an invalid length in bytes ({0})")]
     Length(usize),
-    /// Another format: a member of another release.
+    /// The message has another format version, so its sender runs an incompatible release.
     #[error(
         "the message has format {0}, and this release reads formats up to {VERSION}; \
          upgrade the member with the older release (`holdfast cluster status` shows every member's release)"
     )]
     Version(u8),
-    /// The Raft message inside is broken.
+    /// The enclosed Raft message is malformed.
     #[error("the message is malformed")]
     Malformed,
-    /// The message does not come from or go to whom it says.
+    /// The sender, receiver or term stated in the message is wrong.
     #[error(
         "the message names the wrong sender or receiver (from member {from} to member {to}); check the members' IDs and addresses"
     )]
     Misdirected {
-        /// The sender it names.
+        /// The sender stated in the message.
         from: u64,
-        /// The receiver it names.
+        /// The receiver stated in the message.
         to: u64,
     },
-    /// The sender is this member, or nobody.
+    /// The sender's ID is invalid or is this member's own ID.
     #[error("the sender's member ID {0} is invalid or is this member's own ID")]
     Stranger(MemberId),
     /// The sender was removed from the cluster.
@@ -84,7 +91,7 @@ pub enum MessageError {
          data directory and add it under a new ID"
     )]
     Retired(MemberId),
-    /// A kind of message that members do not send each other.
+    /// The message has a type that members do not exchange.
     #[error("the replication message is of a type that members do not exchange")]
     Kind,
     /// The replica stopped after an error.
@@ -92,40 +99,41 @@ pub enum MessageError {
     Halted,
 }
 
-/// What a member tells of itself beside Raft. Fields are only ever added.
+/// The information that a member advertises about itself alongside Raft messages. Fields are only
+/// ever added.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Note {
-    /// The release of its program, for people.
+    /// The member's software version, for display.
     #[prost(string, tag = "50")]
     pub(crate) release: String,
-    /// What it can read and write: [`holdfast_cluster::level`].
+    /// The feature level that the member supports; see [`holdfast_cluster::level`].
     #[prost(uint32, tag = "51")]
     pub(crate) level: u32,
-    /// Where it listens for the others.
+    /// The address on which the member listens for other members.
     #[prost(string, tag = "52")]
     pub(crate) address: String,
-    /// Its boot counter.
+    /// The member's boot counter.
     #[prost(uint64, tag = "53")]
     pub(crate) incarnation: u64,
-    /// The number its process drew; 0 from releases that draw none.
+    /// The random number that identifies the member's process, or 0 for older releases.
     #[prost(fixed64, tag = "54")]
     pub(crate) process: u64,
-    /// Whether its operator wants to have the last word on the cluster's level.
+    /// Whether the member wants the cluster's feature level to rise only on an operator's command.
     #[prost(bool, tag = "55")]
     pub(crate) level_by_hand: bool,
-    /// Whose death is why it asks for votes.
+    /// The dead processes that caused the member to request votes.
     #[prost(message, repeated, tag = "56")]
     pub(crate) deaths: Vec<Death>,
-    /// Whether it knows what to do about a death.
+    /// Whether the member handles crash reports.
     #[prost(bool, tag = "57")]
     pub(crate) hears_deaths: bool,
-    /// Whether it asks for votes in a term in which all can give them (`terms`).
+    /// Whether the member campaigns in a term in which all members can vote (see `terms`).
     #[prost(bool, tag = "58")]
     pub(crate) skips_terms: bool,
 }
 
 impl Note {
-    /// Which process it is, if it says so.
+    /// Returns the identity of the sender's process, if the note contains it.
     pub(crate) fn start(&self) -> Option<Start> {
         let Self { incarnation, process, .. } = *self;
         (process != 0).then_some(Start { incarnation: Incarnation(incarnation), process })
@@ -146,19 +154,21 @@ impl Note {
 pub(crate) struct Envelope {
     pub(crate) from: MemberId,
     pub(crate) term: u64,
-    /// When it was made, by the sender's clock.
+    /// The send time on the sender's clock.
     pub(crate) sent: Nanos,
-    /// The newest send time stepped from the receiver, where the receiver leads.
+    /// The latest send time among the messages accepted from the receiver, if the receiver is the
+    /// leader.
     pub(crate) echo: Option<Nanos>,
-    /// Whether the sender, which votes, was told where the log stands since it started.
+    /// In a vote response, whether the sender's current process is registered in the log.
     pub(crate) told: bool,
-    /// How long the sender keeps the promise that goes with an echo.
+    /// The duration of the promise not to vote that accompanies an echo.
     pub(crate) promise_ns: u64,
-    /// The number that the sender's process drew; 0 from releases that do not tell it.
+    /// The random number that identifies the sender's process, or 0 for older releases.
     pub(crate) process: u64,
-    /// The last term in which the sender does not vote, as it may have forgotten that it did; 0 if there is none.
+    /// The last term in which the sender does not vote, because it may have forgotten an earlier
+    /// vote. It is 0 if there is no such term.
     pub(crate) forgotten_until: u64,
-    /// What the sender tells of itself.
+    /// The information that the sender advertises about itself.
     pub(crate) note: Option<Note>,
     pub(crate) message: Message,
 }
@@ -233,8 +243,8 @@ impl Envelope {
     }
 }
 
-/// The Raft message behind the header. The content of a snapshot stays where it is, and is wiped there: a
-/// copy of it takes longer than a tick.
+/// Parses the Raft message after the header. The content of a large snapshot stays in the receive
+/// buffer and is zeroized there, because copying it takes longer than a tick.
 fn parse(bytes: Vec<u8>) -> protobuf::ProtobufResult<Message> {
     if bytes.len() < SHARED_BYTES_MIN {
         return Message::parse_from_bytes(bytes.get(HEADER_LEN..).unwrap_or_default());
@@ -243,11 +253,11 @@ fn parse(bytes: Vec<u8>) -> protobuf::ProtobufResult<Message> {
     Message::parse_from_carllerche_bytes(&bytes.slice(HEADER_LEN..))
 }
 
-/// Ends a message with a snapshot, but for the snapshot's content, which is given back and belongs behind
-/// it.
+/// Appends a snapshot to an encoded message, except for its content. Returns the content, which
+/// must be sent directly after `bytes`.
 fn put_snapshot(snapshot: &mut Snapshot, bytes: &mut Vec<u8>) -> Result<Bytes, MessageError> {
     let data = std::mem::take(&mut snapshot.data);
-    // What is empty is not written: this is all but the content.
+    // Protobuf omits empty fields, so this encodes everything except the content.
     let rest = snapshot.write_to_bytes().map_err(|_| MessageError::Malformed)?;
     let mut data_head = vec![SNAPSHOT_DATA_KEY];
     encode_varint(data.len() as u64, &mut data_head);
@@ -259,8 +269,8 @@ fn put_snapshot(snapshot: &mut Snapshot, bytes: &mut Vec<u8>) -> Result<Bytes, M
     Ok(data)
 }
 
-/// The lane a message travels in, so that a long append does not delay a heartbeat; `None` for
-/// kinds members do not exchange (forwarded proposals, reads, local ones).
+/// Returns the lane for a message type, so that a large append does not delay a heartbeat. Returns
+/// `None` for types that members do not exchange (forwarded proposals, reads and local messages).
 pub(crate) fn lane_of(kind: MessageType) -> Option<Lane> {
     match kind {
         MessageType::MsgHeartbeat
@@ -311,14 +321,14 @@ mod tests {
     }
 
     #[test]
-    fn an_envelope_survives_the_wire() {
+    fn envelope_round_trips() {
         let envelope = sample();
         let bytes = envelope.clone().encode().unwrap().into_vec();
         assert_eq!(Envelope::decode(bytes).unwrap(), envelope);
     }
 
     #[test]
-    fn a_snapshot_is_at_the_end_of_its_message_and_not_copied_into_it() {
+    fn snapshot_content_is_encoded_last_and_round_trips() {
         for length in [0, 1, 127, 128, 100_000, SHARED_BYTES_MIN] {
             let mut envelope = sample();
             (envelope.note, envelope.process, envelope.forgotten_until) = (None, 0, 0);
@@ -334,7 +344,7 @@ mod tests {
             assert_eq!(tail, content);
             let bytes = bytes.into_vec();
             assert!(Envelope::decode(bytes.clone()).unwrap() == envelope, "{length} bytes");
-            // And as the releases before wrote it.
+            // Compare with the plain encoding that older releases wrote.
             let plain = envelope.message.write_to_bytes().unwrap();
             assert_eq!(Message::parse_from_bytes(&plain).unwrap(), envelope.message);
             assert_eq!(bytes.len() - HEADER_LEN, plain.len() + usize::from(length == 0) * 2);
@@ -349,7 +359,7 @@ mod tests {
         assert!(message.unknown_fields.get(NOTE_FIELD).is_some());
         message.unknown_fields = UnknownFields::new();
         assert_eq!(message, sample().message);
-        // And a message without one, as they send it, is taken.
+        // A message without a note, as older releases send it, is accepted.
         let bytes = Envelope { note: None, process: 0, forgotten_until: 0, ..sample() }
             .encode()
             .unwrap()
@@ -359,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_and_a_foreign_version_are_refused_or_differ() {
+    fn truncated_header_and_unknown_version_are_rejected() {
         let bytes = sample().encode().unwrap().into_vec();
         for length in 0..HEADER_LEN {
             assert!(Envelope::decode(bytes[..length].to_vec()).is_err(), "{length} bytes");

@@ -7,24 +7,25 @@ use crate::{Config, EntryKind, ReplicaError};
 use holdfast_cluster::Command;
 use raft::{GetEntriesContext, RawNode, Storage};
 
-/// How far the term is moved: beyond any the others can have reached, so that whoever remembers
-/// an epoch of theirs (a target) takes this member's for newer. Elections every millisecond would
-/// need seventeen minutes.
+/// The number of terms to skip. The new term must exceed any that the other members can have
+/// reached, so that a host that remembers their epoch (a target) treats this member's epoch as
+/// newer. One election per millisecond would need 17 minutes to catch up.
 const TERMS_SKIPPED: u64 = 1 << 20;
 
-/// Makes this member alone the cluster: the log it is to start with.
+/// Makes this member the only member of the cluster, and returns the checkpoint to restart it from.
 ///
-/// Everything in the log counts as committed, since it may be; every SA is dropped, since the
-/// others may have used numbers this log does not know of
-/// ([`holdfast_cluster::State::force_quorum`] has the proof). The ids of all others are retired:
-/// should they come back, they are refused by name.
+/// Every entry in the log is treated as committed, since it may have been. Every SA is dropped,
+/// because the other members may have used sequence numbers that this log does not know of (see
+/// [`holdfast_cluster::State::force_quorum`] for the proof). The IDs of all other members are
+/// retired, so they are rejected if they return.
 ///
 /// # Safety of the cluster
-/// If the others live and are a majority, there are two owners from now on. Nothing here can know
-/// that; law 1 rests on the operator.
+/// If the other members are alive and form a majority, there will be two owners (split brain). This
+/// function cannot detect that, so the operator is responsible for invariant 1 ("lease before
+/// own").
 ///
 /// # Errors
-/// [`ReplicaError`] when the stored log cannot be read.
+/// Returns [`ReplicaError`] if the stored log cannot be read.
 pub fn force_quorum(config: &Config, recovered: &Recovered) -> Result<Checkpoint, ReplicaError> {
     let (store, mut state, _) = open_store(config, recovered)?;
     let hard_state = store.hard_state();
@@ -57,7 +58,7 @@ fn apply_all(
     };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let raft_config = crate::config::raft_config(config, state.applied());
-    // Raft's own arithmetic of configurations; nothing is elected or sent.
+    // The node only computes configuration changes. It holds no election and sends nothing.
     let mut node = RawNode::new(&raft_config, store, &logger).map_err(raft)?;
     for entry in entries {
         let index = entry.index;

@@ -1,164 +1,183 @@
-//! Law 1, "lease before own": at no instant do two members hold a valid lease.
+//! The leader lease, which enforces invariant 1 ("lease before own"): two members never hold a
+//! valid lease at the same time.
 //!
-//! raft-rs has no such lease: its `in_lease` means "leader and `check_quorum`", and a leader that
-//! was cut off notices only one to two election timeouts later, while another leads already. So
-//! the lease is built here, outside of it, from promises with a time limit.
+//! raft-rs has no such lease. Its `in_lease` means "is the leader and has `check_quorum`", and a
+//! partitioned leader notices only one to two election timeouts later, when another member already
+//! leads. The lease is therefore built outside raft-rs from time-limited *promises*: a follower
+//! that accepts a message from its leader promises not to vote for another member for a while.
 //!
 //! # Construction
 //!
 //! ```text
 //!   leader L, term T                                   follower F
-//!   reads its clock: s ------ heartbeat/append(T, s) ------> steps it at its time p
-//!                                                            votes for nobody until p + D
-//!   lease end candidate <---- response(T, echo s, D) -------
+//!   reads its clock: s ------ heartbeat/append(T, s) ------> processes it at its time p
+//!                                                            does not vote until p + D
+//!   candidate expiry    <---- response(T, echo s, D) -------
 //!     s + 0.99 D
-//!   lease end = the latest moment that candidates of a quorum reach, L's own being now + 0.99 D
+//!   lease expiry = the latest candidate that a quorum reaches; L's own is now + 0.99 D
 //! ```
 //!
-//! A quorum is a majority of the voters; while the configuration is joint, a majority of the old
-//! voters and one of the new ones. L counts by the configuration it has *applied*, like raft-rs
-//! when it commits and elects. Learners give the promise like everybody and are not counted.
+//! A quorum is a majority of the voters. In a joint configuration it is a majority of the old
+//! voters and a majority of the new voters. L uses the configuration that it has *applied*, as
+//! raft-rs does for commits and elections. Learners make the promise too, but are not counted.
 //!
-//! `D` is [`Timing::promise_ns`](crate::Timing::promise_ns), the election timeout less one tick.
-//! F keeps the promise in two ways: raft-rs ignores votes for an election timeout after a message
-//! of the leader, and `Promise` drops vote requests before they reach raft-rs. The second one is
-//! needed because raft-rs counts ticks, not time, and forgets its leader whenever it hears of a
-//! higher term.
+//! `D` is [`Timing::promise_ns`](crate::Timing::promise_ns), the election timeout minus one tick. F
+//! keeps the promise in two ways: raft-rs ignores vote requests for an election timeout after a
+//! message from the leader, and `Promise` drops vote requests before they reach raft-rs. The second
+//! mechanism is needed because raft-rs counts ticks rather than time, and forgets its leader
+//! whenever it sees a higher term.
 //!
 //! # Proof that leases do not overlap
 //!
-//! Let L hold a valid lease of term T at time t. Suppose somebody leads a term T' > T at t. The
-//! votes for T' came from a quorum, the promises L counted came from a quorum, so one member F is
-//! in both. If F is L, L has left term T and withdrawn its lease before it voted. Otherwise F
-//! stepped a message of L sent at s, at its time p, and t < s + 0.99 D.
+//! Let L hold a valid lease of term T at time t, and suppose that some member leads a term T' > T
+//! at t. The votes for T' came from a quorum, and so did the promises that L counted, so some
+//! member F is in both. If F is L, then L left term T and withdrew its lease before it voted.
+//! Otherwise, at its time p, F processed a message that L sent at s, and t < s + 0.99 D.
 //!
-//! 1. F cannot have voted for T' before p: its term would be T' and it would not have accepted a
-//!    message of term T. Only accepted messages are echoed.
-//! 2. After p, until p + D on F's clock, F drops every vote request, and campaigns for itself
-//!    only after at least one election timeout of ticks of which none was due before p
-//!    (overdue ticks are forgiven when a message of the leader is stepped). Since s is before p,
-//!    and the clocks run equally fast to within one per cent, p + D on F's clock is not before
-//!    s + 0.99 D on L's, which is after t.
-//! 3. F may have restarted since p and forgotten the promise. It then drops every vote request
-//!    for D after its start and does not campaign (boot quarantine), and it started after p.
-//! 4. One kind of vote request is exempt: leadership transfer, where L itself asks a successor to
-//!    campaign at once. L withdraws its lease before that message leaves and takes no lease in
-//!    term T again, however the transfer ends: a copy of the message may arrive at any later
-//!    time. It makes its receiver campaign for T + 1 only; whoever holds a lease of term T + 1 or
-//!    later rests on a quorum that is in that term already and does not grant it.
+//! 1. F cannot have voted for T' before p: its term would have been T', and it would not have
+//!    accepted a message of term T. Only accepted messages are echoed.
+//! 2. From p until p + D on F's clock, F drops every vote request. F itself campaigns only after at
+//!    least one election timeout of ticks, none of which was due before p (overdue ticks are
+//!    discarded when a message from the leader is processed). Since s is before p and the clock
+//!    rates differ by at most 1%, p + D on F's clock is not before s + 0.99 D on L's clock, which
+//!    is after t.
+//! 3. F may have restarted since p and forgotten the promise. F then drops every vote request and
+//!    does not campaign for D after its start (the boot quarantine), and it started after p.
+//! 4. One kind of vote request is exempt: that of a leadership transfer, in which L itself asks a
+//!    successor to campaign immediately. L withdraws its lease before that message is sent. L never
+//!    takes a lease in term T again, however the transfer ends, because a copy of the message may
+//!    arrive at any later time. The message makes its receiver campaign for T + 1 only. A lease of
+//!    term T + 1 or later rests on a quorum that is already in that term and does not grant the
+//!    vote.
 //!
 //! # Proof for promises that end early
 //!
-//! A promise is given to a *process*, by the number that it drew at its start and that goes with each of its
-//! messages. Once somebody has proved that this process is dead (`deaths`), F keeps the promise no longer. The
-//! proof above meets this in step 2 only: F votes for T', or campaigns, before p + D. But F promised that to a
-//! process X of L's member, it votes after X died, and so T' gets a leader after X died. The lease that L holds
-//! at t is then another one's than X's, or t is before the death and nobody leads T' yet. What is left to show is
-//! that nobody but X counts on what was promised to X:
+//! A promise is given to a *process*, identified by the random number that it chose at startup and
+//! includes in every message. Once that process is proven dead (see `deaths`), F no longer keeps
+//! the promise. This affects only step 2 above: F may vote for T', or campaign, before p + D. But F
+//! made its promise to a process X of L's member, and F votes after X died, so T' gets a leader
+//! after X died. Either the lease that L holds at t belongs to a process other than X, or t is
+//! before X died and T' has no leader yet. It remains to show that only X relies on promises made
+//! to X:
 //!
-//! 1. What F promised to others, or after its own start, it keeps apart, and no death of X ends it.
-//! 2. Another process of the same member could only mistake an echo for its own that F sent to X. F echoes to
-//!    whom it heard last in the term, and nothing any more once X is dead. An echo that was on its way to X names
-//!    a moment before the other process could lead, and that process does not count it. (The clock of a machine
-//!    begins anew with the machine; no message to it is on its way for so long.)
-//! 3. X would have to live again: its machine was put back together with its memory. Then it believes in the
-//!    lease it had, with or without this, and gets no other: what it sends is dropped, or gives a new promise.
+//! 1. F tracks separately its promises to other processes and its boot quarantine. The death of X
+//!    does not end them.
+//! 2. Another process of the same member could rely on such a promise only by mistaking an echo
+//!    sent to X for its own. F echoes only to the process that it heard last in the term, and stops
+//!    echoing once X is dead. An echo that was in flight to X names a time before the other process
+//!    could lead, so that process does not count it. (A machine's clock restarts when the machine
+//!    reboots, but no message stays in flight for that long.)
+//! 3. X could run again if its machine is rolled back together with its memory. X then trusts the
+//!    lease that it had, whether or not promises end early, and gets no other lease from old
+//!    promises: its messages are either dropped or cause a new promise.
 //!
-//! # Proof for changing members
+//! # Proof for membership changes
 //!
-//! The proof above needs one thing of the two quorums: a member F in both. With configurations
-//! C1, C2, ... (each the result of one entry of Raft's log: joint, then the new one alone, and so
-//! on) any quorum of a configuration meets any quorum of the next one: a joint one contains a
-//! majority of either neighbour. What is left are L and the candidate being two or more steps
-//! apart. A leader proposes a change only after it applied the one before (`members`, raft-rs'
-//! `pending_conf_index`), so a log that holds entry j knows that entry j-1 is committed, and
-//! raft-rs does not campaign before it applied what it knows to be committed. A crash could tear
-//! that knowledge off the disk; it is put back from the log itself at the start.
+//! The proof above needs only one property of the two quorums: that they share a member F. Let C1,
+//! C2, ... be the successive configurations, each the result of one Raft entry (a joint
+//! configuration, then the new configuration alone, and so on). Any quorum of one configuration
+//! intersects any quorum of the next, because a joint quorum contains a majority of both
+//! neighbours. The remaining case is that L and the candidate are two or more steps apart.
 //!
-//! 1. *The candidate is behind*: it acts by Ci and L applied Cj, j >= i+2. Entry i+2 is committed
-//!    by a quorum of C(i+1), which meets the candidate's quorum of Ci in a member that has the
-//!    entry and votes only for logs that have it. Then the candidate's log holds entry i+2, it
-//!    knows that i+1 is committed, and acts at least by C(i+1): a contradiction.
-//! 2. *The candidate is ahead*: the lease was counted by Ci at a moment m of L, so it ends before
-//!    m + 0.99 D, and the candidate acts by Cj, j >= i+2. Entry j was proposed after C(j-1) was
-//!    applied, in term T by L itself and so after m. (By a leader of a later term it cannot have
-//!    been: take for T' the first term after T that got a leader.) It is committed by a quorum of
-//!    C(j-1), which meets the candidate's quorum of Cj in a member F. F acknowledged the entry
-//!    in a message of L sent after m, stepped it, and so promised until at least m + D: it votes
-//!    for nobody before the lease is over, and it had not voted for T' before (1. above).
+//! A leader proposes a change only after it has applied the previous one (see `members` and
+//! raft-rs' `pending_conf_index`). A log that holds configuration entry j therefore implies that
+//! entry j-1 is committed, and raft-rs does not campaign until it has applied everything that it
+//! knows to be committed. A torn write could lose that commit index, so it is reconstructed from
+//! the log at startup.
 //!
-//! So the lease end may stay what it was when the configuration changes under it. A member that
-//! joins starts with a quarantine like any other, and votes for nobody before the leader's
-//! snapshot made it a learner; if that snapshot says that it votes already, its id belonged to
-//! somebody whose promises it cannot know, and it halts. A leader that is to leave hands
-//! leadership over first, so L is always a voter of the configuration it counts by.
+//! 1. *The candidate is behind*: it uses Ci and L has applied Cj, with j >= i+2. Entry i+2 was
+//!    committed by a quorum of C(i+1). That quorum intersects the candidate's quorum of Ci in a
+//!    member that has the entry and votes only for logs that have it. So the candidate's log holds
+//!    entry i+2, the candidate knows that i+1 is committed, and it uses at least C(i+1). This is a
+//!    contradiction.
+//! 2. *The candidate is ahead*: L computed the lease with Ci at its time m, so the lease ends
+//!    before m + 0.99 D, and the candidate uses Cj, with j >= i+2. Entry j was proposed after
+//!    C(j-1) was applied, by L itself in term T, and therefore after m. (To rule out a leader of a
+//!    later term, let T' be the first term after T that had a leader.) The entry was committed by a
+//!    quorum of C(j-1), which intersects the candidate's quorum of Cj in a member F. F received the
+//!    entry in a message that L sent after m, and so promised until at least m + D. F does not vote
+//!    before the lease expires, and it had not voted for T' earlier (step 1 of the first proof).
 //!
-//! The operator's `force_quorum` is outside of this proof: it makes a quorum of one by decree.
+//! The lease expiry can therefore stay unchanged when the configuration changes. A joining member
+//! starts with the boot quarantine like any other, and does not vote until the leader's snapshot
+//! has made it a learner. If that snapshot says that it is already a voter, its ID belonged to a
+//! member whose promises it cannot know, and it halts. A leader that is being removed transfers
+//! leadership first, so L is always a voter in the configuration that it uses.
 //!
-//! What must hold around it: `now` is read after the message was received and never goes back;
-//! the clock does not stop while the machine sleeps; whoever uses the lease compares it with the
-//! same clock at the moment of use; all members use the same timing, or each D travels with its
-//! echo (it does) and nobody shortens its D over a restart: who starts with a faster timing waits for
-//! the promises of the slower one first.
+//! The operator's `force_quorum` is not covered by this proof, because it declares a single member
+//! to be a quorum.
+//!
+//! # Assumptions
+//!
+//! * `now` is read after the message was received, and is monotonic.
+//! * The clock keeps running while the machine is suspended.
+//! * Every user of the lease compares it with the same clock at the moment of use.
+//! * All members use the same timing, or each echo carries its D (which it does) and no member
+//!   shortens its D across a restart. A member that restarts with a faster timing first waits for
+//!   the promises of the slower timing to expire.
 
 use crate::timing::lease_ns;
 use holdfast_cluster::{Configuration, MemberId, Mutation, mutated};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// One process of a member: the number that it drew at its start, 0 from releases that do not tell it.
+/// One process of a member, identified by the random number that it chose at startup. The number is
+/// 0 for older releases, which do not send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) member: MemberId,
     pub(crate) number: u64,
 }
 
-/// What was heard last of a leader.
+/// The leader from which a follower last accepted a message.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
     leader: Process,
     term: u64,
-    /// The newest send time stepped from it in that term.
+    /// The latest send time among the leader's accepted messages in that term.
     newest: Nanos,
 }
 
-/// The follower's side: what was promised to whom, and until when.
+/// The follower's side of the lease: its time-limited promises not to vote for another leader.
 #[derive(Clone, Debug)]
 pub(crate) struct Promise {
     heard: Option<Heard>,
-    /// What was promised to the process that was heard last.
+    /// The expiry of the promise to the leader that was heard last.
     until: Nanos,
-    /// What was promised to anybody else, or may have been before this start.
+    /// The expiry of the promises to earlier leaders, including any made before this process
+    /// started.
     others_until: Nanos,
 }
 
 impl Promise {
-    /// After a start nobody knows what was promised before: assume it was promised just now.
+    /// Creates the state at startup. Promises made before the restart are unknown, so this assumes
+    /// a promise that lasts until `until`.
     pub(crate) fn at_boot(until: Nanos) -> Self {
         Self { heard: None, until: Nanos::ZERO, others_until: until }
     }
 
-    /// A message of the leader was accepted: vote for nobody else until `until`.
+    /// Records that a message from the leader was accepted, and promises not to vote for another
+    /// member until `until`.
     pub(crate) fn give(&mut self, leader: Process, term: u64, sent: Nanos, until: Nanos) {
         let before = self.heard.filter(|heard| heard.leader == leader);
         if before.is_none() {
             self.others_until = self.others_until.max(self.until);
             self.until = Nanos::ZERO;
         }
-        // Messages of several lanes overtake each other; the promise covers the newest.
+        // Messages on different lanes can be reordered. The promise covers the newest message.
         let before = before.filter(|heard| heard.term == term);
         let newest = before.map_or(sent, |heard| heard.newest.max(sent));
         self.heard = Some(Heard { leader, term, newest });
         self.until = self.until.max(until);
     }
 
-    /// The send time to put into a response to `leader` in `term`.
+    /// Returns the send time to echo in a response to `leader` in `term`.
     pub(crate) fn echo(&self, leader: MemberId, term: u64) -> Option<Nanos> {
         let heard = self.heard.filter(|it| it.leader.member == leader && it.term == term);
         heard.map(|heard| heard.newest)
     }
 
-    /// A process is dead: what was promised to it is over. Returns whether there was a promise.
+    /// Ends the promise to a dead process. Returns whether there was such a promise.
     pub(crate) fn release(&mut self, dead: Process) -> bool {
         let is_heard = self.heard.is_some_and(|heard| heard.leader == dead && dead.number != 0);
         let any = mutated(Mutation::DeathOfAnother) && self.heard.is_some();
@@ -168,35 +187,36 @@ impl Promise {
         is_heard || any
     }
 
-    /// Whether a vote request must be dropped.
+    /// Returns whether a promise is still in effect, so that vote requests must be dropped.
     pub(crate) fn binds(&self, now: Nanos) -> bool {
         now < self.until.max(self.others_until)
     }
 }
 
-/// The leader's side: which promises it can count on.
+/// The leader's side of the lease: the followers' promises and the resulting expiry time.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
     term: u64,
     ends: BTreeMap<MemberId, Nanos>,
-    /// A transfer of this term's leadership was asked for: no lease until the term is over.
+    /// Whether the lease was given up for the rest of the term, for example for a leadership
+    /// transfer.
     suspended: bool,
     until: Option<Nanos>,
 }
 
 impl Lease {
-    /// No lease.
+    /// Creates the state of a member that holds no lease.
     pub(crate) fn none() -> Self {
         Self { term: 0, ends: BTreeMap::new(), suspended: false, until: None }
     }
 
-    /// Ends the lease at once: the member does not lead.
+    /// Ends the lease immediately and forgets the followers' promises.
     pub(crate) fn withdraw(&mut self) {
         self.ends.clear();
         self.until = None;
     }
 
-    /// Ends the lease and bars it for the rest of the term.
+    /// Ends the lease and prevents its renewal for the rest of the term.
     pub(crate) fn suspend(&mut self, term: u64) {
         self.enter(term);
         self.suspended = true;
@@ -215,7 +235,8 @@ impl Lease {
         }
     }
 
-    /// A follower echoed `sent` in this term and stands by it for `promise_ns`.
+    /// Records that a follower echoed the send time `sent` in this term, with a promise that lasts
+    /// `promise_ns`.
     pub(crate) fn echoed(&mut self, term: u64, follower: MemberId, sent: Nanos, promise_ns: u64) {
         self.enter(term);
         let end = sent.plus_ns(lease_ns(promise_ns));
@@ -224,8 +245,8 @@ impl Lease {
         *known = end.max(*known);
     }
 
-    /// Recomputes the end of the lease of the leader of `term`, whose own promise is `promise_ns`,
-    /// by the majorities of the configuration it applied.
+    /// Recomputes the lease expiry for the leader of `term` from the quorums of its applied
+    /// configuration. The leader's own promise lasts `promise_ns`.
     pub(crate) fn renew(
         &mut self,
         term: u64,
@@ -252,7 +273,7 @@ impl Lease {
         }
     }
 
-    /// The end of the lease; `None` without one.
+    /// Returns the expiry time of the lease, or `None` if there is no lease.
     pub(crate) fn until(&self) -> Option<Nanos> {
         self.until
     }
@@ -271,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_of_three_counts_on_the_better_of_two_followers() {
+    fn three_member_lease_follows_the_most_recent_follower_echo() {
         let mut lease = Lease::none();
         lease.renew(7, Nanos::from_ms(100), OWN, &voters(3));
         assert_eq!(lease.until(), None, "its own promise alone is no quorum");
@@ -282,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn of_five_the_second_best_follower_decides() {
+    fn five_member_lease_follows_the_second_most_recent_follower_echo() {
         let mut lease = Lease::none();
         for (member, sent_ms) in [(2, 90), (3, 95), (4, 80), (5, 10)] {
             lease.echoed(1, MemberId(member), Nanos::from_ms(sent_ms), D);
@@ -292,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_member_needs_nobody() {
+    fn single_member_holds_a_lease_without_followers() {
         let mut lease = Lease::none();
         lease.renew(1, Nanos::from_ms(100), OWN, &voters(1));
         assert_eq!(lease.until(), Some(Nanos::from_ms(100).plus_ns(LEASE)));
@@ -307,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_transfer_was_asked_for_the_term_has_no_lease_again() {
+    fn suspended_lease_is_not_renewed_until_the_next_term() {
         let mut lease = Lease::none();
         lease.echoed(7, MemberId(2), Nanos::from_ms(90), D);
         lease.renew(7, Nanos::from_ms(90), OWN, &voters(3));
@@ -324,7 +345,7 @@ mod tests {
     const LEADER: Process = Process { member: MemberId(1), number: 77 };
 
     #[test]
-    fn an_overtaken_message_does_not_move_the_echo_back() {
+    fn reordered_message_does_not_move_the_echoed_send_time_back() {
         let mut promise = Promise::at_boot(Nanos::ZERO);
         promise.give(LEADER, 3, Nanos::from_ms(20), Nanos::from_ms(45));
         promise.give(LEADER, 3, Nanos::from_ms(10), Nanos::from_ms(46));
@@ -335,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_death_ends_what_was_promised_to_the_dead_and_nothing_else() {
+    fn promise_is_released_only_by_the_death_of_the_exact_leader_process() {
         let (now, until) = (Nanos::from_ms(20), Nanos::from_ms(45));
         let given = |to: Process| {
             let mut promise = Promise::at_boot(Nanos::from_ms(10));
@@ -348,14 +369,14 @@ mod tests {
         assert!(promise.binds(now));
         assert!(promise.release(LEADER));
         assert!(!promise.binds(now) && promise.echo(MemberId(1), 3).is_none());
-        // Who does not say which process it is may be any.
+        // A process without a number cannot be identified, so the promise stays.
         let nameless = Process { number: 0, ..LEADER };
         let mut promise = given(nameless);
         assert!(!promise.release(nameless) && promise.binds(now));
     }
 
     #[test]
-    fn what_was_promised_to_others_outlives_a_death() {
+    fn leader_death_keeps_earlier_promises_and_the_boot_quarantine() {
         let next = Process { member: MemberId(2), number: 5 };
         let mut promise = Promise::at_boot(Nanos::ZERO);
         promise.give(LEADER, 3, Nanos::from_ms(20), Nanos::from_ms(45));

@@ -1,11 +1,12 @@
-//! One replica of the cluster's state: raft-rs driven through Ready, with a lease and a log.
+//! One replica of the cluster's state: raft-rs, a leader lease and a write-ahead log.
 //!
-//! It is **not** a transport, a disk, a clock or a thread: bytes, times and write results come in
-//! as arguments, and what to do goes out as [`Output`]. Nor does it know ESP or IKE: what is
-//! agreed upon is `cluster`'s. It is the only place that names raft-rs.
+//! The crate is sans-I/O: it contains no transport, disk, clock or thread. The caller passes in
+//! received bytes, the current time and write completions, and performs the actions that come out
+//! as [`Output`]. The crate knows nothing about ESP or IKE; the `cluster` crate defines the
+//! replicated state. No other crate uses raft-rs directly.
 //!
 //! ```text
-//!    peers                         +-----------------------------+           workers
+//!    members                       +-----------------------------+           workers
 //!   ------- handle_message ------> |  promise    lease           | --LeaseUntil-->
 //!   <------ Output::Send --------- |     |         ^             |
 //!                                  |     v         | echoes      |         controller
@@ -15,33 +16,43 @@
 //!    disk   persisted(n) --------> |  store -> cluster::State    |
 //!   <------ Output::Persist ------ |                             |
 //!     |                            +-----------------------------+
-//!     '--- wal::WalWriter: sealed, checksummed bytes; wal::recover: back again, or a refusal
+//!     '--- wal::WalWriter encrypts and checksums; wal::recover reads the log or rejects it
 //! ```
 //!
-//! # Contract
+//! # Requirements for the caller
 //!
-//! * After every call drain [`Replica::poll_output`] and carry the outputs out in order.
-//! * `now` never goes back, is read after the input it comes with was received, and belongs to a
-//!   clock that goes on while the machine sleeps (`CLOCK_BOOTTIME`).
-//! * Hand over all received messages before [`Replica::handle_timeout`].
-//! * Store batches in order; report each with [`Replica::persisted`]. A snapshot among them is
-//!   encoded by whoever stores it, or read if the leader sent it ([`SnapshotData`]), in a thread of its
-//!   own, and there [`Superseded`] is dropped: that takes longer than a lease lasts.
-//! * At no instant do two members hold a lease: [`lease`] has the proof.
-//! * Who can prove that a process is dead says so by [`Replica::process_died`]: what was promised to it ends.
-//! * Before it takes the ownership a leader asks [`Replica::continuity`]: disks may have gone back.
-//! * A follower's acknowledgement leaves only when what it acknowledges is stored: [`ready`].
-//! * Only the leader proposes; nothing is forwarded, so nothing is proposed twice.
-//! * Members change one at a time, by joint consensus, learner first: `members` has the steps;
-//!   [`Output::Others`] says whom to connect to.
-//! * What members tell of themselves and what that allows to be written: `cluster`'s `level`.
-//! * Bounded: members, bytes in flight, bytes uncommitted, overdue ticks, length of the log.
-//! * raft-rs panics when its invariants break (a disk that lost synced data, a bug). The one case
-//!   that can be foreseen ends in [`Output::Halted`]; a panic must end the process.
-//! * Keys: batches, entries and snapshots contain them; they are sealed by [`wal`] and redacted in
-//!   `Debug`. What was cleared is gone from every file after [`Compaction::keys_gone_ms`]; freed
-//!   blocks of the file system are not overwritten, but sealed. In memory raft-rs keeps entries in
-//!   plain bytes; they are wiped when compaction drops them, but for copies in messages.
+//! * After every call, drain [`Replica::poll_output`] and perform the outputs in order.
+//! * `now` must be monotonic, must be read after the accompanying input was received, and must come
+//!   from a clock that keeps running while the machine is suspended (`CLOCK_BOOTTIME`).
+//! * Pass in all received messages before calling [`Replica::handle_timeout`].
+//! * Store write batches in order and report each batch with [`Replica::persisted`].
+//! * Use a separate thread to encode a local snapshot, to decode a snapshot from the leader
+//!   ([`SnapshotData`]) and to drop [`Superseded`] values. This work takes longer than a lease
+//!   lasts.
+//! * If a member's process is proven dead, report it with [`Replica::process_died`]. This ends the
+//!   promise not to vote for another leader that was given to that process.
+//! * Before a leader takes ownership, check [`Replica::continuity`], because disks may have been
+//!   restored from a backup.
+//! * A panic must terminate the process. raft-rs panics when its invariants are violated (by a disk
+//!   that lost synced data, or by a bug). The one foreseeable case yields [`Output::Halted`]
+//!   instead.
+//!
+//! # Guarantees
+//!
+//! * Two members never hold a lease at the same time. See [`lease`] for the proof.
+//! * A follower acknowledges entries only after it has stored them. See [`ready`].
+//! * Only the leader proposes. Proposals are never forwarded, so they are never duplicated.
+//! * Membership changes one step at a time by joint consensus, and a new member starts as a learner
+//!   (see the `members` module). [`Output::Others`] lists the members to connect to.
+//! * Members advertise their feature level, which determines what may be written to the log (see
+//!   the `level` module of `cluster`).
+//! * The number of members, the bytes in flight, the uncommitted bytes, the overdue ticks and the
+//!   length of the log are all bounded.
+//! * Batches, entries and snapshots contain keys. They are encrypted by [`wal`] and redacted in
+//!   `Debug` output. A deleted key is gone from every file after [`Compaction::keys_gone_ms`].
+//!   Freed file system blocks are not overwritten, but their contents are encrypted. In memory,
+//!   raft-rs keeps entries in plaintext; they are zeroized when compaction drops them, except for
+//!   copies in messages.
 #![forbid(unsafe_code)]
 
 mod astray;
@@ -82,6 +93,6 @@ pub use snapshot_data::SnapshotData;
 pub use superseded::Superseded;
 pub use timing::{Timing, TimingError};
 
-/// Members of one cluster. Raft gains nothing from more, and the stagger of the election
-/// timeouts grows with the rank.
+/// The maximum number of members in a cluster. More members do not benefit Raft, and each
+/// additional rank lengthens the staggered election timeouts.
 pub const MEMBERS_MAX: usize = 7;

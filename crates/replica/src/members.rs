@@ -1,20 +1,20 @@
-//! Changing who votes: the leader's part of a change, and what every member does with its entries.
+//! Membership changes: the steps that the leader takes, and how every member applies them.
 //!
 //! ```text
-//!   the log says (cluster::Membership)                what the leader does next
-//!   ----------------------------------                -------------------------------------
-//!   every member has shown a higher level             propose it as the cluster's
-//!   nobody recorded the members                       record those of the configuration file
-//!   a member has started since it was told            tell it where the log stands (`continuity`)
-//!   4 joins, is nobody yet                            add 4 as a learner
-//!   4 joins, is a learner, has caught up              joint: 4 votes (and 2 leaves), auto-leave
-//!   2 leaves                                          joint: 2 leaves, auto-leave
-//!   the leader itself leaves                          hand over; the next leader goes on
-//!   a learner that no change speaks of                take it out (its change was cancelled)
+//!   state of the log (cluster::Membership)       the leader's next step
+//!   --------------------------------------       ----------------------------------------
+//!   all members advertise a higher level         propose it as the cluster's feature level
+//!   the members are not recorded yet             record those of the configuration file
+//!   a member runs an unregistered process        register the process (`continuity`)
+//!   4 joins and is not a learner yet             add 4 as a learner
+//!   4 joins, is a learner and has caught up      joint: 4 votes (and 2 leaves), auto-leave
+//!   2 leaves                                     joint: 2 leaves, auto-leave
+//!   the leader itself leaves                     transfer leadership; the successor continues
+//!   a learner is not part of any change          remove it (its change was cancelled)
 //! ```
 //!
-//! One at a time: nothing is proposed while an earlier change is not applied, the configuration is
-//! joint, or leadership is being handed over.
+//! Steps are taken one at a time. Nothing is proposed while an earlier change is unapplied, the
+//! configuration is joint, or a leadership transfer is in progress.
 
 use crate::envelope::Note;
 use crate::output::Output;
@@ -26,11 +26,13 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, Conf
 use raft::{ProgressState, SnapshotStatus};
 use std::collections::BTreeMap;
 
-/// A late message of the process before has that named once more after this one, and again in bad weather; a copy of the
-/// machine does it for ever.
+/// The number of times that another process may replace this one in the log before it counts as a
+/// running duplicate. Delayed messages from the previous process cause this once, or a few times on
+/// a bad network, whereas a cloned machine causes it indefinitely.
 const DISPLACED_MAX: u32 = 16;
 
-/// Entries a learner may lack when it gets its vote: what passes in some milliseconds.
+/// The number of entries by which a learner may lag when it is promoted to voter. This is a few
+/// milliseconds' worth of entries.
 const CAUGHT_UP_ENTRIES: u64 = 64;
 
 enum Step {
@@ -41,7 +43,7 @@ enum Step {
 }
 
 impl Replica {
-    /// Whether this member joins and has not heard from the cluster yet.
+    /// Returns whether this member is joining and has not received the membership yet.
     pub(crate) fn is_blank(&self) -> bool {
         self.configuration.is_empty()
     }
@@ -52,7 +54,7 @@ impl Replica {
         if known.is_none_or(|known| shown(known) != shown(&note)) {
             self.others_due = true;
         }
-        // What was on its way to an earlier process, or not stored by it yet, is lost.
+        // The member restarted, so a snapshot that its previous process had not stored yet is lost.
         if known.is_some_and(|known| known.start() != note.start())
             && self.snapshots_sent.remove(&from).is_some()
         {
@@ -61,7 +63,7 @@ impl Replica {
         self.notes.insert(from, note);
     }
 
-    /// The next step of whatever is to be done about members. Returns whether something was.
+    /// Takes the next pending membership step. Returns whether a step was taken.
     pub(crate) fn tend_members(&mut self) -> bool {
         if !self.may_tend() {
             return false;
@@ -105,15 +107,16 @@ impl Replica {
         proposed
     }
 
-    /// The level that the cluster has as soon as what the members have told is applied; `None` while some have told
-    /// nothing.
+    /// Returns the feature level that the cluster will have once the advertised levels take effect,
+    /// or `None` while a member has not advertised its level.
     #[must_use]
     pub fn level_to_come(&self) -> Option<u32> {
         let ready = self.level_ready()?;
         Some(if self.level_is_held() { self.state.membership().level() } else { ready })
     }
 
-    /// Whether an operator has the last word on the level. A cluster that begins has nothing to go back to.
+    /// Returns whether raising the feature level needs an operator's command. This never applies to
+    /// a new cluster, which has no earlier release to roll back to.
     fn level_is_held(&self) -> bool {
         let members = self.configuration.members();
         let mut others = members.iter().filter_map(|id| self.notes.get(id));
@@ -126,14 +129,15 @@ impl Replica {
         self.config.level_by_hand = is_held;
     }
 
-    /// The level that waits for an operator's word, where one does.
+    /// Returns the feature level that is waiting for an operator's command, if any.
     #[must_use]
     pub fn level_held_back(&self) -> Option<u32> {
         let ready = self.level_ready()?;
         (self.level_is_held() && ready > self.state.membership().level()).then_some(ready)
     }
 
-    /// What every member is ready for; `None` while some have told nothing.
+    /// Returns the highest feature level that every member supports, or `None` while a member has
+    /// not advertised its level.
     #[must_use]
     pub fn level_ready(&self) -> Option<u32> {
         let shown = |id: MemberId| self.told_by(id).map(|(_, level)| level);
@@ -202,7 +206,7 @@ impl Replica {
         })
     }
 
-    /// The full voter that is furthest ahead, but for this one.
+    /// Returns the active voter with the longest log, excluding witnesses and this member.
     fn fittest_other(&self) -> Option<MemberId> {
         let raft = &self.node.raft;
         let others = self.configuration.voters.iter().copied();
@@ -214,10 +218,10 @@ impl Replica {
         ranked.max().map(|(_, std::cmp::Reverse(id))| id)
     }
 
-    /// Applies an entry of Raft's own.
+    /// Applies a Raft configuration change entry.
     ///
-    /// One that Raft refuses changes nothing, here and on every member alike: whether it fits
-    /// depends on the configuration before it alone.
+    /// A change that Raft rejects has no effect. All members reject the same changes, because
+    /// validity depends only on the preceding configuration.
     pub(crate) fn apply_configuration(&mut self, entry: &Entry) -> Vec<Effect> {
         let applied = ConfChangeV2::parse_from_bytes(&entry.data)
             .ok()
@@ -229,8 +233,8 @@ impl Replica {
         self.state.configure(entry.index, self.configuration.clone())
     }
 
-    /// Whether another process has this member's id and stays, so that the log names them by turns. Of two such the one
-    /// with the lower number gives way.
+    /// Returns whether this process must stop because a duplicate runs under the same member ID, so
+    /// that the log registers the two alternately. The process with the lower number stops.
     fn is_displaced(&mut self) -> bool {
         let named = self.state.membership().start(self.config.id);
         let is_told = named == Some(self.start());
@@ -242,7 +246,8 @@ impl Replica {
             && named.is_some_and(|named| named.process > self.config.process)
     }
 
-    /// What follows from an applied command about members.
+    /// Checks the membership after a membership command was applied. Halts if this process is a
+    /// duplicate, or if the recorded members differ from the configured members.
     pub(crate) fn members_applied(&mut self) -> Result<(), ()> {
         self.others_due = true;
         if self.is_displaced() {
@@ -266,7 +271,7 @@ impl Replica {
         }
     }
 
-    /// Ends a member that was taken out of the cluster.
+    /// Halts this member if it was removed from the cluster.
     pub(crate) fn still_a_member(&mut self) -> Result<(), ()> {
         if self.configuration.contains(self.config.id) {
             return Ok(());
@@ -275,7 +280,7 @@ impl Replica {
         Err(())
     }
 
-    /// Puts out where the others are, when that changed.
+    /// Outputs the other members' addresses if they have changed.
     pub(crate) fn announce_others(&mut self) {
         if !std::mem::take(&mut self.others_due) {
             return;
@@ -285,7 +290,8 @@ impl Replica {
         let configured = self.config.addresses.iter().map(|(id, address)| (*id, address));
         let told = self.notes.iter().map(|(id, note)| (*id, &note.address));
         let recorded = membership.records().map(|(id, record)| (id, &record.address));
-        // What a member says of itself, its certificate vouches for. The log keeps what was true when it joined.
+        // A member's own address wins, because its certificate authenticates it. The log only holds
+        // the address from when the member joined.
         for (id, address) in recorded.chain(configured).chain(told) {
             if !address.is_empty() && id != self.config.id && !membership.is_retired(id) {
                 others.insert(id, address.clone());
@@ -299,7 +305,8 @@ impl Replica {
 fn change(steps: &[(ConfChangeType, MemberId)], joint: bool) -> ConfChangeV2 {
     let mut change = ConfChangeV2::default();
     if joint {
-        // Also for one voter alone: there is one way for every change, and it is well tested.
+        // Use joint consensus even for a single voter, so that every change takes the same
+        // well-tested path.
         change.set_transition(ConfChangeTransition::Implicit);
     }
     for (kind, id) in steps {

@@ -1,12 +1,12 @@
-//! An encoded message that shares its bulk with whoever made it.
+//! An encoded message whose large payload is shared rather than copied.
 //!
 //! ```text
 //!   head: header, Raft message              tail: the content of a snapshot, or nothing
 //!   [44 bytes | a few hundred bytes]        [shared, never copied as a whole]
 //! ```
 //!
-//! A snapshot of a hundred thousand SAs is some hundred megabytes. Copying that takes longer than a lease
-//! lasts, so whoever sends it takes it out of here piece by piece.
+//! A snapshot of 100,000 SAs takes hundreds of megabytes. Copying it takes longer than a lease
+//! lasts, so the sender reads it piece by piece.
 
 use bytes::Bytes;
 use std::fmt;
@@ -19,24 +19,24 @@ pub struct MessageBytes {
 }
 
 impl MessageBytes {
-    /// A message that begins with `head` and ends with `tail`.
+    /// Creates a message that consists of `head` followed by `tail`.
     pub(crate) fn new(head: Vec<u8>, tail: Bytes) -> Self {
         Self { head, tail }
     }
 
-    /// How long it is in bytes.
+    /// Returns the length of the message in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.head.len().saturating_add(self.tail.len())
     }
 
-    /// Whether it is empty.
+    /// Returns whether the message is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Appends at most `most` bytes from position `at` on to `piece`. Fewer only at the end.
+    /// Appends `most` bytes starting at offset `at` to `piece`, or fewer if the message ends first.
     pub fn copy_piece(&self, at: usize, most: usize, piece: &mut Vec<u8>) {
         let end = at.saturating_add(most);
         let head = self.head.len();
@@ -45,7 +45,7 @@ impl MessageBytes {
         piece.extend_from_slice(cut(&self.tail, at, end));
     }
 
-    /// All of it as one, copied unless it has no tail.
+    /// Returns the whole message as one vector. This copies the shared part, if there is one.
     #[must_use]
     pub fn into_vec(mut self) -> Vec<u8> {
         self.head.extend_from_slice(&self.tail);
@@ -53,7 +53,7 @@ impl MessageBytes {
     }
 }
 
-/// The part of `bytes` between two positions, as far as it goes.
+/// Returns `bytes[at..end]`, with both offsets clamped to the length.
 fn cut(bytes: &[u8], at: usize, end: usize) -> &[u8] {
     bytes.get(at.min(bytes.len())..end.min(bytes.len())).unwrap_or_default()
 }
@@ -66,7 +66,7 @@ impl From<Vec<u8>> for MessageBytes {
 
 impl fmt::Debug for MessageBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // It may carry log entries, and those carry keys.
+        // Print only the length, because log entries in the message contain keys.
         write!(f, "{} bytes", self.len())
     }
 }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pieces_are_the_whole_wherever_they_are_cut() {
+    fn copied_pieces_of_any_size_reassemble_the_message() {
         let message = MessageBytes::new((0..10).collect(), (10..30).collect());
         let whole: Vec<u8> = (0..30).collect();
         assert_eq!(message.len(), 30);

@@ -1,4 +1,4 @@
-//! What a replica asks the shell to do, and what the shell stores for it.
+//! The actions that a replica asks its caller to perform, and the data that the caller stores.
 
 use crate::{MessageBytes, ReplicaError, SnapshotData, Superseded};
 use bytes::Bytes;
@@ -8,61 +8,62 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// Something to do, in order.
+/// An action for the caller. Outputs must be performed in order.
 pub enum Output {
-    /// Send bytes to a member. Losing them is allowed; so is overtaking between lanes.
+    /// Send a message to a member. Messages may be lost, and may be reordered across lanes.
     Send {
         /// The receiver.
         to: MemberId,
         /// The connection to use.
         lane: Lane,
-        /// What to hand to its [`crate::Replica::handle_message`].
+        /// The bytes to pass to the receiver's [`crate::Replica::handle_message`].
         bytes: MessageBytes,
     },
-    /// Store a batch, in the order of the numbers, and answer with
-    /// [`crate::Replica::persisted`] once it is synced (where `must_sync` asks for it). A snapshot that
-    /// a leader sent is read first: [`SnapshotData::restore`].
+    /// Store a batch, and call [`crate::Replica::persisted`] once it is synced (if `must_sync` is
+    /// set). Batches must be stored in the order of their numbers. A snapshot from the leader must
+    /// first be decoded with [`SnapshotData::restore`].
     Persist(WriteBatch),
-    /// An entry was committed and applied. Entries come in order and never twice in one process.
+    /// An entry was committed and applied. Within one process, entries are reported in order and
+    /// never twice.
     Applied {
-        /// Its place in the log.
+        /// The entry's log index.
         index: u64,
-        /// The term it was proposed in. With the index it identifies a proposal.
+        /// The term in which the entry was proposed. The term and the index identify a proposal.
         term: u64,
         /// The command; [`Command::Noop`] for the first entry of a leader.
         command: Command,
-        /// What it changed.
+        /// The effects of the command.
         effects: Vec<Effect>,
     },
-    /// The state was replaced as a whole by a snapshot of the leader: read everything anew.
+    /// The whole state was replaced by a snapshot from the leader. The caller must read it again.
     StateReplaced {
-        /// The index of the last entry it contains.
+        /// The index of the last entry that the snapshot covers.
         index: u64,
     },
-    /// Role, term or known leader changed.
+    /// The role, the term or the known leader changed.
     RoleChanged {
-        /// The role now.
+        /// The new role.
         role: Role,
-        /// The term now.
+        /// The new term.
         term: u64,
-        /// The leader of that term, where known.
+        /// The leader of that term, if known.
         leader: Option<MemberId>,
     },
-    /// The lease ends at this moment of this member's clock; `None`: there is no lease.
+    /// The lease expires at this time on this member's clock. `None` means that there is no lease.
     ///
-    /// To be made known to the workers before any later output is carried out.
+    /// The caller must pass this on to the workers before it performs any later output.
     LeaseUntil(Option<Nanos>),
-    /// Where the others are now: connect to these, and to nobody else. An address is what the
-    /// configuration, the log, or the member itself says.
+    /// The other members or their addresses changed. Connect to these members only. Each address
+    /// comes from the configuration file, the log or the member itself.
     Others {
         /// Every other member with its address.
         others: BTreeMap<MemberId, String>,
-        /// Ids to be refused by name: they were removed.
+        /// The IDs of removed members, whose connections must be rejected.
         retired: BTreeSet<MemberId>,
     },
-    /// Drop it where there is time.
+    /// Drop this value outside the time-critical thread, because dropping it is slow.
     Discard(Superseded),
-    /// The replica cannot go on and does nothing any more: end the process.
+    /// The replica has stopped permanently. The caller must terminate the process.
     Halted(ReplicaError),
 }
 
@@ -88,59 +89,61 @@ impl fmt::Debug for Output {
     }
 }
 
-/// The role in the present term.
+/// A member's Raft role in the current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Follows a leader or waits for one.
+    /// The member follows a leader or waits for one.
     Follower,
-    /// Asks for votes.
+    /// The member is requesting votes or pre-votes.
     Candidate,
-    /// Leads.
+    /// The member is the leader.
     Leader,
 }
 
-/// Connections between two members: a long message in one does not delay those in another.
+/// One of the separate connections between two members. A large message on one lane does not delay
+/// messages on another lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Heartbeats, votes and their answers: small, and their delay costs the lease.
+    /// Heartbeats, vote requests and their responses. They are small, and delaying them makes the
+    /// lease expire.
     Heartbeat,
     /// Log entries and their acknowledgements.
     Append,
-    /// Snapshots: rare and large, up to [`crate::ENVELOPE_BYTES_MAX`].
+    /// Snapshots, which are rare and large (up to [`crate::ENVELOPE_BYTES_MAX`]).
     Snapshot,
 }
 
-/// Raft's promise to itself; lost, a member could vote twice.
+/// The Raft state that must survive a restart. A member that lost it could vote twice in one term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    /// The term.
+    /// The current term.
     pub term: u64,
-    /// Whom this member voted for in it; 0 for nobody.
+    /// The member that got this member's vote in the current term, or 0 if there is none.
     pub vote: u64,
     /// The highest index known to be committed.
     pub commit: u64,
 }
 
-/// What an entry is to Raft.
+/// The Raft type of a log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A command, or nothing.
+    /// A command, or an empty entry.
     #[default]
     Command,
-    /// A change of who votes (Raft's `ConfChangeV2`).
+    /// A membership change (Raft's `ConfChangeV2`).
     Configuration,
 }
 
 /// One entry of the log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LogEntry {
-    /// The term it was proposed in.
+    /// The term in which the entry was proposed.
     pub term: u64,
-    /// Its place.
+    /// The entry's log index.
     pub index: u64,
-    /// What it is to Raft.
+    /// The entry's type.
     pub kind: EntryKind,
-    /// An encoded command, or nothing. Contains keys.
+    /// The encoded payload, which may be empty. Contains keys.
     pub data: Bytes,
 }
 
@@ -150,15 +153,15 @@ impl fmt::Debug for LogEntry {
     }
 }
 
-/// The state after an entry.
+/// A snapshot of the state, with its position in the log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SnapshotImage {
-    /// The last entry it contains.
+    /// The index of the last entry that the snapshot covers.
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-    /// What [`holdfast_cluster::State::snapshot`] made, or is to be made of it, or what a leader sent.
-    /// Contains keys.
+    /// The encoded state (see [`holdfast_cluster::State::snapshot`]), which is either local or
+    /// received from the leader. A local snapshot may not be encoded yet. Contains keys.
     pub data: SnapshotData,
 }
 
@@ -168,24 +171,26 @@ impl fmt::Debug for SnapshotImage {
     }
 }
 
-/// A new beginning of the stored log: everything stored before it is superseded.
+/// A new starting point for the stored log, which supersedes everything stored earlier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The state to begin with.
+    /// The snapshot with which the log starts.
     pub snapshot: SnapshotImage,
-    /// The hard state at that point of the writes.
+    /// The hard state at this point in the sequence of writes.
     pub hard_state: HardState,
-    /// The whole log behind the snapshot at that point of the writes.
+    /// All entries after the snapshot at this point in the sequence of writes.
     pub entries: Vec<LogEntry>,
 }
 
 impl Checkpoint {
-    /// Takes in what was stored behind it. A checkpoint that is written later than it was made must
-    /// hold that, too: it supersedes everything stored before it is written.
+    /// Merges a later batch into this checkpoint.
+    ///
+    /// A checkpoint supersedes everything that is stored before it is written. If its write is
+    /// delayed, it must therefore include the batches that were stored in the meantime.
     pub fn absorb(&mut self, batch: &WriteBatch) {
         for entry in &batch.entries {
             let behind = entry.index.checked_sub(self.snapshot.index.saturating_add(1));
-            // What the snapshot contains is committed and stands.
+            // Entries that the snapshot covers are committed and cannot change.
             let Some(place) = behind else { continue };
             self.entries.truncate(usize::try_from(place).unwrap_or(usize::MAX));
             self.entries.push(entry.clone());
@@ -194,39 +199,42 @@ impl Checkpoint {
     }
 }
 
-/// One thing to store. All of it before `persisted(number)`, in the order of the fields.
+/// One write request. Its parts must be stored in field order, and all before the call to
+/// `persisted(number)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteBatch {
-    /// Counts up from 1 in each process.
+    /// The batch number, which counts up from 1 in each process.
     pub number: u64,
-    /// Whether a crash after the answer must not lose it. `false`: no need to sync, and nobody
-    /// waits for the answer (it may be given all the same).
+    /// Whether the batch must be synced before it is reported as persisted. If `false`, no sync is
+    /// needed and reporting the batch is optional.
     pub must_sync: bool,
-    /// Start the stored log anew.
+    /// A checkpoint that replaces the stored log.
     pub checkpoint: Option<Checkpoint>,
-    /// Entries. One that exists in another form replaces it and everything behind it.
+    /// The entries to append. An entry that conflicts with a stored entry replaces that entry and
+    /// all later ones.
     pub entries: Vec<LogEntry>,
     /// The hard state after the entries.
     pub hard_state: Option<HardState>,
 }
 
-/// What a replica begins with: nothing, or what [`crate::wal::recover`] read.
+/// The persistent state that a replica starts from: either empty, or read by
+/// [`crate::wal::recover`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// The hard state; all zero for a new member.
     pub hard_state: HardState,
     /// The newest snapshot.
     pub snapshot: Option<SnapshotImage>,
-    /// The entries behind it, without gap.
+    /// The contiguous entries that follow the snapshot.
     pub entries: Vec<LogEntry>,
 }
 
 impl Recovered {
-    /// The configuration that all members share, as far as this log is known to be committed: who starts a member
-    /// needs it before there is a replica.
+    /// Returns the cluster-wide configuration as of the last entry known to be committed. A
+    /// starting member needs this before its replica exists.
     ///
     /// # Errors
-    /// [`CodecError`] when the log is broken, or newer than this release.
+    /// Returns [`CodecError`] if the log is corrupt or was written by a newer release.
     pub fn settings(&self) -> Result<Arc<Settings>, CodecError> {
         let snapshot = self.snapshot.as_ref().map(|image| &*image.data);
         let committed = self.entries.iter().filter(|entry| {

@@ -1,21 +1,21 @@
-//! The Ready loop: what raft-rs wants stored, sent and applied, in the order that is safe.
+//! The raft-rs Ready loop, which stores, sends and applies in a safe order.
 //!
 //! ```text
-//!   ready ---> messages of a leader            sent at once (its followers write while it writes)
-//!         ---> snapshot, entries, hard state   into the store, and out as a WriteBatch
-//!         ---> committed entries               applied (raft-rs gives only locally stored ones)
-//!         ---> messages of a follower          held until the batch, and all before, are stored
-//!   persisted(n) -> on_persist_ready -> held messages leave -> more Ready
+//!   ready ---> leader's messages               sent at once (followers write in parallel)
+//!         ---> snapshot, entries, hard state   put into the store, and output as a WriteBatch
+//!         ---> committed entries               applied (raft-rs returns only locally stored ones)
+//!         ---> follower's messages             held until this and all earlier batches are stored
+//!   persisted(n) -> on_persist_ready -> held messages are sent -> next Ready
 //! ```
 //!
-//! One kind of follower's message does not wait: the answer to a heartbeat. It acknowledges no
-//! entry, and a disk that stalls for a moment would otherwise cost the leader its lease. It does
-//! wait while a term or a vote is unwritten.
+//! Heartbeat responses are the only follower messages that are not held. They acknowledge no
+//! entries, and a brief disk stall would otherwise cost the leader its lease. They are held,
+//! however, while a new term or vote is not stored yet.
 //!
-//! A snapshot of the leader goes into the log at once and out as a checkpoint, which whoever stores it
-//! also reads: with a hundred thousand SAs that takes longer than an election. The state it replaces
-//! stays until both are done; raft-rs gives no entry behind it before, and this member neither votes nor
-//! campaigns meanwhile.
+//! A snapshot from the leader enters the log immediately and is output as a checkpoint. The thread
+//! that stores it also decodes it, which takes longer than an election with 100,000 SAs. The old
+//! state stays in use until both steps are done. Until then raft-rs returns no later entries, and
+//! this member neither votes nor campaigns.
 
 use crate::envelope::{Envelope, lane_of};
 use crate::output::{Checkpoint, HardState, LogEntry, Output, SnapshotImage, WriteBatch};
@@ -28,7 +28,7 @@ use raft::Ready;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use std::collections::VecDeque;
 
-/// Batches handed out and not reported stored.
+/// The write batches that were output but not yet reported as stored.
 #[derive(Default)]
 pub(crate) struct Writes {
     last_number: u64,
@@ -37,19 +37,19 @@ pub(crate) struct Writes {
 
 struct PendingWrite {
     number: u64,
-    /// The last Ready whose storing this batch completes.
+    /// The number of the last Ready that is fully stored once this batch is stored.
     ready: u64,
-    /// Messages that may leave then.
+    /// The messages to send once this batch is stored.
     held: Vec<Message>,
     changes_vote: bool,
     snapshot: Option<SnapshotImage>,
 }
 
-/// What a Ready has stored.
+/// The result of putting a Ready into the store.
 struct Stored {
     batch: Option<WriteBatch>,
     changes_vote: bool,
-    /// A snapshot of the leader among it.
+    /// The snapshot from the leader, if the Ready contained one.
     snapshot: Option<SnapshotImage>,
 }
 
@@ -63,21 +63,23 @@ impl Writes {
         self.pending.iter().any(|write| write.changes_vote)
     }
 
-    /// Whether anything is not stored yet.
+    /// Returns whether any batch is not stored yet.
     pub(crate) fn are_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    /// Whether a received snapshot is not stored yet.
+    /// Returns whether a received snapshot is not stored yet.
     pub(crate) fn snapshot_pending(&self) -> bool {
         self.pending.iter().any(|write| write.snapshot.is_some())
     }
 }
 
 impl Replica {
-    /// Returns the number of the newest write batch that is waited for, and the number up to which no batch is pending.
+    /// Returns the number of the newest pending write batch, and the number up to which no batch is
+    /// pending.
     ///
-    /// A snapshot from the leader is left out: reading it takes long on a good disk too.
+    /// While a snapshot from the leader is pending, no batch is reported as pending, because
+    /// decoding the snapshot is slow even with a healthy disk.
     #[must_use]
     pub fn write_progress(&self) -> (u64, u64) {
         let Writes { last_number, pending } = &self.writes;
@@ -105,7 +107,8 @@ impl Replica {
             held = others;
             let unstored = snapshot.is_some() || self.writes.snapshot_pending();
             for mut answer in answers {
-                // raft-rs names a snapshot as soon as it has come, and its leader would go on behind it.
+                // raft-rs reports a snapshot as committed on receipt, and the leader would then
+                // send the following entries too early.
                 answer.commit = if unstored { 0 } else { answer.commit };
                 self.send(now, answer);
             }
@@ -132,7 +135,8 @@ impl Replica {
         self.apply_all(now, committed);
     }
 
-    /// Nothing of this Ready needs a sync: it is complete with the batches before it.
+    /// Handles a Ready that needs no sync. It is complete as soon as the earlier batches are
+    /// stored.
     fn hold_or_finish(&mut self, now: Nanos, ready: u64, held: Vec<Message>) {
         if let Some(last) = self.writes.pending.back_mut() {
             last.ready = ready;
@@ -145,7 +149,7 @@ impl Replica {
         }
     }
 
-    /// Puts a Ready into the store and makes its batch.
+    /// Puts a Ready into the store and builds its write batch.
     fn store_ready(&mut self, now: Nanos, ready: &Ready) -> Result<Stored, ()> {
         let received = Some(ready.snapshot()).filter(|snapshot| !snapshot.is_empty());
         if let Some(snapshot) = received {
@@ -186,7 +190,8 @@ impl Replica {
         Ok(Stored { batch: Some(batch), changes_vote, snapshot })
     }
 
-    /// The log begins behind a snapshot of the leader from now on; the state stays until it is read.
+    /// Restarts the log at a snapshot from the leader. The old state stays until the snapshot is
+    /// decoded.
     fn install_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), ()> {
         let metadata = snapshot.get_metadata();
         let configuration = configuration_from_raft(metadata.get_conf_state());
@@ -201,7 +206,7 @@ impl Replica {
         Ok(())
     }
 
-    /// The state is that of a snapshot of the leader from now on.
+    /// Replaces the state with the state from a leader's snapshot.
     fn replace_state(&mut self, image: &SnapshotImage) -> Result<(), ()> {
         let index = image.index;
         let state = match image.data.take_restored() {
@@ -247,7 +252,7 @@ impl Replica {
             match Command::decode(&entry.data) {
                 Ok(command) => command,
                 Err(error) => {
-                    // Going on without it would let this member's state differ from the others'.
+                    // Skipping the entry would make this member's state diverge from the others'.
                     self.halt(ReplicaError::Entry { index, error });
                     return Err(());
                 }
@@ -264,7 +269,7 @@ impl Replica {
         if members { self.members_applied() } else { Ok(()) }
     }
 
-    /// Batches up to `number` are stored.
+    /// Completes the batches up to `number` and sends the messages that were held for them.
     pub(crate) fn finish_writes(&mut self, now: Nanos, number: u64) {
         while self.writes.pending.front().is_some_and(|write| write.number <= number) {
             let Some(write) = self.writes.pending.pop_front() else { break };
@@ -298,7 +303,7 @@ impl Replica {
         }
         let answers =
             matches!(kind, MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse);
-        // Who asks for votes may not be heard where the others look for it.
+        // Vote requests carry the note too, because the candidate's address may have changed.
         let tells = matches!(
             kind,
             MessageType::MsgHeartbeat
@@ -328,10 +333,10 @@ impl Replica {
         }
     }
 
-    /// The snapshot takes the place of everything this member had, on its disk and in its state.
+    /// Replaces this member's stored log and its state with a snapshot.
     pub(crate) fn store_anew(&mut self, image: SnapshotImage, hard_state: HardState) {
         let number = self.writes.next_number();
-        // What waited was about the log of before.
+        // Pending writes belong to the discarded log.
         self.writes.pending.clear();
         self.writes.pending.push_back(PendingWrite {
             number,
@@ -340,7 +345,7 @@ impl Replica {
             changes_vote: false,
             snapshot: None,
         });
-        // Its state is read here and now: nothing can be applied to the old one.
+        // Decode the snapshot immediately, because no entry can be applied to the old state.
         if self.replace_state(&image).is_ok() {
             let checkpoint = Some(Checkpoint { snapshot: image, hard_state, entries: Vec::new() });
             let (entries, hard_state) = (Vec::new(), None);
@@ -349,20 +354,20 @@ impl Replica {
         }
     }
 
-    /// How long a cleared key may still be in a file.
+    /// Returns how long a deleted key may remain in a file.
     fn keys_gone_after_ms(&self) -> u64 {
         let per_mib_ms = 1_000;
         let size_mib = self.node.store().snapshot_bytes().unwrap_or(0) / (1024 * 1024);
         self.config.compaction.keys_gone_ms.max(size_mib.saturating_mul(per_mib_ms))
     }
 
-    /// Whether keys were cleared so long ago that the log is to be rewritten without them.
+    /// Returns whether it is time to rewrite the log to remove deleted keys.
     fn keys_must_go(&self, now: Nanos) -> bool {
         let since = self.keys_cleared;
         since.is_some_and(|since| since.plus_ms(self.keys_gone_after_ms()) <= now)
     }
 
-    /// Keeps the content of the snapshot on the disk alone, once it is there and unless a member is to get it.
+    /// Frees the in-memory copy of the snapshot once it is on disk, unless a member needs it.
     pub(crate) fn let_snapshot_go(&mut self) {
         if self.writes.snapshot_pending() || !self.snapshots_sent.is_empty() {
             return;
@@ -374,9 +379,9 @@ impl Replica {
         }
     }
 
-    /// Cuts the log once enough of it is applied, or holds keys that were cleared long enough ago.
+    /// Compacts the log once enough entries are applied, or once deleted keys are due for removal.
     pub(crate) fn compact_if_due(&mut self, now: Nanos) {
-        // One at a time: a disk that does not keep up gets no second one to encode.
+        // Take one snapshot at a time, so that snapshots do not pile up behind a slow disk.
         if self.writes.snapshot_pending() || self.node.store().snapshot_bytes().is_none() {
             return;
         }
@@ -384,9 +389,10 @@ impl Replica {
             let (store, rule) = (self.node.store(), self.config.compaction);
             let entries = self.state.applied().saturating_sub(store.snapshot_index());
             let wanted = store.take_snapshot_wanted();
-            // The same one once more, as it is on the disk alone.
+            // A member needs the snapshot, but its in-memory copy was freed, so take it again.
             let again = wanted && store.has_let_go() && self.state.applied() > 0;
-            // From then on the configuration file does not say any more who votes.
+            // Once a snapshot holds the membership, the configuration file no longer defines the
+            // voters.
             let recorded = self.state.membership().configuration().is_some();
             let undurable = recorded && !self.snapshot_has_members;
             let long = entries >= rule.entries || store.bytes_since_snapshot() >= rule.bytes;
@@ -411,7 +417,7 @@ impl Replica {
             snapshot: image,
         };
         let number = self.writes.next_number();
-        // Nobody waits for it: the same is stored already, only longer.
+        // No sync is needed, because the uncompacted log already holds the same data.
         self.outputs.push_back(Output::Persist(WriteBatch {
             number,
             must_sync: false,

@@ -1,4 +1,4 @@
-//! One replica: raft-rs driven through asynchronous Ready, the lease beside it, the state behind.
+//! The replica, which drives raft-rs (with asynchronous Ready), the lease and the state machine.
 
 use crate::config::{
     Config, ProposeError, ReplicaError, TransferError, check_members, raft_config,
@@ -18,18 +18,20 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{CAMPAIGN_TRANSFER, ProgressState, RawNode, SnapshotStatus, StateRole};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Overdue ticks made up for in one call. More would end a leader that was only stalled: it
-/// would count itself out before it could hear its followers again.
+/// The maximum number of overdue ticks processed in one call. With more, a leader that had merely
+/// stalled would step down before it could hear from its followers again.
 const OVERDUE_TICKS_MAX: u64 = 2;
 
-/// Election timeouts for which a leader that stepped down does not campaign: long enough for every other rank to try.
+/// The number of election timeouts for which a leader that stepped down does not campaign. This is
+/// long enough for every other rank to try.
 const ABSTENTION_TIMEOUTS: u64 = 8;
 
-/// After this time without news a snapshot on its way, or at a member that is to store it, counts as lost.
+/// The time without progress after which a snapshot that is in transit, or is being stored by its
+/// receiver, counts as lost.
 const SNAPSHOT_RETRY_MS: u64 = 10_000;
 
-/// Where a proposal will be applied, if it is not lost with its leader: an entry of this index
-/// with another term means it was.
+/// The log position of a proposal. If an entry with this index but another term is applied, the
+/// proposal was lost in a leader change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProposalId {
     /// The index of the entry.
@@ -38,37 +40,37 @@ pub struct ProposalId {
     pub term: u64,
 }
 
-/// How far a member is, as its leader sees it.
+/// A member's replication progress, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberProgress {
-    /// The member.
+    /// The member's ID.
     pub id: MemberId,
-    /// The last entry known to be on its disk.
+    /// The index of the last entry known to be on the member's disk.
     pub matched: u64,
-    /// Whether it answered within the last election timeout.
+    /// Whether the member responded within the last election timeout.
     pub active: bool,
-    /// Whether it votes and never owns.
+    /// Whether the member is a witness, which votes but never becomes the owner.
     pub witness: bool,
-    /// Whether its vote counts: a learner's does not yet.
+    /// Whether the member is a voter rather than a learner.
     pub voter: bool,
 }
 
-/// A snapshot that a member was sent and has not acknowledged.
+/// A snapshot that was sent to a member and is not acknowledged yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SentSnapshot {
-    /// When it was sent or delivered.
+    /// The time at which the snapshot was sent or delivered.
     pub(crate) last_news: Nanos,
     pub(crate) delivered: bool,
 }
 
-/// A picture for the operator.
+/// A replica's status, for display to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The role.
+    /// This member's role.
     pub role: Role,
-    /// The term.
+    /// The current term.
     pub term: u64,
-    /// The leader, where known.
+    /// The leader, if known.
     pub leader: Option<MemberId>,
     /// The highest index known to be committed.
     pub commit: u64,
@@ -76,13 +78,13 @@ pub struct Status {
     pub applied: u64,
     /// The last index in the log.
     pub last: u64,
-    /// The end of the lease, where there is one.
+    /// The expiry time of the lease, if there is one.
     pub lease_until: Option<Nanos>,
-    /// All members, when this one leads; else empty.
+    /// The progress of all members. Empty unless this member is the leader.
     pub members: Vec<MemberProgress>,
 }
 
-/// One replica of the cluster's state. See the crate's front page for its contract.
+/// One replica of the cluster's state. See the crate documentation for how to drive it.
 pub struct Replica {
     pub(crate) config: Config,
     pub(crate) node: RawNode<LogStore>,
@@ -93,34 +95,37 @@ pub struct Replica {
     pub(crate) writes: Writes,
     pub(crate) outputs: VecDeque<Output>,
     pub(crate) snapshots_sent: BTreeMap<MemberId, SentSnapshot>,
-    /// When the first key was cleared that a file may still hold.
+    /// The time of the oldest deletion of a key that may still be in a file.
     pub(crate) keys_cleared: Option<Nanos>,
     pub(crate) configuration: Configuration,
-    /// What the others told of themselves.
+    /// The latest information that each other member advertised about itself.
     pub(crate) notes: BTreeMap<MemberId, Note>,
-    /// Members or addresses changed since they were last put out.
+    /// Whether members or addresses changed since the last `Output::Others`.
     pub(crate) others_due: bool,
-    /// Term and index of what this leader proposed last by itself.
+    /// The term and index of this leader's latest automatic membership proposal.
     pub(crate) tending: Option<(u64, u64)>,
-    /// Whether the snapshot says who the members are.
+    /// Whether the current snapshot contains the membership.
     pub(crate) snapshot_has_members: bool,
-    /// Whether this member could serve at once, by its own account.
+    /// Whether this member reports that it could serve immediately as the owner.
     pub(crate) fit: bool,
     /// Whether an election of this member has timed out since it last knew a leader.
     pub(crate) election_timed_out: bool,
-    /// Whether it has committed entries that its leader has not; see [`astray`](crate::astray).
+    /// Whether this member has committed entries that its leader lacks; see
+    /// [`astray`](crate::astray).
     pub(crate) astray: bool,
-    /// Whether the log has named this process.
+    /// Whether this process was registered in the log at the last check.
     pub(crate) was_told: bool,
-    /// How often it named another one of this id afterwards.
+    /// How often another process with this member's ID replaced this process in the log.
     pub(crate) displaced: u32,
-    /// Who answered when this member asked for votes.
+    /// The responses to this member's vote request.
     pub(crate) electors: Electors,
-    /// The last term in which somebody who was asked for a vote cannot give it.
+    /// The highest term in which a respondent to the pre-vote cannot vote, because it may have
+    /// voted in that term before.
     pub(crate) others_forgot_until: u64,
-    /// The highest index that a leader named as committed.
+    /// The highest commit index received from a leader.
     pub(crate) commit_heard: u64,
-    /// When each member was heard last, and the present moment. raft-rs forgets who is active at every count.
+    /// The time of the last message from each member. raft-rs resets its own activity flags at
+    /// every quorum check.
     heard: BTreeMap<MemberId, Nanos>,
     pub(crate) now: Nanos,
     next_tick: Nanos,
@@ -143,13 +148,13 @@ impl std::fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// Starts a replica at `now` with what it had stored.
+    /// Starts a replica at `now` from its stored state.
     ///
-    /// It does not vote, and does not campaign, for one promise interval (boot quarantine): the
-    /// process before it may have promised its vote until then.
+    /// The replica neither votes nor campaigns for one promise interval (the boot quarantine),
+    /// because the previous process may have promised not to vote until then.
     ///
     /// # Errors
-    /// [`ReplicaError`] when the configuration or the stored log is unusable.
+    /// Returns [`ReplicaError`] if the configuration or the stored log is invalid.
     pub fn new(mut config: Config, recovered: Recovered, now: Nanos) -> Result<Self, ReplicaError> {
         config.timing.check()?;
         config.members.sort_unstable();
@@ -201,10 +206,11 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Takes a message of another member. `now` is read after the message was received.
+    /// Processes a message from another member. `now` must be read after the message was received.
     ///
     /// # Errors
-    /// [`MessageError`] when the bytes are refused; the replica is unchanged and goes on.
+    /// Returns [`MessageError`] if the message is rejected. The replica is then unchanged and
+    /// remains usable.
     pub fn handle_message(
         &mut self,
         now: Nanos,
@@ -244,7 +250,7 @@ impl Replica {
         if self.tells_of_snapshot(from, &envelope.message) {
             self.acknowledged(from);
         }
-        // The errors raft-rs has for a stepped message all mean that it ignored it.
+        // Every error from `step` only means that raft-rs ignored the message.
         let _ignored = self.node.step(envelope.message);
         if leading && self.accepted_leader(from, term) {
             self.heard_leader(now, process, term, sent);
@@ -253,7 +259,7 @@ impl Replica {
         if let Some((echo, promise_ns)) = echo
             && self.is_leader()
             && self.term() == term
-            // What this process sent as a leader, not one before it.
+            // Count only echoes of messages from this process, not from an earlier process.
             && (self.quarantine_until..=now).contains(&echo)
         {
             let promise_ns = promise_ns.min(self.config.timing.promise_ns());
@@ -287,12 +293,14 @@ impl Replica {
         Ok(envelope)
     }
 
-    /// The promise and the quarantine, kept before raft-rs sees the message.
+    /// Returns whether a message must be dropped before raft-rs sees it. This enforces the promise
+    /// not to vote and the boot quarantine.
     fn must_ignore(&self, now: Nanos, message: &Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
                 let transfer = message.context == CAMPAIGN_TRANSFER;
-                // Who joins and knows nothing may have been somebody who promised something.
+                // A joining member with an empty log may have made a promise before its disk was
+                // wiped.
                 if self.is_blank() {
                     return true;
                 }
@@ -304,7 +312,7 @@ impl Replica {
                     || self.astray
                     || self.may_have_forgotten(message)
             }
-            // raft-rs would campaign from a log whose beginning is not on disk yet, and panic.
+            // raft-rs would panic if it campaigned with a snapshot that is not on disk yet.
             MessageType::MsgTimeoutNow => {
                 now < self.quarantine_until
                     || self.writes.snapshot_pending()
@@ -312,7 +320,7 @@ impl Replica {
                     || self.is_blank()
                     || self.may_have_forgotten(message)
             }
-            // The log from its very beginning, for somebody who must begin with a snapshot.
+            // A joining member must start from a snapshot, not from the first entry.
             MessageType::MsgAppend => self.is_blank() && message.index == 0,
             _ => false,
         }
@@ -341,16 +349,19 @@ impl Replica {
         }
     }
 
-    /// The first tick later than `now` on this member's grid of ticks.
+    /// Returns the time of this member's first tick after `now`.
     fn tick_after(&self, now: Nanos) -> Nanos {
         let tick_ns = self.config.timing.tick_ns();
         let passed = now.since(self.next_tick) / tick_ns.max(1);
         self.next_tick.plus_ns(passed.saturating_add(1).saturating_mul(tick_ns))
     }
 
-    /// When to wake up for [`Self::poll_timeout`] at the latest. A follower that has just heard its leader may sleep a
-    /// tick longer, so that it wakes for heartbeats alone: should none come, it makes up for that tick and campaigns no
-    /// later.
+    /// Returns the latest time at which the caller must handle the timeout from
+    /// [`Self::poll_timeout`].
+    ///
+    /// A follower that has just heard from its leader may sleep one tick longer, so that only
+    /// heartbeats wake it. If no heartbeat arrives, it catches up on that tick and campaigns no
+    /// later than usual.
     #[must_use]
     pub fn latest_timeout(&self) -> Option<Nanos> {
         let raft = &self.node.raft;
@@ -360,14 +371,14 @@ impl Replica {
         Some(self.poll_timeout()?.plus_ns(spare_ticks * self.config.timing.tick_ns()))
     }
 
-    /// From when on [`Self::handle_timeout`] has something to do.
+    /// Returns the time from which [`Self::handle_timeout`] has work to do.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
         (!self.halted).then_some(self.next_tick)
     }
 
-    /// Lets time pass. All messages received before belong into [`Self::handle_message`] first,
-    /// or a stalled member campaigns against a leader it could have heard.
+    /// Processes the ticks that are due. Pass all received messages to [`Self::handle_message`]
+    /// first; otherwise a member that stalled may campaign against a healthy leader.
     pub fn handle_timeout(&mut self, now: Nanos) {
         if self.halted || now < self.next_tick {
             return;
@@ -375,8 +386,8 @@ impl Replica {
         let tick_ns = self.config.timing.tick_ns().max(1);
         let overdue = now.since(self.next_tick) / tick_ns + 1;
         self.next_tick = self.tick_after(now);
-        // Without its snapshot on disk a follower is not fit to campaign (and raft-rs panics).
-        // Nor is one that elects itself, without its log.
+        // A follower must not campaign before its snapshot is on disk (raft-rs would panic). A sole
+        // voter must not elect itself before its log is on disk.
         let elects_itself = self.configuration.voters.len() == 1 && !self.is_leader();
         let waits = elects_itself && self.writes.are_pending();
         if !self.writes.snapshot_pending() && !waits {
@@ -388,7 +399,7 @@ impl Replica {
         self.drive(now);
     }
 
-    /// A batch is stored, and with it all earlier ones.
+    /// Reports that batch `number` and all earlier batches are stored.
     pub fn persisted(&mut self, now: Nanos, number: u64) {
         if self.halted {
             return;
@@ -397,11 +408,13 @@ impl Replica {
         self.drive(now);
     }
 
-    /// Proposes a command. Only the leader can; the answer is an [`Output::Applied`] of the same
-    /// index and term, or of the same index and another term when the proposal was lost.
+    /// Proposes a command. Only the leader can propose.
+    ///
+    /// The result arrives as an [`Output::Applied`] with the returned index. Its term equals the
+    /// returned term, unless the proposal was lost.
     ///
     /// # Errors
-    /// [`ProposeError`]; nothing was proposed then.
+    /// Returns [`ProposeError`] if the command was not proposed.
     pub fn propose(&mut self, now: Nanos, command: &Command) -> Result<ProposalId, ProposeError> {
         if self.halted {
             return Err(ProposeError::Halted);
@@ -423,11 +436,12 @@ impl Replica {
         Ok(id)
     }
 
-    /// Hands leadership over. The lease ends before the successor is asked to campaign. If it
-    /// does not within an election timeout, this member campaigns itself, in a new term.
+    /// Transfers leadership to `successor`. The lease ends before the successor is asked to
+    /// campaign. If the successor does not campaign within an election timeout, this member
+    /// campaigns in a new term.
     ///
     /// # Errors
-    /// [`TransferError`] when there is nothing to hand over or nobody to take it.
+    /// Returns [`TransferError`] if this member is not the leader or the successor is not eligible.
     pub fn transfer_to(&mut self, now: Nanos, successor: MemberId) -> Result<(), TransferError> {
         if self.halted || !self.is_leader() {
             return Err(TransferError::NotLeader);
@@ -443,21 +457,23 @@ impl Replica {
         Ok(())
     }
 
-    /// Gives up the lease of this term for good and campaigns for the next one, with the force of a
-    /// transfer: for a leader that cannot go on in its own term. Nothing happens to another.
+    /// Gives up the lease for the rest of this term and campaigns immediately for the next term, as
+    /// in a leadership transfer. This is for a leader that cannot continue in its current term.
+    /// Does nothing on other members.
     pub fn renew_leadership(&mut self, now: Nanos) {
         if self.halted || !self.is_leader() {
             return;
         }
         self.node.raft.abort_leader_transfer();
-        // Before anybody can hear that a new term begins.
+        // The lease must end before any member can learn of the new term.
         self.lease.suspend(self.term());
         self.announce_lease();
         self.drive(now);
     }
 
-    /// Stops leading without naming a successor, for a leader whose disk or links are too bad for a transfer. The
-    /// others elect one as after a crash, while this member does not campaign for several election timeouts.
+    /// Steps down without naming a successor. This is for a leader whose disk or links are too
+    /// degraded for a transfer. The others elect a leader as after a crash, while this member does
+    /// not campaign for several election timeouts.
     pub fn step_down(&mut self, now: Nanos) {
         if self.halted || !self.is_leader() {
             return;
@@ -467,14 +483,15 @@ impl Replica {
         self.announce_lease();
         let term = self.term();
         self.node.raft.become_follower(term, raft::INVALID_ID);
-        // Its log may be the longest, so it would win again.
+        // Delay campaigning: this member's log may be the longest, so it would win again.
         let timing = self.config.timing;
         let ticks = timing.election_ticks.saturating_mul(ABSTENTION_TIMEOUTS);
         self.next_tick = now.plus_ns(timing.tick_ns().saturating_mul(ticks));
         self.drive(now);
     }
 
-    /// The transport lost a member: what was on its way to it is lost.
+    /// Reports that the connection to a member broke and that the messages in flight to it are
+    /// lost.
     pub fn peer_down(&mut self, now: Nanos, member: MemberId) {
         if self.halted {
             return;
@@ -486,10 +503,11 @@ impl Replica {
         self.drive(now);
     }
 
-    /// The transport handed a snapshot over, or failed to.
+    /// Reports whether the transport delivered a snapshot to a member.
     ///
-    /// One that was handed over is still to be read and stored, and its member answers when it is. Until
-    /// then raft-rs sends nothing behind it; told that it arrived, it would try with every heartbeat.
+    /// The member still has to decode and store a delivered snapshot, and responds only then.
+    /// raft-rs is not notified until that response, because it would otherwise try to send the
+    /// following entries with every heartbeat.
     pub fn snapshot_delivered(&mut self, now: Nanos, member: MemberId, delivered: bool) {
         let Some(sent) = self.snapshots_sent.get_mut(&member).filter(|_| !self.halted) else {
             return;
@@ -503,8 +521,8 @@ impl Replica {
         self.drive(now);
     }
 
-    /// Whether a member that was sent a snapshot says that it has it: by an acknowledgement, or, should that be
-    /// lost, by how far its log is committed.
+    /// Returns whether a message shows that its sender has stored the snapshot sent to it: by an
+    /// acknowledgement or, if that was lost, by its commit index.
     fn tells_of_snapshot(&self, from: MemberId, message: &Message) -> bool {
         let sent = self.node.raft.prs().get(from.0).map_or(0, |progress| progress.pending_snapshot);
         match message.get_msg_type() {
@@ -514,7 +532,7 @@ impl Replica {
         }
     }
 
-    /// A member acknowledges entries, or a snapshot that it was handed before.
+    /// Marks a delivered snapshot as finished once its receiver has acknowledged it.
     fn acknowledged(&mut self, member: MemberId) {
         if self.snapshots_sent.get(&member).is_some_and(|sent| sent.delivered) {
             self.snapshots_sent.remove(&member);
@@ -522,7 +540,7 @@ impl Replica {
         }
     }
 
-    /// raft-rs waits for news of a snapshot for ever.
+    /// Reports snapshots that timed out as failed, because raft-rs would wait for them forever.
     fn retry_snapshots(&mut self, now: Nanos) {
         let raft = &self.node.raft;
         let waiting = |id: &MemberId| {
@@ -541,12 +559,12 @@ impl Replica {
         }
     }
 
-    /// The next thing to do. To be called until it has nothing after every other call.
+    /// Returns the next action. After every other call, call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// Carries on until raft-rs has nothing more to do, then tells what changed.
+    /// Runs raft-rs until it has no more work, then queues outputs for the resulting changes.
     pub(crate) fn drive(&mut self, now: Nanos) {
         self.now = now;
         self.stand_in_a_new_term();
@@ -598,19 +616,19 @@ impl Replica {
         }
     }
 
-    /// Who votes, by what is applied here.
+    /// Returns the Raft configuration (voters and learners) that this member has applied.
     #[must_use]
     pub fn configuration(&self) -> &Configuration {
         &self.configuration
     }
 
-    /// Whether `member` votes and never owns.
+    /// Returns whether `member` is a witness, which votes but never becomes the owner.
     #[must_use]
     pub fn is_witness(&self, member: MemberId) -> bool {
         self.config.witnesses.contains(&member) || self.state.membership().is_witness(member)
     }
 
-    /// What this member tells of itself.
+    /// Returns the information that this member advertises about itself.
     pub(crate) fn note(&self) -> Note {
         Note {
             release: self.config.release.clone(),
@@ -625,19 +643,21 @@ impl Replica {
         }
     }
 
-    /// The same for a message of this kind: who is asked for a vote may not know yet why it is free to give it.
+    /// Returns the note for a message of this kind. A vote request also lists recently crashed
+    /// processes, because the receiver may not know yet that it is free to vote.
     pub(crate) fn note_for(&self, now: Nanos, kind: MessageType) -> Note {
         let asks = matches!(kind, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
         let deaths = if asks { self.deaths.recent(now) } else { Vec::new() };
         Note { deaths, ..self.note() }
     }
 
-    /// What this member is ready for, by its program and its operator.
+    /// Returns the feature level that this member advertises: that of its release, capped by its
+    /// configuration.
     fn level_shown(&self) -> u32 {
         level::LEVEL.min(self.config.level_max)
     }
 
-    /// The release and the level of a member's program, once it has told them.
+    /// Returns a member's software version and feature level, once it has advertised them.
     #[must_use]
     pub fn told_by(&self, member: MemberId) -> Option<(&str, u32)> {
         if member == self.config.id {
@@ -653,31 +673,31 @@ impl Replica {
         self.outputs.push_back(Output::Halted(error));
     }
 
-    /// The state after all applied entries.
+    /// Returns the state after all applied entries.
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// The leader of the present term, where known.
+    /// Returns the leader of the current term, if known.
     #[must_use]
     pub fn leader(&self) -> Option<MemberId> {
         Some(self.node.raft.leader_id).filter(|id| *id != raft::INVALID_ID).map(MemberId)
     }
 
-    /// The leader this member followed last in this process, and when it took its last message.
+    /// Returns the leader that this process followed last, and when its last message was accepted.
     #[must_use]
     pub fn leader_heard(&self) -> Option<(MemberId, Nanos)> {
         self.leader_heard
     }
 
-    /// Whether this member leads. Not a permission to act: that is the lease.
+    /// Returns whether this member is the Raft leader. Acting as the owner also requires the lease.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// The role in the present term.
+    /// Returns this member's role in the current term.
     #[must_use]
     pub fn role(&self) -> Role {
         match self.node.raft.state {
@@ -687,31 +707,31 @@ impl Replica {
         }
     }
 
-    /// The present term.
+    /// Returns the current term.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.node.raft.term
     }
 
-    /// This member.
+    /// Returns this member's ID.
     #[must_use]
     pub fn id(&self) -> MemberId {
         self.config.id
     }
 
-    /// The number that this process drew at its start: what others know it by.
+    /// Returns the random number, chosen at startup, by which other members identify this process.
     #[must_use]
     pub fn process(&self) -> u64 {
         self.config.process
     }
 
-    /// The end of the lease, if there is one and it has not ended.
+    /// Returns the expiry time of the lease, if the lease is valid at `now`.
     #[must_use]
     pub fn lease_until(&self, now: Nanos) -> Option<Nanos> {
         self.lease.until().filter(|until| now < *until)
     }
 
-    /// The owner this process would be in the present term.
+    /// Returns the owner identity that this process would have in the current term.
     #[must_use]
     pub fn owner_claim(&self) -> Owner {
         Owner {
@@ -728,7 +748,7 @@ impl Replica {
         id == self.config.id || heard.is_some_and(|heard| self.now.since(*heard) < patience_ns)
     }
 
-    /// A picture for the operator.
+    /// Returns the status for display to the operator.
     #[must_use]
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;
@@ -800,17 +820,20 @@ pub(crate) fn open_store(
     };
     let members = configuration_to_raft(&configuration);
     if configuration.voters.iter().eq([&config.id]) && config.term_floor > hard_state.term {
-        // Nobody else would tell it that it led in these terms before (`terms`).
+        // No other member could tell a sole voter that it has already led in these terms (see
+        // `terms`).
         (hard_state.term, hard_state.vote) = (config.term_floor, 0);
     }
     let store = LogStore::new(members, hard_state, recovered.snapshot.as_ref(), &entries);
     Ok((store, state, configuration))
 }
 
-/// What a log says about its own commitment: a leader proposes a change of the voters only after
-/// it applied the one before, so all but the last one in a log are committed. The commit index may
-/// have been torn off behind the entries it came with, and a member that campaigned by voters of
-/// two changes ago could win against a majority of today's.
+/// Returns the highest index that the log itself proves to be committed.
+///
+/// A leader proposes a configuration change only after it has applied the previous one, so all such
+/// entries except the last are committed. A torn write may have lost the commit index that followed
+/// them. A member that then campaigned with a configuration two changes old could win against a
+/// majority of the current voters.
 fn known_committed(entries: &[LogEntry]) -> u64 {
     let changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Configuration);
     changes.map(|entry| entry.index).nth(1).unwrap_or(0)

@@ -1,13 +1,13 @@
-//! The bytes of a snapshot, or what they are to be made of, or the state that is to be made of them.
+//! Snapshot content that is encoded or decoded lazily, off the replica's thread.
 //!
-//! Encoding a hundred thousand SAs takes longer than a lease lasts, and so does reading them. So a replica
-//! hands out the state of the moment, which costs nothing, and whoever stores it encodes it, in a thread of
-//! its own; until then the snapshot is sent to nobody. And one that was received is read by whoever stores
-//! it, before the replica hears that it is stored.
+//! Encoding or decoding 100,000 SAs takes longer than a lease lasts. The replica therefore only
+//! freezes its state, which is cheap, and the thread that stores the snapshot encodes it. Until
+//! then the snapshot is not sent to any member. Likewise, the storing thread decodes a received
+//! snapshot before it reports the snapshot as stored.
 //!
 //! ```text
-//!   later(frozen)   --[stored by: encode]-->  bytes          sent to who is behind
-//!   received(bytes) --[stored by: restore]--> bytes, State --> the replica takes the State
+//!   later(frozen)   --[storing thread: encode]-->  bytes          sent to lagging members
+//!   received(bytes) --[storing thread: restore]--> bytes, State --> the replica takes the State
 //! ```
 
 use bytes::Bytes;
@@ -17,26 +17,26 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use zeroize::Zeroizing;
 
-/// The content of a snapshot. Contains keys, which are wiped with its last clone.
+/// The content of a snapshot. Contains keys, which are zeroized when the last clone is dropped.
 ///
-/// Reading it ([`Deref`]) encodes it first, where nobody has yet. That is for who stores it, or reads
-/// what was stored; a replica only asks whether it is [`ready`](Self::ready).
+/// The first access through [`Deref`] encodes the snapshot, so only code that stores it or reads it
+/// back should dereference it. A replica only checks whether it is [`ready`](Self::ready).
 #[derive(Clone)]
 pub struct SnapshotData(Arc<Content>);
 
 struct Content {
-    /// Each owner of these bytes wipes them.
+    /// The encoded snapshot. The buffer's owner zeroizes it on drop.
     bytes: OnceLock<Bytes>,
     source: Mutex<Source>,
 }
 
-/// What was not done yet, or not taken yet.
+/// The work that is still pending for a snapshot.
 enum Source {
-    /// The bytes are to be made of it.
+    /// The frozen state still has to be encoded.
     Origin(Box<Origin>),
-    /// A state is to be made of the bytes.
+    /// The received bytes still have to be decoded.
     Received,
-    /// It was made, or cannot be, and waits for the replica.
+    /// The result of decoding, which the replica has not taken yet.
     Restored(Box<Result<State, CodecError>>),
     /// Nothing is left to do.
     Done,
@@ -44,12 +44,13 @@ enum Source {
 
 struct Origin {
     frozen: Frozen,
-    /// Wiping as many bytes takes its time too, so that is done by the same thread.
+    /// The previous snapshot. Zeroizing it is slow too, so the encoding thread drops it.
     _superseded: Option<SnapshotData>,
 }
 
 impl SnapshotData {
-    /// To be encoded by whoever reads it first, who also drops what it supersedes.
+    /// Creates a snapshot that is encoded on first access. The accessing thread also drops
+    /// `superseded`.
     #[must_use]
     pub fn later(frozen: Frozen, superseded: Option<Self>) -> Self {
         let origin = Box::new(Origin { frozen, _superseded: superseded });
@@ -59,7 +60,8 @@ impl SnapshotData {
         }))
     }
 
-    /// As it came from a leader: to be read by whoever stores it. Whoever owns `bytes` wipes them.
+    /// Wraps a snapshot from the leader, to be decoded by the thread that stores it. The owner of
+    /// the `bytes` buffer is responsible for zeroizing it.
     #[must_use]
     pub fn received(bytes: Bytes) -> Self {
         Self::of(bytes, Source::Received)
@@ -69,33 +71,34 @@ impl SnapshotData {
         Self(Arc::new(Content { bytes: OnceLock::from(bytes), source: Mutex::new(source) }))
     }
 
-    /// The bytes, if they are there.
+    /// Returns the bytes if the snapshot is already encoded.
     #[must_use]
     pub fn ready(&self) -> Option<&[u8]> {
         self.0.bytes.get().map(|bytes| &**bytes)
     }
 
-    /// The bytes as shared [`Bytes`], without a copy, if they are there.
+    /// Returns the bytes as shared [`Bytes`], without copying, if the snapshot is already encoded.
     pub(crate) fn ready_bytes(&self) -> Option<Bytes> {
         self.ready().map(|_| Bytes::from_owner(self.clone()))
     }
 
-    /// Whether it was received, and nobody has read it yet.
+    /// Returns whether the snapshot was received and is not decoded yet.
     #[must_use]
     pub fn is_unread(&self) -> bool {
         matches!(*self.0.source(), Source::Received)
     }
 
-    /// Reads what was received, where nobody has yet: for who stores it, before it is stored. The state is
-    /// kept for the replica.
+    /// Decodes a received snapshot, unless that was already done, and keeps the state for the
+    /// replica. Call this before storing the snapshot.
     ///
     /// # Errors
-    /// [`CodecError`] when it cannot be read. It must not be stored then, nor what comes behind it, but be
-    /// reported all the same: the replica ends with the reason.
+    /// Returns [`CodecError`] if the snapshot cannot be decoded. Neither the snapshot nor later
+    /// batches may then be stored. The batch must still be reported as persisted, so that the
+    /// replica halts with the reason.
     pub fn restore(&self) -> Result<(), CodecError> {
         let mut source = self.0.source();
         if matches!(*source, Source::Received) {
-            // A panic in the midst of it leaves what was received as it was.
+            // A panic during decoding leaves the received bytes unchanged.
             let restored = State::restore(self.ready().unwrap_or_default());
             *source = Source::Restored(Box::new(restored));
         }
@@ -107,7 +110,8 @@ impl SnapshotData {
         }
     }
 
-    /// The state of a snapshot that was received, read here where nobody has. To be taken once.
+    /// Takes the decoded state of a received snapshot, decoding it now if necessary. Call this only
+    /// once.
     pub(crate) fn take_restored(&self) -> Result<State, CodecError> {
         self.restore()?;
         match std::mem::replace(&mut *self.0.source(), Source::Done) {
@@ -119,14 +123,15 @@ impl SnapshotData {
 
 impl Content {
     fn source(&self) -> MutexGuard<'_, Source> {
-        // Nothing is ever left half changed in it.
+        // Poisoning is harmless, because the value is never left partly updated.
         self.source.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn encode(&self, encode: impl FnOnce(&Frozen) -> Zeroizing<Vec<u8>>) -> Bytes {
         let mut source = self.source();
         let Source::Origin(origin) = &*source else { return Bytes::new() };
-        // It is taken only when the bytes are there: should encoding panic, the next reader finds it.
+        // Drop the frozen state only after encoding, so that the next reader can retry after a
+        // panic.
         let bytes = Bytes::from_owner(encode(&origin.frozen));
         *source = Source::Done;
         bytes
@@ -189,7 +194,7 @@ mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
     #[test]
-    fn it_is_encoded_once_by_who_reads_it_first_and_drops_what_it_supersedes() {
+    fn snapshot_is_encoded_on_first_access_which_drops_the_previous_snapshot() {
         let mut state = State::new();
         state.apply(1, &Command::Noop);
         let old = SnapshotData::from(vec![1, 2, 3]);
@@ -205,7 +210,7 @@ mod tests {
         assert_eq!(clone.ready_bytes().unwrap(), data.to_vec());
     }
     #[test]
-    fn who_reads_after_an_encoder_that_panicked_gets_the_bytes() {
+    fn snapshot_encoding_is_retried_after_a_panic() {
         let mut state = State::new();
         state.apply(7, &Command::Noop);
         let data = SnapshotData::later(state.freeze(), None);
@@ -217,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_received_is_read_once_by_who_stores_it_and_taken_by_the_replica() {
+    fn received_snapshot_is_decoded_once_and_handed_to_the_replica() {
         let mut state = State::new();
         state.apply(3, &Command::Noop);
         let received = || SnapshotData::received(Bytes::from_owner(state.snapshot()));
@@ -227,7 +232,7 @@ mod tests {
         stored.restore().unwrap();
         assert!(!data.is_unread());
         assert_eq!(data.take_restored().unwrap(), state);
-        // Also where nobody read it before.
+        // This also works if the snapshot was not decoded beforehand.
         assert_eq!(received().take_restored().unwrap(), state);
         let broken = SnapshotData::received(Bytes::from_static(b"no snapshot"));
         let error = broken.restore().unwrap_err();

@@ -1,5 +1,5 @@
-//! The log in memory, as raft-rs reads it. It holds what was handed to the disk as well as what
-//! is synced already; which is which is raft-rs' own knowledge (asynchronous Ready).
+//! The in-memory log that raft-rs reads. It holds both synced entries and entries that are still
+//! being written; raft-rs tracks which are which (asynchronous Ready).
 
 use crate::SnapshotData;
 use crate::output::{EntryKind, HardState, LogEntry, SnapshotImage};
@@ -15,22 +15,23 @@ use std::collections::{BTreeSet, VecDeque};
 pub(crate) struct LogStore {
     hard_state: RaftHardState,
     members: ConfState,
-    /// Index and term of the entry before the first one held.
+    /// The index and term of the entry just before the first entry in `entries`.
     before: (u64, u64),
     entries: VecDeque<Entry>,
-    /// Bytes of the entries behind the snapshot.
+    /// The total bytes of the entries after the snapshot.
     bytes_since_snapshot: u64,
-    /// Of which entry the snapshot is, and who voted then.
+    /// The snapshot's log position and the Raft configuration at that position.
     snapshot: SnapshotMetadata,
-    /// Its content; `None` once it is on the disk and no member needs it.
+    /// The snapshot's content, or `None` once it is on disk and no member needs it.
     data: Option<SnapshotData>,
-    /// The size of the content, in bytes, when that was let go.
+    /// The size of the content in bytes at the time it was freed.
     data_len: u64,
-    /// A member needs another snapshot than there is: one that knows of it, or any.
+    /// Whether a member needs a new snapshot, because none is available or the current one is too
+    /// old for it.
     snapshot_wanted: Cell<bool>,
-    /// A member that needs one has not got it yet.
+    /// Whether a member is still waiting for a snapshot.
     is_awaited: Cell<bool>,
-    /// Entries that were overwritten by others, ever.
+    /// The total number of entries that were overwritten by conflicting entries.
     replaced: u64,
 }
 
@@ -88,7 +89,7 @@ impl LogStore {
         self.snapshot.index
     }
 
-    /// The size of the snapshot, once it is encoded.
+    /// Returns the size of the snapshot, once it is encoded.
     pub(crate) fn snapshot_bytes(&self) -> Option<u64> {
         match &self.data {
             Some(data) => data.ready().map(|bytes| bytes.len() as u64),
@@ -96,13 +97,14 @@ impl LogStore {
         }
     }
 
-    /// Whether there is no snapshot to send, only one on the disk.
+    /// Returns whether there is no snapshot content in memory to send.
     pub(crate) fn has_let_go(&self) -> bool {
         self.data.is_none()
     }
 
-    /// Gives away the content of the snapshot unless a member waits for it, as it does for a leader's only. It is as large
-    /// as all records together, and the state can make another one.
+    /// Removes and returns the snapshot's content, unless this member leads and another member is
+    /// waiting for it. The content is as large as all records together, and can be rebuilt from the
+    /// state.
     pub(crate) fn let_go(&mut self, is_leader: bool) -> Option<SnapshotData> {
         self.is_awaited.set(is_leader && self.is_awaited.get());
         if self.is_awaited.get() {
@@ -130,8 +132,8 @@ impl LogStore {
         self.hard_state = hard_state.clone();
     }
 
-    /// Entries that exist in another form are replaced with everything behind them. True when there
-    /// were such: on disk they are still readable.
+    /// Appends entries. A conflicting entry is replaced, and all later entries are dropped. Returns
+    /// whether that happened, in which case the dropped entries are still readable on disk.
     pub(crate) fn append(&mut self, entries: &[Entry]) -> bool {
         let before = self.replaced;
         for entry in entries {
@@ -163,7 +165,7 @@ impl LogStore {
         metadata
     }
 
-    /// The log begins behind a snapshot received or recovered; what was in it before is given back.
+    /// Restarts the log at a received or recovered snapshot, and returns the previous contents.
     pub(crate) fn install(&mut self, metadata: SnapshotMetadata, data: SnapshotData) -> Superseded {
         self.before = (metadata.index, metadata.term);
         self.hard_state.term = self.hard_state.term.max(metadata.term);
@@ -175,27 +177,27 @@ impl LogStore {
         Superseded::log(entries.into(), self.data.replace(data))
     }
 
-    /// The snapshot there is, with its content if that is still here.
+    /// Returns the current snapshot, if its content is still in memory.
     pub(crate) fn image(&self) -> Option<SnapshotImage> {
         let (index, term) = (self.snapshot.index, self.snapshot.term);
         Some(SnapshotImage { index, term, data: self.data.clone()? })
     }
 
-    /// Who votes, by the entries applied.
+    /// Sets the Raft configuration that results from the applied entries.
     pub(crate) fn set_members(&mut self, members: ConfState) {
         self.members = members;
     }
 
-    /// Whether a snapshot was asked for that is newer than the one there is; asking forgets it.
+    /// Returns whether a new snapshot was requested, and clears the request.
     pub(crate) fn take_snapshot_wanted(&self) -> bool {
         self.snapshot_wanted.take()
     }
 
-    /// Keeps a snapshot of this member's own state and forgets entries up to it, but for the
-    /// last `retained` of them (or `retained_bytes`), which serve followers that lag a little.
+    /// Stores a snapshot of this member's own state and drops the entries that it covers. The last
+    /// `retained` entries (at most `retained_bytes`) are kept for slightly lagging followers.
     ///
-    /// The very first entry always goes: a member that joins must begin with a snapshot, because
-    /// no entry says who voted in the beginning.
+    /// The first entry of the log is always dropped. This forces a joining member to start from a
+    /// snapshot, which it needs because no entry records the initial voters.
     pub(crate) fn compact(&mut self, image: &SnapshotImage, retained: u64, retained_bytes: u64) {
         self.snapshot = self.metadata(image);
         self.data = Some(image.data.clone());
@@ -266,10 +268,10 @@ impl Storage for LogStore {
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let index = self.snapshot_index();
-        // A member ignores a snapshot that does not know of it.
+        // A member ignores a snapshot whose configuration does not include it.
         let known = configuration_from_raft(self.snapshot.get_conf_state());
         let unknown = !known.contains(MemberId(to));
-        // Until there is one raft-rs asks again with every heartbeat.
+        // raft-rs asks again with every heartbeat until a snapshot is available.
         self.is_awaited.set(true);
         let data = self.data.as_ref().filter(|_| index > 0 && index >= request_index && !unknown);
         let Some(data) = data else {

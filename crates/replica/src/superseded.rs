@@ -1,4 +1,4 @@
-//! What a snapshot of the leader takes the place of.
+//! Deferred disposal of the state or log that a snapshot has replaced.
 
 use crate::SnapshotData;
 use bytes::Bytes;
@@ -7,8 +7,9 @@ use raft::eraftpb::Entry;
 use std::fmt;
 use zeroize::Zeroize;
 
-/// Something with many keys that nobody needs any more. Wiping a hundred thousand takes longer than a tick:
-/// drop it where there is time. It does nothing else.
+/// An obsolete state or log that contains many keys and only needs to be dropped.
+///
+/// Zeroizing 100,000 keys takes longer than a tick, so drop this outside the time-critical thread.
 pub struct Superseded(What);
 
 enum What {
@@ -43,8 +44,8 @@ impl fmt::Debug for Superseded {
     }
 }
 
-/// Overwrites bytes that may be keys, where nobody else holds them: raft-rs, or a message on its
-/// way, may still do for a moment.
+/// Zeroizes bytes that may contain keys, unless they are still shared. raft-rs or a message in
+/// flight may hold a reference for a moment longer.
 pub(crate) fn wipe(data: &mut Bytes) {
     if let Ok(mut bytes) = std::mem::take(data).try_into_mut() {
         bytes.zeroize();

@@ -1,20 +1,24 @@
-//! No member takes part in a term twice, whatever its disk has forgotten.
+//! Prevents a member from taking part in a term twice, even if its disk was restored from a backup.
 //!
-//! A term has one leader because each member votes once in it, and stores that. A directory that is put back has
-//! forgotten it: its member may vote for somebody else, or stand itself, in a term that had a leader. Two leaders of one
-//! term write different entries in the same places, and Raft cannot tell them apart. So a process that the log does not
-//! name yet (`continuity`) leaves all terms alone that may have been before its start:
+//! A term has at most one leader because each member votes once per term and stores its vote. A
+//! restored data directory has lost that vote, so the member could vote for another candidate, or
+//! campaign itself, in a term that already had a leader. Two leaders of one term would write
+//! different entries at the same indices, and Raft could not tell them apart. A process that is not
+//! yet registered in the log (see `continuity`) therefore avoids all terms that may have been used
+//! before it started:
 //!
 //! ```text
 //!   terms     17 18 19          1765432100                   1765432101
-//!             had leaders       the clock's seconds          the first that this
-//!                               when the process started     process takes part in
+//!             had leaders       Unix time in seconds         first term in which
+//!                               when the process started     this process takes part
 //! ```
 //!
-//! Terms begin with the clock's seconds ([`Replica::skip_terms`]) and rise with each election, which are further apart:
-//! no term that was ever in use is above the clock. A candidate hears with the answers to its pre-vote from where on it
-//! can have votes, and asks for them there, so that nothing takes longer. Handed over is within the present term and the
-//! next one; whoever has forgotten those keeps out of it.
+//! Terms start at the Unix time in seconds ([`Replica::skip_terms`]) and increase with each
+//! election. Elections are more than a second apart, so no term that was ever used exceeds the
+//! clock. The responses to a pre-vote tell the candidate the first term in which each member can
+//! vote. The candidate campaigns in that term directly, so the election takes no longer. A
+//! leadership transfer involves the current term and the next one; a member that may have forgotten
+//! them does not take part.
 
 use crate::Replica;
 use crate::envelope::Note;
@@ -23,37 +27,40 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_ELECTION, CAMPAIGN_TRANSFER, StateRole};
 
 impl Replica {
-    /// The last term that an earlier process of this member may have taken part in without this one knowing; 0 if there
-    /// is none.
+    /// Returns the last term in which an earlier process of this member may have taken part without
+    /// this process knowing, or 0 if there is none.
     pub(crate) fn forgotten_until(&self) -> u64 {
         let membership = self.state.membership();
-        // Before that level nobody is ever told. A cluster that begins is below it, too.
+        // Below that feature level, processes are never registered. A new cluster also starts below
+        // it.
         let is_earlier =
             membership.level() < level::CONTINUITY && membership.configuration().is_some();
         let knows = self.is_told() || is_earlier;
         if knows || mutated(Mutation::TermUsedAgain) { 0 } else { self.config.term_floor }
     }
 
-    /// Whether a request to vote, or to stand, is about a term that this member may have forgotten.
+    /// Returns whether a request to vote or to campaign concerns a term that this member may have
+    /// forgotten.
     pub(crate) fn may_have_forgotten(&self, message: &Message) -> bool {
         let forgotten_until = self.forgotten_until();
         match message.get_msg_type() {
             MessageType::MsgRequestVote => {
-                // Releases that would not ask again further up have this vote, as they always had.
+                // Older releases do not retry in a higher term, so they still get the vote.
                 let skips = |note: &Note| note.skips_terms;
                 let asks_again = self.notes.get(&MemberId(message.from)).is_some_and(skips);
                 message.term <= forgotten_until && asks_again
             }
-            // Its receiver stands in the next one.
+            // The receiver would campaign in the next term.
             MessageType::MsgTimeoutNow => message.term < forgotten_until,
             _ => false,
         }
     }
 
-    /// Has a candidate that is about to ask for votes do so in a term that nobody can have forgotten.
+    /// Moves a candidate that is about to request votes to a term that no member can have
+    /// forgotten.
     pub(crate) fn stand_in_a_new_term(&mut self) {
         if matches!(self.node.raft.state, StateRole::Follower | StateRole::Leader) {
-            // Who answers the next time may have been told by then.
+            // The other members may be registered by the next election.
             self.others_forgot_until = 0;
         }
         let last = self.forgotten_until().max(self.others_forgot_until);

@@ -1,4 +1,4 @@
-//! What the two ends of a Child SA negotiated, on the wire: keys, selectors, addresses.
+//! The encoding of a Child SA's negotiated parameters: keys, traffic selectors and addresses.
 
 use super::CodecError;
 use crate::{limits, wire};
@@ -85,8 +85,8 @@ fn key_to_wire(key: &SaKey) -> wire::Key {
     wire::Key { key_bits, key: Some(secret_to_wire(&key.key_and_salt())), encryption, integrity }
 }
 
-/// Numbers of the cipher's transform, bits of its key, and number of the integrity algorithm's
-/// transform; AES-GCM goes without its number, as it always did.
+/// Returns the cipher's transform ID, its key length in bits, and the integrity algorithm's
+/// transform ID. AES-GCM is encoded as 0 for compatibility with the original format.
 const fn algorithm_to_wire(algorithm: AeadAlgorithm) -> (u32, u32, u32) {
     const ENCR_AES_CBC: u32 = 12;
     const ENCR_AES_CTR: u32 = 13;
@@ -196,7 +196,7 @@ pub(super) fn host_to_wire(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// The version of IP is told by the length.
+/// Decodes an IP address. The length determines the address family.
 pub(super) fn host_from_wire(address: &[u8]) -> Result<IpAddr, CodecError> {
     let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(address).map(IpAddr::from))

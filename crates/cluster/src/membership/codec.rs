@@ -76,7 +76,8 @@ fn set(ids: Vec<u64>) -> BTreeSet<MemberId> {
 }
 
 impl Membership {
-    /// Nothing for a cluster that never recorded anything: earlier releases read its snapshots.
+    /// Encodes the membership. Returns `None` if nothing is recorded, so that older releases can
+    /// read the snapshot.
     pub(crate) fn to_wire(&self) -> Option<wire::Membership> {
         if *self == Self::default() {
             return None;

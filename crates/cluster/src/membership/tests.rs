@@ -61,7 +61,7 @@ fn a_replacement_goes_through_learner_and_joint_and_retires_the_old_id() {
 }
 
 #[test]
-fn changes_that_make_no_sense_are_refused() {
+fn invalid_membership_changes_are_rejected() {
     let mut fresh = State::new();
     assert_eq!(refused(&begin(&mut fresh, Some(4), None)), Refusal::MembersNotRecorded);
     let mut state = three();
@@ -82,7 +82,7 @@ fn changes_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn a_change_is_cancelled_by_taking_the_learner_out_again() {
+fn cancelling_a_membership_change_removes_the_learner() {
     let mut state = three();
     assert_eq!(refused(&apply(&mut state, MemberCommand::Cancel)), Refusal::NoMemberChange);
     begin(&mut state, Some(4), Some(2));
@@ -95,14 +95,14 @@ fn a_change_is_cancelled_by_taking_the_learner_out_again() {
     assert!(
         state.membership().is_retired(MemberId(4)) && !state.membership().is_retired(MemberId(2))
     );
-    // In the middle of two majorities there is no way back.
+    // A change cannot be cancelled once the configuration is joint.
     begin(&mut state, None, Some(2));
     configure(&mut state, &[1, 3], &[1, 2, 3], &[]);
     assert_eq!(refused(&apply(&mut state, MemberCommand::Cancel)), Refusal::TooLateToCancel);
 }
 
 #[test]
-fn members_survive_the_snapshot_and_their_commands_the_wire() {
+fn membership_state_and_commands_round_trip() {
     let mut state = three();
     begin(&mut state, Some(4), Some(2));
     configure(&mut state, &[1, 3, 4], &[1, 2, 3], &[]);
@@ -126,7 +126,7 @@ fn a_cluster_without_recorded_members_writes_what_earlier_releases_read() {
 }
 
 #[test]
-fn a_forced_survivor_is_alone_and_the_others_may_not_come_back() {
+fn force_quorum_leaves_one_voter_and_retires_the_others() {
     let mut state = three();
     state.force_quorum(state.applied() + 1, MemberId(2), &[]);
     let membership = state.membership();
@@ -137,7 +137,7 @@ fn a_forced_survivor_is_alone_and_the_others_may_not_come_back() {
 }
 
 #[test]
-fn a_forced_survivor_with_a_young_log_retires_the_members_it_was_started_with() {
+fn force_quorum_retires_configured_members_that_the_log_has_not_recorded() {
     let mut state = State::new();
     state.force_quorum(1, MemberId(2), &[MemberId(1), MemberId(2), MemberId(3)]);
     let retired: Vec<_> = state.membership().retired().collect();
@@ -145,7 +145,7 @@ fn a_forced_survivor_with_a_young_log_retires_the_members_it_was_started_with() 
 }
 
 #[test]
-fn a_release_below_the_level_of_the_cluster_reads_neither_its_entry_nor_its_snapshot() {
+fn release_below_the_cluster_feature_level_rejects_its_entry_and_snapshot() {
     let (found, known) = (crate::level::LEVEL + 1, crate::level::LEVEL);
     let raise = MemberCommand::RaiseLevel(found);
     let entry = Command::Members(raise.clone()).encode().unwrap();

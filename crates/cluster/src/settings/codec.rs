@@ -51,18 +51,19 @@ impl SettingsCommand {
 }
 
 impl Settings {
-    /// The settings where a stored log ends, for who needs them before anything else: of a snapshot, and of the
-    /// committed entries behind it with their indices.
+    /// Recovers only the configuration from a stored log, for callers that need it early in
+    /// startup. The inputs are the snapshot and the committed entries after it, with their indices.
     ///
     /// # Errors
-    /// [`CodecError`] when either is broken, or newer than this release.
+    /// Returns [`CodecError`] if the snapshot or an entry is corrupt or was written by a newer
+    /// release.
     pub fn recover<'a>(
         snapshot: Option<&[u8]>,
         entries: impl IntoIterator<Item = (u64, &'a [u8])>,
     ) -> Result<Arc<Self>, CodecError> {
         let mut state = State::new();
         if let Some(bytes) = snapshot {
-            // Whatever else is in it is skipped, which is what takes the time.
+            // Skip the snapshot's other fields, which are slow to decode.
             let part =
                 wire::SettingsOfSnapshot::decode(bytes).map_err(|_| CodecError::Malformed)?;
             state = State::assemble(part.applied, part.owner.as_ref().map(owner_from_wire));
@@ -81,7 +82,8 @@ impl Settings {
         Ok(Arc::clone(state.settings()))
     }
 
-    /// `None` while there is nothing: a member of an earlier release reads the same snapshot.
+    /// Encodes the configuration state. Returns `None` while it is empty, so that older releases
+    /// can read the snapshot.
     pub(crate) fn to_wire(&self) -> Option<wire::Settings> {
         let proposal = self.proposal.as_ref().map(|proposal| wire::SettingsChange {
             generation: proposal.generation,

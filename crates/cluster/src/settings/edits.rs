@@ -1,14 +1,15 @@
-//! What has to change for settings to become others, in as few edits as may be.
+//! Computes a small set of edits that turns one configuration into another.
 
 use super::{Setting, SettingEdit, SettingMap, Settings};
 use holdfast_crypto::SecretBytes;
 use std::collections::BTreeMap;
 
-/// Between two entries of a list, so that others fit in between.
+/// The gap between the ranks of adjacent list entries, which leaves room for insertions.
 const RANK_STEP: u64 = 1 << 20;
 
 impl Settings {
-    /// The edits after which these settings are those of `wanted`, in its order.
+    /// Returns the edits that turn the active settings into `wanted`, including the order of its
+    /// lists.
     #[must_use]
     pub fn towards(&self, wanted: &SettingMap) -> Vec<SettingEdit> {
         let gone = self.in_force.keys().filter(|name| !wanted.contains_key(*name));
@@ -36,7 +37,8 @@ impl Settings {
         edits
     }
 
-    /// The edits after which some settings have these texts, or are gone. What is new in a list comes last.
+    /// Returns the edits that set the named settings to these texts, or remove them for `None`. New
+    /// list entries are appended.
     #[must_use]
     pub fn with(
         &self,
@@ -70,7 +72,7 @@ impl Settings {
         edits
     }
 
-    /// A rank for each name of a list, ascending; most keep the one they have.
+    /// Returns ascending ranks for the entries of a list, keeping existing ranks where possible.
     fn places(&self, names: &[&str]) -> Vec<u64> {
         let current: Vec<_> =
             names.iter().map(|name| self.in_force.get(*name).map(Setting::rank)).collect();
@@ -87,7 +89,7 @@ impl Settings {
                 }
             });
             if rank <= last {
-                // No room is left between two of them.
+                // No room is left between two ranks, so renumber the whole list.
                 return (1..)
                     .map(|at: u64| at.saturating_mul(RANK_STEP))
                     .take(names.len())
@@ -100,7 +102,7 @@ impl Settings {
     }
 }
 
-/// The list or section that a setting belongs to.
+/// Returns the list or section to which a setting belongs.
 fn kind_of(name: &str) -> &str {
     name.split_once('.').map_or(name, |(kind, _)| kind)
 }
@@ -114,7 +116,7 @@ mod tests {
         text.as_bytes().into()
     }
 
-    /// A list of entries, each with its name as its text.
+    /// Returns a list of entries, each with its name as its text.
     fn list(names: &str) -> SettingMap {
         let entry = |(place, name): (usize, &str)| {
             (format!("list.{name}"), Setting::new(place as u64 + 1, text(name)))
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn few_edits_lead_from_one_list_to_another_in_its_order() {
+    fn list_diff_uses_few_edits_and_yields_the_wanted_order() {
         for (from, to, most) in [
             ("", "a b c", 3),
             ("a b c", "a b c", 0),
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_into_which_much_was_put_at_one_place_keeps_its_order() {
+    fn list_keeps_its_order_after_many_insertions_at_one_position() {
         let mut settings = Settings::default();
         let mut names = vec!["a".to_owned(), "z".to_owned()];
         for number in 0..100 {
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_changes_and_all_else_stays() {
+    fn partial_update_edits_only_the_named_settings_that_differ() {
         let settings = Settings { in_force: list("a b"), ..Settings::default() };
         let is_list = |name: &str| name.starts_with("list.");
         let wish = |name: &str, it: Option<&str>| (name.to_owned(), it.map(text));

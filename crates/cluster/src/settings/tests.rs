@@ -1,4 +1,4 @@
-//! What the log says about the configuration, through a change, a refusal, a trial and a snapshot.
+//! Tests of the replicated configuration: changes, rejections, confirmed commits and snapshots.
 
 use super::*;
 use crate::{Command, Epoch, Incarnation, MemberId, Owner};
@@ -14,7 +14,7 @@ fn without(name: &str) -> SettingEdit {
     SettingEdit { name: name.to_owned(), to: None }
 }
 
-/// The log of one owner.
+/// A state with one owner, which issues all commands.
 struct Log {
     state: State,
     spares_users: bool,
@@ -28,7 +28,7 @@ impl Log {
         Self { state, spares_users: false, is_tracked: true }
     }
 
-    /// Applies the command as it comes out of the log.
+    /// Encodes and decodes the command, then applies it.
     fn apply(&mut self, command: SettingsCommand) -> Vec<Effect> {
         let command = Command::Settings { owner: OWNER, command };
         let read = Command::decode(&command.encode().unwrap()).unwrap();
@@ -69,7 +69,7 @@ fn pairs(expected: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn a_change_is_in_force_once_it_is_activated_and_not_before() {
+fn config_change_takes_effect_only_when_activated() {
     let mut log = Log::new();
     log.propose(1, vec![to("a", "1"), to("b", "2")], 0);
     assert_eq!(log.texts(), [], "proposed only");
@@ -81,7 +81,7 @@ fn a_change_is_in_force_once_it_is_activated_and_not_before() {
 }
 
 #[test]
-fn a_change_in_parts_is_put_to_the_members_when_the_last_is_there() {
+fn multipart_config_change_is_proposed_only_after_its_last_part() {
     let mut log = Log::new();
     let part = |edits, is_last| SettingsCommand::Propose {
         generation: 1,
@@ -101,7 +101,7 @@ fn a_change_in_parts_is_put_to_the_members_when_the_last_is_there() {
 }
 
 #[test]
-fn who_did_not_know_of_the_latest_change_is_refused() {
+fn stale_or_concurrent_config_proposal_is_rejected() {
     let mut log = Log::new();
     log.change(vec![to("a", "1")], 0);
     let refused = log.propose(1, vec![to("a", "2")], 0);
@@ -115,7 +115,7 @@ fn who_did_not_know_of_the_latest_change_is_refused() {
 }
 
 #[test]
-fn what_is_not_confirmed_goes_back_and_what_is_confirmed_stays() {
+fn unconfirmed_config_change_can_be_reverted_but_a_confirmed_one_cannot() {
     let mut log = Log::new();
     log.change(vec![to("a", "1"), to("b", "1")], 0);
     log.change(vec![to("a", "2"), without("b"), to("c", "1")], 60);
@@ -133,7 +133,7 @@ fn what_is_not_confirmed_goes_back_and_what_is_confirmed_stays() {
 }
 
 #[test]
-fn every_remembered_revision_can_be_gone_back_to() {
+fn config_can_be_rolled_back_to_every_revision_in_the_history() {
     let mut log = Log::new();
     let mut all = vec![log.state.settings().in_force().clone()];
     for step in 0..limits::REVISIONS_MAX + 3 {
@@ -195,7 +195,7 @@ fn the_settings_of_a_stored_log_are_known_without_reading_all_of_it() {
 }
 
 #[test]
-fn more_than_the_cluster_can_keep_is_refused_whole() {
+fn oversized_config_change_is_rejected_entirely() {
     let mut log = Log::new();
     let long = "x".repeat(limits::SETTING_NAME_BYTES_MAX + 1);
     let many = (0..=limits::SETTINGS_MAX).map(|n| to(&n.to_string(), "1")).collect();
@@ -216,7 +216,7 @@ fn only_the_owner_changes_the_settings() {
 }
 
 #[test]
-fn further_changes_on_trial_keep_the_way_back_of_the_first() {
+fn consecutive_unconfirmed_config_changes_are_reverted_together() {
     let mut log = Log::new();
     log.change(vec![to("a", "good"), to("b", "good")], 0);
     log.change(vec![to("a", "bad"), without("b"), to("c", "bad")], 60);
@@ -235,7 +235,7 @@ fn further_changes_on_trial_keep_the_way_back_of_the_first() {
 }
 
 #[test]
-fn a_trial_does_not_reach_back_past_a_confirmation_or_an_entry_of_an_earlier_release() {
+fn config_revert_stops_at_a_confirmation_or_a_change_by_an_older_release() {
     let endings: [fn(&mut Log); 4] = [
         |log| drop(log.apply(SettingsCommand::Confirm(2))),
         |log| log.change(vec![to("a", "3")], 0),
@@ -256,7 +256,7 @@ fn a_trial_does_not_reach_back_past_a_confirmation_or_an_entry_of_an_earlier_rel
 }
 
 #[test]
-fn a_login_is_withdrawn_by_a_later_change_of_its_user_only() {
+fn login_is_revoked_only_by_a_later_change_to_its_user() {
     let mut log = Log::new();
     let users = ["changed", "removed", "moved", "spared", "untracked"];
     log.change(users.map(|user| to(&format!("user.{user}"), "old")).to_vec(), 0);
@@ -277,7 +277,7 @@ fn a_login_is_withdrawn_by_a_later_change_of_its_user_only() {
 }
 
 #[test]
-fn the_oldest_withdrawals_are_forgotten_at_the_limit() {
+fn oldest_login_revocations_are_forgotten_at_the_limit() {
     let mut log = Log::new();
     for round in 0..3 {
         let names = (0..limits::WITHDRAWALS_MAX / 2).map(|number| format!("user.{round}-{number}"));

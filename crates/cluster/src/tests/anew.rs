@@ -1,4 +1,4 @@
-//! A takeover by members that cannot know where the log ended.
+//! Tests of `TakeAnew`, a takeover by a leader whose log may be incomplete.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn spent() -> (Log, Owner) {
 }
 
 #[test]
-fn nobody_gets_a_number_of_a_key_that_may_have_been_used_further() {
+fn takeover_with_an_incomplete_log_retires_child_sa_keys_for_all_owners() {
     let (mut log, second) = spent();
     for inbound in [0x1000, 0x2000] {
         for direction in [Direction::Outbound, Direction::Inbound] {
@@ -21,7 +21,7 @@ fn nobody_gets_a_number_of_a_key_that_may_have_been_used_further() {
             assert_eq!(effects, [Effect::Refused(exhausted)]);
         }
     }
-    // Nor does any owner after it, whether this one stopped in order or not.
+    // Later owners get no sequence numbers either, after a switchover or after a crash.
     log.apply(&Command::Settle { owner: second, items: Vec::new(), last: true });
     for epoch in 8..11 {
         log.take_ownership(owner(1, 2, epoch));
@@ -34,7 +34,7 @@ fn nobody_gets_a_number_of_a_key_that_may_have_been_used_further() {
 }
 
 #[test]
-fn what_is_made_afterwards_is_as_good_as_new() {
+fn sas_recorded_after_keys_were_retired_work_normally() {
     let (mut log, second) = spent();
     log.change(second, vec![put_ike(IKE), put_child(IKE, parameters(0x3000, true))]);
     assert!(!log.child(0x3000).is_spent());
@@ -43,7 +43,7 @@ fn what_is_made_afterwards_is_as_good_as_new() {
 }
 
 #[test]
-fn a_snapshot_keeps_what_was_spent_and_who_was_told() {
+fn snapshot_preserves_retired_keys_and_registered_processes() {
     let (mut log, _) = spent();
     let start = Start { incarnation: Incarnation(3), process: 99 };
     log.apply(&Command::Members(MemberCommand::Started(vec![(MemberId(2), start)])));
@@ -55,7 +55,7 @@ fn a_snapshot_keeps_what_was_spent_and_who_was_told() {
 }
 
 #[test]
-fn both_are_read_as_they_were_written_and_wait_for_their_level() {
+fn take_anew_and_started_commands_round_trip_and_need_the_continuity_level() {
     let start = Start { incarnation: Incarnation(3), process: u64::MAX };
     let told = MemberCommand::Started(vec![(MemberId(2), start)]);
     for command in [Command::TakeAnew { owner: owner(2, 4, 7) }, Command::Members(told)] {

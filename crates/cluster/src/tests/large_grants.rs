@@ -1,4 +1,4 @@
-//! Grants and reservations of feature level 16.
+//! Tests of the large sequence number grants and reservations of feature level 16.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Fields of later releases: what this one does not know it keeps, and hands on.
+//! Tests that unknown fields from newer releases are preserved.
 
 use super::*;
 use crate::later::{Fields, Kept};
@@ -6,11 +6,11 @@ use crate::wire;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType};
 
-/// Field 900, length-delimited, and field 901, a number: a later release's additions.
+/// Fields that a newer release might add: 900 (length-delimited) and 901 (varint).
 const NEWS: &[u8] = &[0xa2, 0x38, 3, b'n', b'e', b'w', 0xa8, 0x38, 0x96, 0x01];
 const MORE: &[u8] = &[0xa2, 0x38, 4, b'm', b'o', b'r', b'e'];
 
-/// The entry of an owner of a later release: the same records with fields this release has not.
+/// Returns an entry as a newer release would write it, with unknown fields in its records.
 fn entry_of_a_later_release(owner: Owner) -> Vec<u8> {
     let command = Command::Ike {
         owner,
@@ -52,7 +52,8 @@ fn fields_of_a_later_release_survive_the_log_snapshots_and_a_takeover() {
 
     let second = owner(2, 1, 2);
     log.take_ownership(second);
-    // The new owner does not know them, and moves the Child SA to a rekeyed IKE SA.
+    // The new owner does not know these fields, and writes the Child SA again as after an IKE SA
+    // rekey.
     log.change(second, vec![put_child(IKE, parameters(0x1000, true))]);
     let restored = State::restore(&log.0.snapshot()).unwrap();
     assert_eq!(later_fields(&restored), expected);
@@ -60,7 +61,7 @@ fn fields_of_a_later_release_survive_the_log_snapshots_and_a_takeover() {
 }
 
 #[test]
-fn states_that_differ_in_fields_of_a_later_release_have_other_hashes() {
+fn state_hash_covers_unknown_fields() {
     let first = owner(1, 1, 1);
     let hash = |entry: &[u8]| {
         let mut log = Log::default();
@@ -76,17 +77,17 @@ fn states_that_differ_in_fields_of_a_later_release_have_other_hashes() {
 }
 
 #[test]
-fn later_fields_are_in_no_debug_output() {
+fn unknown_fields_are_omitted_from_debug_output() {
     let command = Command::decode(&entry_of_a_later_release(owner(1, 1, 1))).unwrap();
     let text = format!("{command:?}");
     assert!(!text.contains("110, 101, 119") && !text.contains("new"), "{text}");
 }
 
 #[test]
-fn the_numbers_of_all_fields_are_told() {
+fn known_field_lists_match_the_protobuf_decoders() {
     fn check<M: Fields>() {
         for tag in 1..1000 {
-            // A field that is known minds its type; one that is not is skipped whatever it is.
+            // A known field rejects a wrong wire type, whereas an unknown field accepts any type.
             let of_type = |wire_type| {
                 let mut octets: &[u8] = &[0; 8];
                 let context = DecodeContext::default();

@@ -1,4 +1,5 @@
-//! Records and under whom they stand: obtained, carried on, cleared, held, guarded.
+//! Tests of record ownership: inheriting, adopting and holding records, and rejecting stale
+//! changes.
 
 use super::*;
 
@@ -34,7 +35,7 @@ pub(super) fn any_hold() -> impl Strategy<Value = Command> {
 }
 
 #[test]
-fn a_takeover_inherits_the_records_and_carrying_on_clears_the_old_owners() {
+fn records_are_inherited_after_a_takeover_until_the_new_owner_adopts_them() {
     let (mut log, first) = with_children();
     assert_eq!(standing_owners(&log.0), [first; 3]);
     assert_eq!(log.0.inherited(), 0);
@@ -55,7 +56,7 @@ fn a_takeover_inherits_the_records_and_carrying_on_clears_the_old_owners() {
 }
 
 #[test]
-fn carrying_on_changes_no_number_no_key_and_no_relation() {
+fn adopting_a_record_changes_only_its_owner() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -66,7 +67,7 @@ fn carrying_on_changes_no_number_no_key_and_no_relation() {
 }
 
 #[test]
-fn what_the_new_owner_records_stands_under_it_at_once() {
+fn record_rewritten_by_the_new_owner_belongs_to_it_immediately() {
     let (mut log, _) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -77,7 +78,7 @@ fn what_the_new_owner_records_stands_under_it_at_once() {
 }
 
 #[test]
-fn a_stale_owner_carries_nothing_on() {
+fn deposed_owner_cannot_adopt_records() {
     let (mut log, first) = with_children();
     let (second, third) = (owner(2, 1, 3), owner(3, 1, 4));
     log.take_ownership(second);
@@ -89,7 +90,7 @@ fn a_stale_owner_carries_nothing_on() {
 }
 
 #[test]
-fn two_claims_at_once_have_one_winner_and_each_record_is_carried_on_once() {
+fn concurrent_takeovers_have_one_winner_and_records_are_adopted_once() {
     let (mut log, first) = with_children();
     let (second, rival) = (owner(2, 1, 3), owner(3, 1, 3));
     log.take_ownership(second);
@@ -100,10 +101,10 @@ fn two_claims_at_once_have_one_winner_and_each_record_is_carried_on_once() {
     assert_eq!(log.apply(&all), [Effect::CarriedOn { from: first, records: 0 }]);
 }
 
-/// PI67701: primary, backup, primary again; what the first ownership meant to clean up later must
-/// not hit the records of the third.
+/// Regression scenario from PI67701: ownership moves from the primary to the backup and back. A
+/// delayed cleanup from the first ownership must not delete the records of the third.
 #[test]
-fn a_delete_that_means_a_record_of_an_earlier_epoch_is_refused_and_names_both() {
+fn stale_delete_from_an_earlier_epoch_is_rejected_and_names_both_owners() {
     let (mut log, first) = with_children();
     let (backup, again) = (owner(2, 1, 3), owner(1, 1, 4));
     log.take_ownership(backup);
@@ -115,7 +116,7 @@ fn a_delete_that_means_a_record_of_an_earlier_epoch_is_refused_and_names_both() 
         (delete_child(0x1000, Some(first)), RecordName::Child(spi(0x1000))),
         (delete_ike(IKE, Some(first)), RecordName::Ike(IKE)),
     ] {
-        // Even when the present owner itself proposes it, out of an old timer.
+        // The delete is rejected even if a stale timer makes the current owner propose it.
         let stale = Refusal::StaleRecord { record, named: first, stands: again };
         assert_eq!(log.change(again, vec![change.clone()]), [Effect::Refused(stale)]);
         let other = Refusal::NotOwner { claimed: backup, current: Some(again) };
@@ -125,14 +126,14 @@ fn a_delete_that_means_a_record_of_an_earlier_epoch_is_refused_and_names_both() 
     expected.apply(log.0.applied(), &Command::Noop);
     assert_eq!(log.0, expected, "nothing is gone");
 
-    // The one record nobody carried on can still be cleaned up by who means it as it stands.
+    // The one record that was never adopted can still be deleted by naming its original owner.
     let effects = log.change(again, vec![delete_child(0x2000, Some(first))]);
     assert_eq!(effects, [Effect::ChildRemoved(spi(0x2000))]);
     assert_eq!(log.0.inherited(), 0);
 }
 
 #[test]
-fn a_refused_delete_takes_its_whole_exchange_back() {
+fn rejected_delete_rolls_back_the_whole_exchange() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -145,7 +146,7 @@ fn a_refused_delete_takes_its_whole_exchange_back() {
 }
 
 #[test]
-fn an_sa_that_cannot_be_carried_on_is_held_with_its_reason_and_its_time() {
+fn inactive_sa_keeps_its_hold_across_takeovers_until_it_is_cleared() {
     let (mut log, first) = with_children();
     let (second, third) = (owner(2, 1, 3), owner(3, 1, 4));
     log.take_ownership(second);
@@ -157,7 +158,7 @@ fn an_sa_that_cannot_be_carried_on_is_held_with_its_reason_and_its_time() {
     assert_eq!(standing.owner, second, "it is the new owner's to clean up");
     assert_eq!(log.0.readiness(&standing).name(), "failed");
 
-    // A further successor carries the record on as it is: the SA does not run by that.
+    // The next successor adopts the record with its hold, so the SA stays inactive.
     log.take_ownership(third);
     log.apply(&carry_on(third, second, &[IKE], &[]));
     let standing = log.0.standing(record).unwrap().clone();
@@ -169,7 +170,7 @@ fn an_sa_that_cannot_be_carried_on_is_held_with_its_reason_and_its_time() {
 }
 
 #[test]
-fn a_hold_means_one_record_too() {
+fn hold_on_a_stale_or_unknown_record_is_rejected() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -183,7 +184,7 @@ fn a_hold_means_one_record_too() {
 }
 
 #[test]
-fn too_many_records_at_once_are_refused() {
+fn adopting_too_many_records_in_one_command_is_rejected() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -194,13 +195,13 @@ fn too_many_records_at_once_are_refused() {
 }
 
 #[test]
-fn a_long_reason_is_cut_between_characters() {
+fn long_hold_reason_is_truncated_at_a_character_boundary() {
     let hold = Hold::new(HoldKind::Pending, &"ä".repeat(200), 1);
     assert_eq!(hold.reason.len(), 254);
 }
 
 #[test]
-fn a_snapshot_keeps_who_each_record_stands_under() {
+fn snapshot_preserves_the_owner_of_each_record() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -213,9 +214,9 @@ fn a_snapshot_keeps_who_each_record_stands_under() {
     assert_eq!(restored.inherited(), 3);
 }
 
-/// Byte for byte what the release before owners wrote.
+/// Uses the exact bytes that a release without record owners wrote.
 #[test]
-fn logs_and_snapshots_without_standings_stay_readable() {
+fn logs_and_snapshots_without_record_owners_stay_readable() {
     let deletion = [
         &[0x08, 0x01, 0x22, 0x0b, 0x0a, 0x02, 0x08, 0x01, 0x12, 0x05, 0x25][..],
         &[0x00, 0x10, 0x00, 0x00],
@@ -239,7 +240,7 @@ fn logs_and_snapshots_without_standings_stay_readable() {
 
 proptest! {
     #[test]
-    fn the_count_of_inherited_records_is_true_and_no_key_is_lost_by_carrying_on(
+    fn record_counters_stay_correct_and_adoption_loses_no_records(
         commands in commands(),
     ) {
         let mut state = State::new();
@@ -261,7 +262,7 @@ proptest! {
 }
 
 #[test]
-fn a_child_sa_of_any_algorithm_survives_the_log_and_names_the_level_it_needs() {
+fn child_sa_with_any_algorithm_round_trips_and_needs_the_right_feature_level() {
     for algorithm in AeadAlgorithm::every() {
         let octets: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
         let key = SaKey::new(algorithm, &octets).unwrap();
@@ -281,7 +282,7 @@ fn a_child_sa_of_any_algorithm_survives_the_log_and_names_the_level_it_needs() {
 }
 
 #[test]
-fn a_child_sa_in_transport_mode_survives_log_and_snapshot_and_names_the_level_it_needs() {
+fn transport_mode_child_sa_round_trips_and_needs_its_feature_level() {
     for checksum_change in [0, 0x1234] {
         let mut parameters = parameters(0x1000, true);
         parameters.mode = Mode::Transport { checksum_change };
@@ -300,7 +301,7 @@ fn a_child_sa_in_transport_mode_survives_log_and_snapshot_and_names_the_level_it
 }
 
 #[test]
-fn a_child_sa_with_ipv6_selectors_survives_log_and_snapshot_and_names_the_level_it_needs() {
+fn child_sa_with_ipv6_selectors_round_trips_and_needs_its_feature_level() {
     let network = AddressRange::prefix_v6("fd77::".parse().unwrap(), 64);
     let mut parameters = parameters(0x1000, true);
     parameters.selectors.remote.push(TrafficSelector::any_of(network));
@@ -317,7 +318,7 @@ fn a_child_sa_with_ipv6_selectors_survives_log_and_snapshot_and_names_the_level_
 }
 
 #[test]
-fn a_child_sa_with_a_peer_over_ipv6_survives_log_and_snapshot_and_names_the_level_it_needs() {
+fn child_sa_with_an_ipv6_peer_round_trips_and_needs_its_feature_level() {
     let mut parameters = parameters(0x1000, true);
     parameters.local = "2001:db8::100".parse().unwrap();
     parameters.remote = "2001:db8::10".parse().unwrap();
@@ -334,7 +335,7 @@ fn a_child_sa_with_a_peer_over_ipv6_survives_log_and_snapshot_and_names_the_leve
 }
 
 #[test]
-fn what_a_child_sa_has_carried_is_told_with_its_grants_and_survives_takeovers_and_snapshots() {
+fn byte_counts_reported_in_grants_survive_takeovers_and_snapshots() {
     let (mut log, first) = with_children();
     let mut grant = |owner, direction, bytes| {
         let grants = vec![GrantItem { spi: spi(0x1000), direction, packets: 100, bytes }];

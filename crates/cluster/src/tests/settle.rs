@@ -1,4 +1,4 @@
-//! An owner that stops on purpose, and whoever carries on.
+//! Tests of settlement, in which an owner records its final sequence numbers for a switchover.
 
 use super::*;
 use holdfast_ipsec::ReplayEdge;
@@ -13,7 +13,7 @@ fn settle(owner: Owner, items: Vec<SettleItem>, last: bool) -> Command {
 }
 
 #[test]
-fn a_settled_owner_is_followed_exactly_where_it_stopped() {
+fn successor_continues_with_the_exact_sequence_numbers_after_a_switchover() {
     let (mut log, first) = with_children();
     let high = log.child(0x1000).outbound_high;
     let stopped = item(0x1000, 700, 90, &[(80, 82)]);
@@ -31,7 +31,7 @@ fn a_settled_owner_is_followed_exactly_where_it_stopped() {
 }
 
 #[test]
-fn a_settled_owner_is_granted_nothing_and_changes_nothing() {
+fn owner_that_stopped_for_a_switchover_gets_no_grants_and_changes_no_sas() {
     let (mut log, first) = with_children();
     log.apply(&settle(first, vec![item(0x1000, 2, 0, &[])], false));
     let refused = [Effect::Refused(Refusal::Settled(first))];
@@ -42,7 +42,7 @@ fn a_settled_owner_is_granted_nothing_and_changes_nothing() {
 }
 
 #[test]
-fn half_a_settlement_is_none() {
+fn incomplete_switchover_settlement_is_treated_like_a_crash() {
     let (mut log, first) = with_children();
     log.apply(&settle(first, vec![item(0x1000, 700, 90, &[])], false));
     let before = log.child(0x1000).clone();
@@ -53,7 +53,7 @@ fn half_a_settlement_is_none() {
 }
 
 #[test]
-fn an_item_that_cannot_be_true_voids_the_settlement() {
+fn impossible_sequence_numbers_void_the_switchover_settlement() {
     let (_, first) = with_children();
     let impossible = [
         item(0x1000, 0, 90, &[]),
@@ -72,7 +72,7 @@ fn an_item_that_cannot_be_true_voids_the_settlement() {
 }
 
 #[test]
-fn numbers_that_were_ambiguous_stay_so_after_a_handover() {
+fn switchover_keeps_the_inbound_floor_of_an_earlier_failover() {
     let (mut log, _) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -83,7 +83,7 @@ fn numbers_that_were_ambiguous_stay_so_after_a_handover() {
 }
 
 #[test]
-fn a_snapshot_carries_a_settlement() {
+fn snapshot_preserves_a_switchover_settlement() {
     let (mut log, first) = with_children();
     log.apply(&settle(first, vec![item(0x1000, 700, 90, &[(3, 5), (80, 82)])], true));
     let mut restored = State::restore(&log.0.snapshot()).unwrap();
@@ -96,7 +96,7 @@ fn a_snapshot_carries_a_settlement() {
 }
 
 #[test]
-fn only_the_owner_settles() {
+fn switchover_settlement_from_a_non_owner_is_rejected() {
     let (mut log, first) = with_children();
     let stranger = owner(2, 1, 2);
     assert_eq!(

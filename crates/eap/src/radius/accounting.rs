@@ -1,4 +1,4 @@
-//! What an Accounting-Request tells (RFC 2866 section 5).
+//! The contents of an Accounting-Request (RFC 2866 section 5).
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -18,62 +18,62 @@ const ACCT_TERMINATE_CAUSE: u8 = 49;
 const ACCT_INPUT_GIGAWORDS: u8 = 52;
 const ACCT_OUTPUT_GIGAWORDS: u8 = 53;
 
-/// A message about the session of a user. After a takeover it goes on with [`Status::Interim`], under the same
-/// identifier: Accounting-On would end the sessions of all others.
+/// An accounting message about a user's session. After a failover, the session continues with
+/// [`Status::Interim`] and the same session ID, because Accounting-On would end all other sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accounting {
-    /// What happened.
+    /// The kind of accounting event.
     pub status: Status,
-    /// Names the session, from its beginning to its end.
+    /// The session ID, which is the same for the whole session.
     pub session_id: String,
-    /// Who has it.
+    /// The name of the user.
     pub user_name: String,
-    /// The outer address it comes from.
+    /// The user's outer address.
     pub calling_station: String,
-    /// What the server gave with its acceptance.
+    /// The Class attributes from the Access-Accept.
     pub class: Vec<Vec<u8>>,
-    /// The inner address of the user.
+    /// The user's inner IPv4 address.
     pub address: Option<Ipv4Addr>,
-    /// The same for IPv6.
+    /// The user's inner IPv6 address.
     pub address_v6: Option<Ipv6Addr>,
-    /// What went through so far.
+    /// The session's traffic so far.
     pub traffic: Traffic,
-    /// Seconds since this happened, for one that is told late.
+    /// The number of seconds since the event, if the message is sent late.
     pub delay_s: u32,
 }
 
-/// What happened to a session.
+/// The kind of an accounting event (Acct-Status-Type).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It began.
+    /// The session started.
     Start,
-    /// It goes on, after so many seconds.
+    /// The session is still active after this many seconds.
     Interim(u32),
-    /// It ended after so many seconds.
+    /// The session ended after this many seconds.
     Stop(u32, Cause),
 }
 
-/// Why a session ended (RFC 2866 section 5.10).
+/// The reason why a session ended (RFC 2866 section 5.10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The user closed it.
+    /// The user closed the session.
     UserRequest,
-    /// The user is not heard any more.
+    /// The user stopped responding.
     LostCarrier,
-    /// The user sent nothing for long.
+    /// The idle timeout expired.
     IdleTimeout,
-    /// Its time was over.
+    /// The session timeout expired.
     SessionTimeout,
-    /// An operator closed it.
+    /// An operator closed the session.
     AdminReset,
 }
 
-/// What a user sent and got.
+/// The traffic counters of a user's session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Octets from the user.
+    /// Bytes from the user.
     pub octets_in: u64,
-    /// Octets to the user.
+    /// Bytes to the user.
     pub octets_out: u64,
     /// Packets from the user.
     pub packets_in: u64,
@@ -109,7 +109,7 @@ impl Accounting {
             (octets_in, ACCT_INPUT_OCTETS, ACCT_INPUT_GIGAWORDS),
             (octets_out, ACCT_OUTPUT_OCTETS, ACCT_OUTPUT_GIGAWORDS),
         ] {
-            // Two halves of one number (RFC 2869 section 5.1).
+            // The 64-bit counter is split into two 32-bit attributes (RFC 2869 section 5.1).
             let [a, b, c, d, e, f, g, h] = octets.to_be_bytes();
             builder.put(low, &[e, f, g, h]).put(high, &[a, b, c, d]);
         }

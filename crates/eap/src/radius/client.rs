@@ -1,13 +1,15 @@
-//! Requests under way: where each goes, when it goes again, and which answer is its own.
+//! The RADIUS client, which selects a server for each request, retransmits requests and matches
+//! responses to them.
 //!
 //! ```text
 //!   0 s  2 s  4 s  6 s  8 s  13 s  18 s ...  timeout_s
 //!   A    A    B    B    Silent                            a new conversation, or accounting
 //!   A    A    A    A    A    A     A    ...  Silent       a conversation in which A has answered
 //! ```
-//! Android gives its whole exchange up after 15.5 s, so a dead server must be left well before. A server that has answered
-//! may be waiting for a second factor. It gets identical retransmissions, which it recognizes as duplicates (RFC 5080
-//! section 2.2.2), whereas a request to another server would send the user a second push notification.
+//! Android abandons the whole exchange after 15.5 s, so the client must give up on a dead server
+//! well before that. A server that has already responded may be waiting for a second factor. It
+//! gets identical retransmissions, which it recognizes as duplicates (RFC 5080 section 2.2.2),
+//! whereas a request to another server would send the user a second push notification.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -26,8 +28,8 @@ use super::packet::{
 use super::{Accounting, Answer, Conversation, Question, Terms};
 use crate::EapError;
 
-/// The number of sockets to ask from. Each has 256 identifiers, which is enough for every half-open IKE SA to wait for a
-/// second factor at once, and for accounting.
+/// The number of client sockets. Each has 256 RADIUS identifiers. Together they are enough for
+/// every half-open IKE SA to wait for a second factor at once, and for accounting.
 pub const SOCKETS: u8 = 9;
 /// The default of [`Server::timeout_s`].
 pub const TIMEOUT_S_DEFAULT: u32 = 60;
@@ -35,34 +37,37 @@ pub const TIMEOUT_S_DEFAULT: u32 = 60;
 pub const TIMEOUT_S_MAX: u32 = 300;
 /// Milliseconds between the retransmissions that follow the first [`ATTEMPTS`].
 const REPEAT_LATE_MS: u64 = 5_000;
-/// Milliseconds before a request is repeated.
+/// Milliseconds before a request is retransmitted.
 const REPEAT_MS: u64 = 2_000;
-/// Transmissions of a request, and of those the ones to the first server.
+/// The number of transmissions of a request, and how many of them go to the first server.
 const ATTEMPTS: u8 = 4;
 const ATTEMPTS_FIRST: u8 = 2;
-/// Classes of a user that are kept: they are replicated with its session.
+/// The maximum number of Class attributes kept for a user. They are replicated with the session.
 const CLASSES_MAX: usize = 8;
-/// DNS servers of a user that are kept, likewise.
+/// The maximum number of DNS servers kept for a user. They are replicated with the session.
 const DNS_MAX: usize = 4;
-/// Octets of the MSK (RFC 3748 section 7.10).
+/// The length of the MSK in bytes (RFC 3748 section 7.10).
 const MSK_LEN: usize = 64;
-/// Octets that EAP fits into on its way to the peer, so that IKE needs no fragments.
+/// The maximum size of the server's EAP packets in bytes (Framed-MTU), chosen so that IKE
+/// fragmentation is not needed.
 const EAP_MTU: u32 = 1_024;
-/// In place of an address: one of ours, or the user's choice (RFC 2865 section 5.8).
+/// The Framed-IP-Address value that tells the gateway to choose the address (RFC 2865 section 5.8).
 const OUR_CHOICE: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 254);
 
 /// One RADIUS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Where it takes Access-Requests, by default at port 1812.
+    /// The address for Access-Requests. The standard port is 1812.
     pub access: SocketAddr,
-    /// Where it takes accounting, if it does.
+    /// The address for Accounting-Requests, if the server does accounting.
     pub accounting: Option<SocketAddr>,
-    /// What it shares with us.
+    /// The shared secret.
     pub secret: SecretBytes,
-    /// The seconds that it has for an answer once it has answered in the same conversation.
+    /// The response timeout in seconds, which applies once the server has responded in the same
+    /// conversation.
     pub timeout_s: u32,
-    /// Whether the operator vouches that it accepts a login only under the user's real name.
+    /// Whether the operator guarantees that the server accepts a login only under the user's real
+    /// name.
     pub trust_user_name: bool,
 }
 
@@ -75,47 +80,48 @@ impl Server {
     }
 }
 
-/// Where a peer comes from, for the server's log and rules.
+/// Information about a peer for the server's logs and policies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// Its outer address.
+    /// The peer's outer address (Calling-Station-Id).
     pub calling_station: String,
-    /// Names its session in accounting too.
+    /// The session ID, which is also used in accounting (Acct-Session-Id).
     pub session_id: String,
 }
 
-/// A datagram to a server or from one.
+/// A datagram to or from a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
-    /// Which of our [`SOCKETS`], counted from 0: an answer comes back to the one that asked.
+    /// The index of the local socket, below [`SOCKETS`]. A response arrives on the socket that sent
+    /// the request.
     pub socket: u8,
-    /// The server.
+    /// The server's address.
     pub server: SocketAddr,
-    /// The packet.
+    /// The RADIUS packet.
     pub payload: Vec<u8>,
 }
 
-/// What became of datagrams and requests.
+/// The counters of the RADIUS client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Sent, repetitions included.
+    /// Datagrams sent, including retransmissions.
     pub sent: u64,
-    /// Answers that counted.
+    /// Valid responses.
     pub answered: u64,
-    /// Malformed datagrams, and answers to nothing we ask.
+    /// Malformed datagrams, and responses that match no pending request.
     pub stray: u64,
-    /// Answers without valid proof that they are the server's: another secret, or a forgery.
+    /// Responses that failed verification, because of a different secret or a forgery.
     pub forged: u64,
     /// Requests that no server answered.
     pub silent: u64,
 }
 
-/// All requests under way.
+/// A RADIUS client that tracks all pending requests. It does no I/O itself.
 #[derive(Debug)]
 pub struct Client {
     name: String,
     servers: Vec<Server>,
-    /// The server that answered last, with which others begin.
+    /// The index of the server that responded last, which new requests try first.
     preferred: u8,
     open: BTreeMap<Slot, Open>,
     due: BTreeSet<(Nanos, Slot)>,
@@ -136,11 +142,12 @@ struct Open {
     server: u8,
     attempt: u8,
     due: Nanos,
-    /// The time at which a request in a conversation is given up. Other requests end after [`ATTEMPTS`].
+    /// The time at which a request within a conversation times out. Other requests end after
+    /// [`ATTEMPTS`] transmissions.
     until: Option<Nanos>,
     /// Whether an answer has failed verification.
     has_invalid_answer: bool,
-    /// As it was sent to this server.
+    /// The request as encoded for the current server.
     payload: Vec<u8>,
 }
 
@@ -151,7 +158,7 @@ enum Subject {
 }
 
 impl Client {
-    /// A client that calls itself `name` (NAS-Identifier), and asks these servers in this order.
+    /// Creates a client with the NAS-Identifier `name` that tries `servers` in order.
     #[must_use]
     pub fn new(name: &str, servers: Vec<Server>) -> Self {
         Self {
@@ -167,11 +174,13 @@ impl Client {
         }
     }
 
-    /// Sends a question. The answer comes from [`poll_answer`](Self::poll_answer) with this ticket. `random` must
-    /// never have been used before: it hides the key in the answer.
+    /// Sends an Access-Request. [`poll_answer`](Self::poll_answer) returns the answer together with
+    /// `ticket`. `random` must never be reused, because it is used to encrypt the keys in the
+    /// response.
     ///
     /// # Errors
-    /// [`EapError::NoServer`], [`EapError::Busy`], or [`EapError::Malformed`] when it is too long for a packet.
+    /// [`EapError::NoServer`], [`EapError::Busy`], or [`EapError::Malformed`] if the request does
+    /// not fit into a packet.
     pub fn ask(
         &mut self,
         now: Nanos,
@@ -183,11 +192,11 @@ impl Client {
         self.begin(now, ticket, Subject::Access(question, origin), server, random)
     }
 
-    /// Tells the servers about a session. The answer is [`Answer::Noted`], or [`Answer::Silent`]: then tell it anew, with
-    /// the time since as its delay.
+    /// Sends an Accounting-Request. The answer is [`Answer::Noted`] or [`Answer::Silent`]. After
+    /// `Silent`, the caller should send the request again, with the elapsed time as its delay.
     ///
     /// # Errors
-    /// Those of [`ask`](Self::ask).
+    /// Same as [`ask`](Self::ask).
     pub fn account(
         &mut self,
         now: Nanos,
@@ -230,7 +239,7 @@ impl Client {
         Ok(())
     }
 
-    /// The first server from this one on that takes accounting.
+    /// Returns the first server that does accounting, starting at index `from` and wrapping around.
     fn accountant(&self, from: u8) -> Result<u8, EapError> {
         let servers = u8::try_from(self.servers.len()).unwrap_or(u8::MAX);
         let takes = |server: &u8| {
@@ -241,7 +250,8 @@ impl Client {
         all.into_iter().find(takes).ok_or(EapError::NoServer)
     }
 
-    /// The next one after the last used, so that a late answer does not meet another question.
+    /// Returns the next free slot after the last one used, so that a late response does not match a
+    /// newer request.
     fn free_slot(&self) -> Option<Slot> {
         let slots = u16::from(SOCKETS) << 8;
         let after = (1..=slots).map(|step| self.last.wrapping_add(step) % slots);
@@ -281,7 +291,8 @@ impl Client {
                     .put(MESSAGE_AUTHENTICATOR, &[0; 16])
                     .put(USER_NAME, question.user_name.as_bytes())
                     .put(NAS_IDENTIFIER, self.name.as_bytes())
-                    // A virtual port, and framed service: what RADIUS calls a VPN.
+                    // NAS-Port-Type Virtual and Service-Type Framed, which is how RADIUS describes
+                    // a VPN.
                     .number(NAS_PORT_TYPE, 5)
                     .number(SERVICE_TYPE, 2)
                     .put(CALLING_STATION_ID, origin.calling_station.as_bytes())
@@ -300,8 +311,8 @@ impl Client {
         }
     }
 
-    /// Takes in a datagram that came to one of our sockets. Whatever does not prove to be a server's answer to an
-    /// open request never ends the request.
+    /// Processes a datagram that arrived on one of the client's sockets. Only a verified response
+    /// from the server completes a pending request.
     pub fn handle_datagram(&mut self, datagram: &Datagram) {
         let Ok(packet) = Packet::parse(&datagram.payload) else {
             self.counters.stray += 1;
@@ -351,7 +362,8 @@ impl Client {
         }
     }
 
-    /// Repeats requests, or gives them up; call it at [`poll_timeout`](Self::poll_timeout) or any other time.
+    /// Retransmits requests or times them out. Call this at the time that
+    /// [`poll_timeout`](Self::poll_timeout) returns; extra calls are harmless.
     pub fn handle_timeout(&mut self, now: Nanos) {
         while let Some((at, slot)) = self.due.first().copied()
             && at <= now
@@ -365,7 +377,7 @@ impl Client {
                     Subject::Access(..) => next,
                     Subject::Accounting(_) => self.accountant(next).unwrap_or(next),
                 };
-                // Another secret, and so other octets.
+                // The other server has its own secret, so the request must be encoded again.
                 open.payload = self.encode(slot, &open).unwrap_or_default();
             }
             let has_time = open.until.map_or(open.attempt < ATTEMPTS, |until| now < until);
@@ -379,7 +391,8 @@ impl Client {
         }
     }
 
-    /// Gives up the request with this ticket, which frees its identifier. Its answer is [`Answer::Silent`].
+    /// Cancels the request with this ticket, which frees its identifier. The request's answer is
+    /// [`Answer::Silent`].
     pub fn cancel(&mut self, ticket: u64) {
         let found = self.open.iter().find(|(_, open)| open.ticket == ticket);
         if let Some((due, slot)) = found.map(|(slot, open)| (open.due, *slot)) {
@@ -389,35 +402,35 @@ impl Client {
         }
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) has something to do.
+    /// Returns the next time at which [`handle_timeout`](Self::handle_timeout) must be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// The next datagram to be sent.
+    /// Returns the next datagram to send.
     pub fn poll_datagram(&mut self) -> Option<Datagram> {
         self.datagrams.pop_front()
     }
 
-    /// The next answer, with the ticket of its question.
+    /// Returns the next answer, with the ticket of its request.
     pub fn poll_answer(&mut self) -> Option<(u64, Answer)> {
         self.answers.pop_front()
     }
 
-    /// The tickets of all questions that wait for their answers.
+    /// Returns the tickets of all pending requests.
     pub fn tickets(&self) -> impl Iterator<Item = u64> + '_ {
         self.open.values().map(|open| open.ticket)
     }
 
-    /// What became of everything so far.
+    /// Returns the client's counters.
     #[must_use]
     pub const fn counters(&self) -> Counters {
         self.counters
     }
 }
 
-/// What an authentic answer says.
+/// Converts a verified response into an [`Answer`].
 fn read(
     packet: &Packet<'_>,
     (server, request): (u8, &[u8; 16]),
@@ -444,7 +457,8 @@ fn read(
     }
 }
 
-/// The server's receive key, its send key, and zeros: so it comes for every method.
+/// Builds the MSK from the server's receive key, its send key and zero padding. The layout is the
+/// same for every EAP method.
 fn msk(packet: &Packet<'_>, request: &[u8; 16], secret: &SecretBytes) -> Option<SecretBytes> {
     let receive = packet.mppe_key(MPPE_RECV_KEY, request, secret)?;
     let send = packet.mppe_key(MPPE_SEND_KEY, request, secret)?;
@@ -475,8 +489,8 @@ fn terms(packet: &Packet<'_>) -> Terms {
     }
 }
 
-/// The address that a prefix of 128 bits is, or that a shorter one makes with the user's interface identifier (RFC 3162
-/// section 2).
+/// Returns the address from a Framed-IPv6-Prefix: either a /128 prefix, or a prefix of at most 64
+/// bits combined with the Framed-Interface-Id (RFC 3162 section 2).
 fn of_prefix(packet: &Packet<'_>) -> Option<Ipv6Addr> {
     let (_reserved, [length, prefix @ ..]) =
         packet.first(FRAMED_IPV6_PREFIX)?.split_at_checked(1)?

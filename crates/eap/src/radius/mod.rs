@@ -1,4 +1,4 @@
-//! RADIUS as a client: RFC 2865 with the EAP of RFC 3579, and the accounting of RFC 2866.
+//! A RADIUS client (RFC 2865) with support for EAP (RFC 3579) and accounting (RFC 2866).
 
 mod accounting;
 mod client;
@@ -17,89 +17,94 @@ pub use client::{
     Client, Counters, Datagram, Origin, SOCKETS, Server, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX,
 };
 
-/// An EAP response for a server.
+/// An EAP response to pass to a RADIUS server or to the local TLS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Question {
     /// The name the peer gave.
     pub user_name: String,
-    /// Its EAP response, as it is.
+    /// The peer's EAP response, unchanged.
     pub eap: Vec<u8>,
-    /// Where the conversation goes on; `None` at its beginning, when any server will do.
+    /// The conversation to continue; `None` for the first request, which can go to any server.
     pub conversation: Option<Conversation>,
-    /// Whether it is no server's, but for our own TLS.
+    /// Whether the response is for the local TLS server instead of a RADIUS server.
     pub is_for_tls: bool,
 }
 
-/// A conversation that a server remembers.
+/// A reference to a conversation for which a RADIUS server keeps state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conversation {
-    /// Its place in the configuration.
+    /// The index of the server in the configuration.
     pub server: u8,
-    /// Its own note (State), which it wants back unchanged.
+    /// The server's State attribute, which must be sent back unchanged.
     pub state: Vec<u8>,
 }
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The server asks the peer something.
+    /// The server sent an EAP request for the peer (Access-Challenge).
     Challenge {
         /// An EAP request for the peer.
         eap: Vec<u8>,
-        /// What the response belongs to.
+        /// The conversation that the peer's response will belong to.
         conversation: Conversation,
     },
-    /// It lets the peer in.
+    /// The server accepted the peer (Access-Accept).
     Accept {
-        /// The MSK, if it gave one.
+        /// The MSK, if the server sent one.
         msk: Option<SecretBytes>,
-        /// The name it knows the peer by.
+        /// The server's name for the peer (User-Name).
         user_name: Option<String>,
-        /// What else it says.
+        /// The authorization attributes.
         terms: Terms,
     },
-    /// It does not.
+    /// The server rejected the peer (Access-Reject).
     Reject,
-    /// Our own TLS does not.
+    /// The local TLS server rejected the peer.
     Refuse(CertificateFault),
-    /// It will not once the peer has heard this, which says why. A peer may leave then without a word.
+    /// The local TLS server rejects the peer after sending it this TLS alert. The peer may then
+    /// leave without responding.
     Alert {
         /// An EAP request for the peer.
         eap: Vec<u8>,
-        /// What is wrong.
+        /// The reason for the rejection.
         fault: CertificateFault,
     },
-    /// It has written down what it was told of a session.
+    /// The server acknowledged an accounting request (Accounting-Response).
     Noted,
     /// No server answered in time.
     Silent,
-    /// The only answers failed verification: the server has another secret, or sends no Message-Authenticator.
+    /// All responses failed verification: the server uses a different secret, or sends no
+    /// Message-Authenticator.
     Invalid,
-    /// The caller has stopped waiting for one of the other answers.
+    /// The caller stopped waiting for an answer.
     Lost,
 }
 
-/// What a server grants a peer.
+/// The authorization attributes that a RADIUS server grants to a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
-    /// The inner address that it shall have; else one of ours.
+    /// The inner IPv4 address to assign to the peer; `None` lets the gateway choose.
     pub address: Option<Ipv4Addr>,
-    /// The same for IPv6.
+    /// The inner IPv6 address to assign to the peer; `None` lets the gateway choose.
     pub address_v6: Option<Ipv6Addr>,
-    /// For every accounting message, unread (RFC 2865 section 5.25).
+    /// The opaque Class attributes to include in every accounting message (RFC 2865 section 5.25).
     pub class: Vec<Vec<u8>>,
-    /// Seconds until it must prove itself again.
+    /// The number of seconds until the peer must authenticate again.
     pub session_timeout_s: Option<u32>,
-    /// Seconds without any traffic after which it is cut off.
+    /// The number of seconds without traffic after which the peer is disconnected.
     pub idle_timeout_s: Option<u32>,
-    /// Seconds between the interim messages of its accounting, if it is to have any.
+    /// The number of seconds between interim accounting updates, if there should be any.
     pub interim_s: Option<u32>,
-    /// DNS servers for it, in place of ours.
+    /// The DNS servers for the peer, which replace the configured servers.
     pub dns: Vec<IpAddr>,
-    /// Whether the name is only the peer's claim: the server accepted the peer, but nothing ties its proof to the name.
+    /// Whether the name is only the peer's claim: the server accepted the peer, but nothing ties
+    /// its proof to the name.
     pub is_name_unproven: bool,
-    /// Whether the accepting server has [`Server::trust_user_name`]. The authenticator consumes this flag.
+    /// Whether the accepting server has [`Server::trust_user_name`]. The authenticator consumes
+    /// this flag.
     pub trusts_user_name: bool,
-    /// The encoded certificate path of an EAP-TLS peer that the gateway verified itself; empty otherwise.
+    /// The encoded certificate path of an EAP-TLS peer that the gateway verified itself; empty
+    /// otherwise.
     pub certificate_path: Vec<u8>,
 }

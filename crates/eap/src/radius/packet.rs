@@ -1,4 +1,5 @@
-//! The codec (RFC 2865 section 3), with what proves that a packet comes from who has the secret.
+//! RADIUS packet encoding and decoding (RFC 2865 section 3), and packet authentication with the
+//! shared secret.
 
 use hmac::{Hmac, KeyInit, Mac};
 use holdfast_crypto::SecretBytes;
@@ -37,20 +38,20 @@ pub(super) const FRAMED_IPV6_ADDRESS: u8 = 168;
 pub(super) const DNS_SERVER_IPV6_ADDRESS: u8 = 169;
 
 const HEADER_LEN: usize = 20;
-/// Octets of the longest packet (RFC 2865 section 3).
+/// The maximum length of a packet in bytes (RFC 2865 section 3).
 const LEN_MAX: usize = 4_096;
-/// Octets of the longest value of an attribute.
+/// The maximum length of an attribute value in bytes.
 pub(super) const VALUE_MAX: usize = 253;
-/// Where a packet's authenticator is.
+/// The position of the Authenticator field in a packet.
 const AUTHENTICATOR: std::ops::Range<usize> = 4..HEADER_LEN;
-/// Microsoft, whose MPPE keys carry the MSK (RFC 2548 section 2.4).
+/// Microsoft's vendor ID. Its MPPE key attributes carry the MSK (RFC 2548 section 2.4).
 const MICROSOFT: [u8; 4] = [0, 0, 1, 55];
 pub(super) const MPPE_SEND_KEY: u8 = 16;
 pub(super) const MPPE_RECV_KEY: u8 = 17;
 /// The first and second DNS server of a user (RFC 2548 sections 2.7.1 and 2.7.2).
 pub(super) const MS_DNS: [u8; 2] = [28, 29];
 
-/// A request being put together.
+/// A builder for a RADIUS request.
 #[derive(Debug)]
 pub(super) struct Builder(Vec<u8>);
 
@@ -61,7 +62,7 @@ impl Builder {
         Self(octets)
     }
 
-    /// Appends an attribute; what is longer than one can be is cut.
+    /// Appends an attribute, and truncates a value that is too long.
     pub(super) fn put(&mut self, kind: u8, value: &[u8]) -> &mut Self {
         let value = value.get(..VALUE_MAX).unwrap_or(value);
         self.0.push(kind);
@@ -85,7 +86,8 @@ impl Builder {
         Ok(self.0)
     }
 
-    /// An Access-Request, whose first attribute must be an empty Message-Authenticator.
+    /// Finishes an Access-Request by filling in its Message-Authenticator, which must be the first
+    /// attribute and all zeros.
     pub(super) fn authenticated(self, secret: &SecretBytes) -> Result<Vec<u8>, EapError> {
         let mut octets = self.with_length()?;
         let mac = hmac(secret, &[&octets]);
@@ -95,7 +97,8 @@ impl Builder {
         Ok(octets)
     }
 
-    /// An Accounting-Request, whose authenticator is a digest of it (RFC 2866 section 3).
+    /// Finishes an Accounting-Request by setting its authenticator to a digest of the packet (RFC
+    /// 2866 section 3).
     pub(super) fn digested(self, secret: &SecretBytes) -> Result<Vec<u8>, EapError> {
         let mut octets = self.with_length()?;
         let digest = Md5::new().chain_update(&octets).chain_update(secret.as_bytes()).finalize();
@@ -107,7 +110,7 @@ impl Builder {
 }
 
 fn hmac(secret: &SecretBytes, parts: &[&[u8]]) -> [u8; 16] {
-    // HMAC takes keys of every length, so the error never happens.
+    // HMAC accepts keys of any length, so this cannot fail.
     let Ok(mut mac) = <Hmac<Md5> as KeyInit>::new_from_slice(secret.as_bytes()) else {
         return [0; 16];
     };
@@ -126,7 +129,7 @@ pub(super) struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Reads a datagram, which may be longer than its packet (RFC 2865 section 3).
+    /// Parses a datagram, which may have padding after the packet (RFC 2865 section 3).
     pub(super) fn parse(datagram: &'a [u8]) -> Result<Self, EapError> {
         let mut reader = Reader::new(datagram);
         let (code, identifier, len) = (reader.u8()?, reader.u8()?, reader.u16()?);
@@ -143,7 +146,7 @@ impl<'a> Packet<'a> {
         Ok(packet)
     }
 
-    /// Every attribute in order.
+    /// Returns all attributes in order.
     pub(super) fn attributes(&self) -> impl Iterator<Item = (u8, &'a [u8])> + use<'a> {
         let mut rest = Reader::new(self.octets.get(HEADER_LEN..).unwrap_or_default());
         std::iter::from_fn(move || attribute(&mut rest).ok())
@@ -153,7 +156,8 @@ impl<'a> Packet<'a> {
         self.attributes().find(|(found, _)| *found == kind).map(|(_, value)| value)
     }
 
-    /// Whether it answers the request with this authenticator (RFC 2865 section 3).
+    /// Returns whether the Response Authenticator is valid for the Request Authenticator `request`
+    /// (RFC 2865 section 3).
     pub(super) fn answers(&self, request: &[u8; 16], secret: &SecretBytes) -> bool {
         let (head, authenticator) = (self.octets.get(..4), self.octets.get(AUTHENTICATOR));
         let (Some(head), Some(authenticator)) = (head, authenticator) else { return false };
@@ -166,8 +170,9 @@ impl<'a> Packet<'a> {
         digest.as_slice().ct_eq(authenticator).into()
     }
 
-    /// Whether it has one Message-Authenticator, at whatever place, and that is right (RFC 3579 section 3.2): without
-    /// it, who stands between could forge an answer of any content (CVE-2024-3596).
+    /// Returns whether the packet has exactly one Message-Authenticator, at any position, and that
+    /// attribute is valid (RFC 3579 section 3.2). Without this check, an on-path attacker could
+    /// forge any response (CVE-2024-3596).
     pub(super) fn is_authentic(&self, request: &[u8; 16], secret: &SecretBytes) -> bool {
         let mut at = HEADER_LEN;
         let mut place = None;
@@ -187,7 +192,7 @@ impl<'a> Packet<'a> {
         hmac(secret, &[head, request, before, &[0; 16], after]).ct_eq(value).into()
     }
 
-    /// One of Microsoft's keys, decrypted (RFC 2548 section 2.4.2).
+    /// Returns a decrypted MPPE key (RFC 2548 section 2.4.2).
     pub(super) fn mppe_key(
         &self,
         kind: u8,
@@ -198,7 +203,7 @@ impl<'a> Packet<'a> {
         decrypt(salt, hidden, request, secret)
     }
 
-    /// The first of Microsoft's attributes of a kind.
+    /// Returns the first Microsoft vendor-specific attribute of type `kind`.
     pub(super) fn microsoft(&self, kind: u8) -> Option<&'a [u8]> {
         let vendor = self.attributes().filter(|(kind, _)| *kind == VENDOR_SPECIFIC);
         let mut found = vendor.filter_map(|(_, value)| {
@@ -209,7 +214,7 @@ impl<'a> Packet<'a> {
     }
 }
 
-/// The next attribute: its type, and its value without the two octets in front.
+/// Reads the next attribute, and returns its type and its value.
 fn attribute<'a>(reader: &mut Reader<'a>) -> Result<(u8, &'a [u8]), EapError> {
     let (kind, len) = (reader.u8()?, reader.u8()?);
     let len = len.checked_sub(2).ok_or(EapError::Malformed)?;

@@ -1,4 +1,4 @@
-//! The client against a server made of the same codec.
+//! Tests of the RADIUS client against a mock server that uses the same codec.
 
 use std::net::SocketAddr;
 
@@ -33,7 +33,8 @@ fn sent(client: &mut Client) -> Vec<Datagram> {
     std::iter::from_fn(|| client.poll_datagram()).collect()
 }
 
-/// Answers a request as the server with this number does. `proves` says whether there is a Message-Authenticator.
+/// Builds the response of server `number` to a request. `proves` selects whether the response has a
+/// Message-Authenticator.
 fn answer(
     request: &Datagram,
     code: u8,
@@ -59,7 +60,7 @@ fn answer(
 }
 
 #[test]
-fn a_question_says_who_asks_and_proves_it() {
+fn access_request_has_the_expected_attributes_and_a_message_authenticator() {
     let mut client = client();
     let eap: Vec<u8> = (0..=255).cycle().take(600).collect();
     let conversation = Conversation { server: 1, state: b"note".to_vec() };
@@ -95,9 +96,10 @@ fn a_question_says_who_asks_and_proves_it() {
     assert_eq!(client.ask(Nanos::ZERO, 8, long, RANDOM), Err(EapError::Malformed));
 }
 
-/// CVE-2024-3596: an answer whose digest is right, but which has no Message-Authenticator, may be a forgery.
+/// CVE-2024-3596: a response with a valid Response Authenticator but no Message-Authenticator may
+/// be forged.
 #[test]
-fn only_the_server_s_own_answer_counts() {
+fn forged_misdirected_and_duplicate_radius_responses_are_ignored() {
     let mut client = client();
     client.ask(Nanos::ZERO, 7, question(b"eap", None), RANDOM).unwrap();
     let request = sent(&mut client).remove(0);
@@ -124,7 +126,8 @@ fn only_the_server_s_own_answer_counts() {
     assert_eq!((client.poll_answer(), client.poll_timeout()), (None, None), "once");
 }
 
-/// When each transmission goes, and to whom, until nobody is left to ask.
+/// Runs the client until all requests have timed out, and returns each transmission with its time
+/// in milliseconds.
 fn transmissions(client: &mut Client) -> Vec<(u64, Datagram)> {
     let mut all: Vec<(u64, Datagram)> = sent(client).into_iter().map(|sent| (0, sent)).collect();
     while let Some(at) = client.poll_timeout() {
@@ -135,7 +138,7 @@ fn transmissions(client: &mut Client) -> Vec<(u64, Datagram)> {
 }
 
 #[test]
-fn a_silent_server_is_left_for_the_other_one_unless_it_remembers() {
+fn client_fails_over_to_the_next_radius_server_except_within_a_conversation() {
     let mut client = client();
     client.ask(Nanos::ZERO, 7, question(b"eap", None), RANDOM).unwrap();
     let all = transmissions(&mut client);
@@ -153,7 +156,7 @@ fn a_silent_server_is_left_for_the_other_one_unless_it_remembers() {
     let all = transmissions(&mut client);
     assert!(all.len() == 15 && all.iter().all(|(_, sent)| sent.server == a), "{all:?}");
 
-    // Who answered last is asked first.
+    // The server that responded last is tried first.
     client.ask(Nanos::ZERO, 9, question(b"eap", None), RANDOM).unwrap();
     client.handle_timeout(Nanos::from_ms(2_000));
     client.handle_timeout(Nanos::from_ms(4_000));
@@ -191,7 +194,7 @@ fn a_server_that_has_answered_gets_its_timeout_and_identical_retransmissions() {
 }
 
 #[test]
-fn answers_that_fail_verification_are_told_apart_from_silence() {
+fn unverifiable_responses_are_reported_as_invalid_instead_of_as_a_timeout() {
     // The first answer has another secret, and the second has no Message-Authenticator.
     for (secret_of, proves) in [(2, true), (1, false)] {
         let mut client = client();
@@ -204,7 +207,7 @@ fn answers_that_fail_verification_are_told_apart_from_silence() {
 }
 
 #[test]
-fn no_more_questions_wait_than_identifiers_can_tell_apart() {
+fn pending_requests_are_limited_by_the_number_of_radius_identifiers() {
     let mut client = client();
     for ticket in 0..2_304 {
         client.ask(Nanos::ZERO, ticket, question(b"eap", None), RANDOM).unwrap();
@@ -225,7 +228,7 @@ fn no_more_questions_wait_than_identifiers_can_tell_apart() {
     assert_eq!(nobody.ask(Nanos::ZERO, 0, question(b"eap", None), RANDOM), Err(EapError::NoServer));
 }
 
-/// A key as a server hides it (RFC 2548 section 2.4.2).
+/// Encrypts an MPPE key as a server does (RFC 2548 section 2.4.2).
 fn hidden(kind: u8, key: &[u8]) -> Vec<u8> {
     let mut open = vec![u8::try_from(key.len()).unwrap()];
     open.extend(key);
@@ -251,7 +254,7 @@ fn accepted(attributes: &[(u8, &[u8])]) -> Answer {
 }
 
 #[test]
-fn an_acceptance_brings_the_key_and_the_terms() {
+fn access_accept_yields_the_msk_and_the_authorization_attributes() {
     let (receive, send) = (hidden(MPPE_RECV_KEY, &[1; 32]), hidden(MPPE_SEND_KEY, &[2; 16]));
     let answer = accepted(&[
         (VENDOR_SPECIFIC, &[0, 0, 0, 9, 1, 3, 0]),
@@ -286,7 +289,7 @@ fn an_acceptance_brings_the_key_and_the_terms() {
             },
         }
     );
-    // Half a key is none, and an address of ours is to be chosen here.
+    // One MPPE key alone yields no MSK, and 255.255.255.254 lets the gateway choose the address.
     let answer = accepted(&[(VENDOR_SPECIFIC, &send), (FRAMED_IP_ADDRESS, &[255, 255, 255, 254])]);
     assert_eq!(answer, Answer::Accept { msk: None, user_name: None, terms: Terms::default() });
     let too_long = [hidden(MPPE_RECV_KEY, &[1; 60]), hidden(MPPE_SEND_KEY, &[2; 60])];
@@ -295,7 +298,7 @@ fn an_acceptance_brings_the_key_and_the_terms() {
 }
 
 #[test]
-fn an_address_of_ipv6_may_come_in_parts() {
+fn ipv6_address_can_be_built_from_framed_prefix_and_interface_id() {
     let address = |attributes: &[(u8, &[u8])]| match accepted(attributes) {
         Answer::Accept { terms, .. } => terms.address_v6.map(|address| address.to_string()),
         other => panic!("{other:?}"),
@@ -313,9 +316,10 @@ fn an_address_of_ipv6_may_come_in_parts() {
     }
 }
 
-/// CVE-2026-35333's class: an attribute that is shorter than its own header, or goes past the end.
+/// Covers bugs like CVE-2026-35333: an attribute that is shorter than its own header, or extends
+/// past the end of the packet.
 #[test]
-fn lengths_that_do_not_agree_are_refused() {
+fn radius_packets_with_inconsistent_lengths_are_rejected() {
     let packet = |len: u16, attributes: &[u8]| {
         let mut octets = vec![ACCESS_REJECT, 0];
         octets.extend(len.to_be_bytes());
@@ -337,7 +341,7 @@ fn lengths_that_do_not_agree_are_refused() {
     ] {
         assert_eq!(packet(len, attributes), Err(EapError::Malformed), "{len} {attributes:?}");
     }
-    // Inside of Microsoft's attribute too.
+    // The same errors inside a Microsoft vendor-specific attribute.
     for value in
         [&[0, 0, 1, 55][..], &[0, 0, 1, 55, 17], &[0, 0, 1, 55, 17, 0], &[0, 0, 1, 55, 17, 9, 1]]
     {
@@ -347,7 +351,7 @@ fn lengths_that_do_not_agree_are_refused() {
 }
 
 #[test]
-fn a_session_is_accounted_for() {
+fn accounting_stop_carries_the_session_counters_and_is_acknowledged() {
     let mut client = client();
     let accounting = Accounting {
         status: Status::Stop(90, Cause::LostCarrier),
@@ -380,7 +384,7 @@ fn a_session_is_accounted_for() {
 }
 
 #[test]
-fn only_servers_that_take_accounting_are_told_of_sessions() {
+fn accounting_requests_go_only_to_servers_with_an_accounting_address() {
     let accounting = |status| Accounting {
         status,
         session_id: "5e55".into(),

@@ -1,4 +1,5 @@
-//! Findings for `config check`: connections that no peer can get, and peers whose connection an upgrade changes.
+//! Analysis for `config check`: finds connections that no peer can match, and peers whose
+//! connection changes after an upgrade.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,8 @@ use super::rules::Breadth;
 use crate::config::{Connection, Identity};
 use crate::credentials::RemoteAuth;
 
-/// Peers that get another connection from cluster level 15 on. Both fields are indices into the list of connections.
+/// Peers that get another connection from cluster level 15 on. Both fields are indices into the
+/// list of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reassignment {
     /// The connection that the peers get from level 15 on.
@@ -26,7 +28,7 @@ enum Kind {
     Tls,
 }
 
-/// The facts about a connection that are compared, computed once.
+/// The precomputed properties of a connection that determine which peers it matches.
 struct Audience<'a> {
     connection: &'a Connection,
     kind: Kind,
@@ -71,8 +73,8 @@ impl<'a> Audience<'a> {
         Self { connection, kind, breadth: Breadth::of(connection), identity, anchors }
     }
 
-    /// Returns whether every peer of `later` gets this connection instead. A broader connection never wins, so the two
-    /// must be equally narrow.
+    /// Returns whether this connection shadows `later`, so that every peer of `later` gets this
+    /// connection instead. A broader connection never wins, so the two must be equally narrow.
     fn hides(&self, later: &Self) -> bool {
         let (own, other) = (self.connection, later.connection);
         (self.kind, self.breadth, own.common) == (later.kind, later.breadth, other.common)
@@ -81,7 +83,8 @@ impl<'a> Audience<'a> {
             && other.ike_proposals.iter().all(|it| own.ike_proposals.contains(it))
     }
 
-    /// Returns whether one peer can have an identity, an address and a key or CA that both connections admit.
+    /// Returns whether one peer can have an identity, an address and a key or CA that both
+    /// connections admit.
     fn overlaps(&self, other: &Self) -> bool {
         let shares_identity = match (&self.identity, &other.identity) {
             (Some(Identity::Pattern(a)), Some(Identity::Pattern(b))) => a.overlaps(b),
@@ -93,14 +96,14 @@ impl<'a> Audience<'a> {
             && (self.kind != other.kind || !self.anchors.is_disjoint(&other.anchors))
     }
 
-    /// Returns whether `remote_id` has its present meaning only from level 15 on.
+    /// Returns whether the meaning of `remote_id` changes at cluster level 15.
     const fn is_reinterpreted(&self) -> bool {
         self.connection.previous_remote_id.is_some()
     }
 }
 
-/// Returns the index of each connection that no peer can get, with the index of the connection that wins instead. A
-/// connection that we can initiate is not among them.
+/// Returns the index of each shadowed connection, which no peer can match, with the index of the
+/// connection that wins instead. Connections that we can initiate are not reported.
 #[must_use]
 pub fn hidden_connections(connections: &[Connection]) -> Vec<(usize, usize)> {
     let all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
@@ -126,7 +129,8 @@ pub fn changed_by_level(
             // Of two equally narrow connections, the first in the file wins.
             _ => old.kind == new.kind && (new.breadth, connection) < (old.breadth, place),
         };
-        // Below level 15 a wildcard or a prefix is part of a literal name, so its peers went on to later connections.
+        // Below level 15 a wildcard or a prefix is part of a literal name, so its peers went on to
+        // later connections.
         let searched = if new.is_reinterpreted() { all.len() } else { connection };
         let mut before = all.iter().enumerate().take(searched);
         let previous = before.position(|(place, old)| {

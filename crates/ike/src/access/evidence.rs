@@ -1,4 +1,5 @@
-//! The facts that a peer has proved. They are recorded with its IKE SA, so that every member can judge the SA later.
+//! The evidence of a peer's authentication. It is recorded with the IKE SA, so that any member can
+//! later check the SA against the configuration.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,27 +14,30 @@ use crate::config::{Connection, Identity};
 use crate::credentials::{PeerProof, RemoteAuth};
 use crate::state::{In, Out, Read};
 
-/// Proof that a peer has authenticated. An established IKE SA cannot be made without one. It comes from a verified AUTH
-/// payload, from the end of an EAP login, from the IKE SA that is being rekeyed, or from a committed record.
+/// Proof that a peer has authenticated. An established IKE SA cannot be made without one. It comes
+/// from a verified AUTH payload, from the end of an EAP login, from the IKE SA that is being
+/// rekeyed, or from a committed record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Authenticated {
     pub(crate) identity: Identity,
     pub(crate) connection: String,
-    /// A fingerprint of the peer's key, or of the CAs of its connection. Records of the first releases have none.
+    /// A fingerprint of the peer's key, or of the CAs of its connection. Records of the first
+    /// releases have none.
     pub(crate) key_mark: Option<SecretBytes>,
     /// `None` for a login below cluster level 15.
     pub(crate) login: Option<Arc<Login>>,
 }
 
-/// The circumstances of a login that decide which connections it opens.
+/// The details of a login that determine which connections accept it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Login {
     pub(crate) evidence: Evidence,
-    /// The address of ours that the peer connected to; `None` if we initiated, and so chose the connection ourselves.
+    /// The address of ours that the peer connected to; `None` if we initiated, and so chose the
+    /// connection ourselves.
     pub(crate) at: Option<IpAddr>,
 }
 
-/// The way in which a peer proved its identity, and who vouched for it.
+/// The method by which a peer proved its identity, and the CA or server that vouched for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
     /// The pre-shared key whose fingerprint is [`Authenticated::key_mark`].
@@ -42,7 +46,7 @@ pub(crate) enum Evidence {
     Certificate(CertificatePath),
     /// The password of a local user.
     Password,
-    /// The word of a RADIUS server.
+    /// Acceptance by a RADIUS server.
     Server {
         /// The name in the server's spelling, which accounting messages repeat.
         name: String,
@@ -53,8 +57,9 @@ pub(crate) enum Evidence {
 }
 
 impl Evidence {
-    /// Returns whether `connection` relies on a name that is only the peer's claim. Such a peer is refused: a broader
-    /// connection in its place would lift the restrictions that the operator meant for this name.
+    /// Returns whether `connection` relies on a name that is only the peer's claim. Such a peer is
+    /// refused: a broader connection in its place would lift the restrictions that the operator
+    /// meant for this name.
     pub(super) const fn lacks_name_for(&self, connection: &Connection) -> bool {
         connection.remote_identity.is_some() && self.is_name_unproven()
     }
@@ -75,8 +80,8 @@ impl Authenticated {
         Self { identity, connection: connection.name.clone(), key_mark, login }
     }
 
-    /// Verifies an AUTH payload as `connection` requires. Also returns the number of the key that fits, or 0 for a
-    /// certificate.
+    /// Verifies an AUTH payload as `connection` requires. Also returns the index of the matching
+    /// pre-shared key, or 0 for a certificate.
     pub(crate) fn verify(
         connection: &Connection,
         peer: &mut PeerProof<'_>,
@@ -99,7 +104,7 @@ impl Authenticated {
         Ok((Self::new(peer.identity.clone(), connection, Some(key_mark), evidence), key))
     }
 
-    /// Reads back what [`verify`](Self::verify) once proved, from a committed record.
+    /// Restores the result of an earlier [`verify`](Self::verify) from a committed record.
     pub(crate) const fn from_committed_record(identity: Identity, connection: String) -> Self {
         Self { identity, connection, key_mark: None, login: None }
     }
@@ -113,7 +118,8 @@ impl Authenticated {
         &self.connection
     }
 
-    /// Returns whether the identity is only what the peer told a RADIUS server, so that other peers can claim it too.
+    /// Returns whether the identity is only what the peer told a RADIUS server, so that other peers
+    /// can claim it too.
     pub(crate) fn is_name_unproven(&self) -> bool {
         self.login.as_ref().is_some_and(|login| login.evidence.is_name_unproven())
     }
@@ -127,16 +133,17 @@ impl Authenticated {
     }
 }
 
-/// What a key is marked for.
+/// The PRF label for the fingerprint of a pre-shared key.
 const PURPOSE: &[u8] = b"the key of a connection";
-/// What authorities are marked for.
+/// The PRF label for the fingerprint of a set of CAs.
 const AUTHORITIES: &[u8] = b"the authorities of a connection";
-/// What users are marked with: all connections for users know the same.
+/// The PRF key for the fingerprint of an EAP user. It is a constant because all EAP connections
+/// share the same users.
 const USERS: &[u8] = b"the users of all connections";
 
 impl Connection {
-    /// By what its key is known in the record of a peer that proved to have it; for one with a certificate, the
-    /// authorities that stand for it.
+    /// Returns the fingerprint that identifies this connection's pre-shared key or CAs in the
+    /// record of an authenticated peer.
     pub(super) fn key_mark(&self, identity: &Identity) -> SecretBytes {
         match &self.remote_auth {
             RemoteAuth::Psk => mark(&self.psk, identity),
@@ -149,7 +156,8 @@ impl Connection {
         }
     }
 
-    /// Whether a mark is that of a key of this one: the present one, or one that is valid beside it.
+    /// Returns whether `known` is the fingerprint of this connection's CAs or of any of its valid
+    /// keys.
     pub(super) fn has_marked(&self, identity: &Identity, known: &SecretBytes) -> bool {
         match &self.remote_auth {
             RemoteAuth::Psk => self.keys().any(|(psk, _)| mark(psk, identity) == *known),

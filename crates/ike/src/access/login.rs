@@ -1,4 +1,4 @@
-//! The end of a login: verifies the peer's AUTH payload and gives the peer its connection.
+//! The last step of a login: verifies the peer's AUTH payload and selects its connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -22,8 +22,9 @@ use crate::{Datagram, Ike, IkeSpi, Refusal};
 const SUITE_FORBIDDEN: Refused = (NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden);
 
 impl Ike {
-    /// Verifies the peer and lets it in. One that proves itself in further rounds (section 2.16) has no AUTH here: what
-    /// it sent now is what [`admit`](Self::admit) goes by once it has.
+    /// Verifies the peer's AUTH payload and establishes the IKE SA. An EAP peer (RFC 7296 section
+    /// 2.16) sends no AUTH in its first request, which is instead passed to [`admit`](Self::admit)
+    /// after EAP has succeeded.
     pub(crate) fn authenticate(
         &mut self,
         now: Nanos,
@@ -38,7 +39,7 @@ impl Ike {
         let id_body = contents.id_i().map_err(|_| syntax)?;
         let identity = Identity::parse(id_body).map_err(|_| syntax)?;
         let signed = half_open.signed_by_peer(id_body);
-        // Without AUTH the peer asks for EAP, which no connection has.
+        // A request without AUTH asks for EAP, and only gets here if no connection offers EAP.
         let mut peer = PeerProof::of(contents, &identity, signed, unix_s)
             .map_err(|_| syntax)?
             .ok_or((FAILED, Refusal::AuthenticationMethod))?;
@@ -50,7 +51,8 @@ impl Ike {
         self.admit(now, spi, (datagram, header, contents), (proof, connection, key))
     }
 
-    /// Lets in a peer that has the MSK, with what it asked for in its first request.
+    /// Verifies that the peer's final AUTH payload was made with the EAP MSK, and then processes
+    /// its first IKE_AUTH request.
     pub(crate) fn last_round(
         &mut self,
         now: Nanos,
@@ -65,7 +67,7 @@ impl Ike {
         let Stage::Proven(success) = &rounds.stage else { return Ok(()) };
         let (first, content) = rounds.first.clone();
         let request = Contents::parse(first, &content, 0).map_err(|_| SYNTAX)?;
-        // Under the name of the first request, whatever the user is called (section 2.15).
+        // AUTH covers the IDi of the first request, not the EAP user name (RFC 7296 section 2.15).
         let signed = half_open.signed_by_peer(request.id_i().map_err(|_| SYNTAX)?);
         let is_right = bool::from(signed.mac(&success.msk).as_bytes().ct_eq(data));
         if method != METHOD_SHARED_KEY || !is_right {
@@ -77,8 +79,9 @@ impl Ike {
         self.admit(now, spi, (datagram, header, &request), (proof, connection, 0))
     }
 
-    /// Ends the unfinished logins of users whose password has changed. Even with the new password such a login would be
-    /// cut off, because its record has the revision under which it began.
+    /// Aborts the unfinished logins of users whose password has changed. Even with the new
+    /// password, such a login would be disconnected, because its record has the configuration
+    /// revision under which it began.
     pub(crate) fn end_logins_with_old_passwords(
         &mut self,
         previous: &BTreeMap<String, PasswordHash>,
@@ -106,7 +109,8 @@ impl Connection {
     }
 }
 
-/// Returns the connection of a peer that proves itself with a key or a signature, and the number of its key.
+/// Returns the connection of a peer that authenticates with a pre-shared key or a signature, and
+/// the index of the matching key.
 fn by_auth_payload<'a>(
     rules: &Rules<'a>,
     half_open: &HalfOpen,
@@ -120,7 +124,8 @@ fn by_auth_payload<'a>(
         }
         match Authenticated::verify(connection, peer) {
             Ok(proven) => Ok(Some(proven)),
-            // The certificate is of this connection's CA, so the peer must not slip into a more general connection.
+            // This connection's CA issued the certificate, so the peer must not fall back to a
+            // broader connection.
             Err(fault @ (Refusal::CertificateRevoked | Refusal::RevocationUnknown))
                 if rules.is_current() =>
             {
@@ -146,7 +151,8 @@ fn by_auth_payload<'a>(
     }
 }
 
-/// Orders the reasons that several connections give for refusing one peer. The lowest helps the operator most.
+/// Orders the reasons that several connections give for refusing one peer. The lowest helps the
+/// operator most.
 const fn vagueness(refusal: Refusal) -> u8 {
     match refusal {
         Refusal::UnknownIdentity => 3,

@@ -1,4 +1,5 @@
-//! The review of established SAs after a configuration change or a takeover, and its enforcement.
+//! Checks established SAs against the configuration after a configuration change or a failover, and
+//! enforces the result.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,7 +21,8 @@ use crate::{Ike, IkeSpi, RecordFormat};
 pub enum Verdict {
     /// The SA stays as it is.
     Stays,
-    /// The SA continues under this connection, which allows all that the peer has.
+    /// The SA moves to the named connection, which allows all of the peer's Child SAs and
+    /// addresses.
     Moves(String),
     /// These Child SAs end, because they are outside the connection's selectors.
     Loses(Vec<Spi>),
@@ -28,7 +30,7 @@ pub enum Verdict {
     Ends,
 }
 
-/// A configuration that is not in force, for finding out what it would do to recorded SAs.
+/// A configuration that is not active, used to preview its effect on recorded SAs.
 #[derive(Debug)]
 pub struct AccessPolicy {
     connections: Vec<Connection>,
@@ -56,7 +58,8 @@ impl AccessPolicy {
         &self.connections
     }
 
-    /// Does for a record what [`Ike::review`] does for an SA. Returns `None` unless the record is of an established SA.
+    /// Returns the verdict that [`Ike::review`] would give for a record, or `None` if the record is
+    /// not an established SA.
     #[must_use]
     pub fn judge(&self, spi: IkeSpi, record: &[u8], has_new_selectors: bool) -> Option<Verdict> {
         let Self { connections, index, users, user_names, format } = self;
@@ -70,7 +73,7 @@ impl AccessPolicy {
 
 impl Rules<'_> {
     fn judge(&self, sa: &IkeSa, has_new_selectors: bool) -> Verdict {
-        // An SA that a rekey has replaced, or that was cut off, gives no access any more.
+        // An SA that was rekeyed or disconnected no longer grants access.
         if sa.phase != Phase::Established && sa.children.is_empty() {
             return Verdict::Stays;
         }
@@ -95,8 +98,9 @@ impl Rules<'_> {
         if outside.is_empty() { Verdict::Stays } else { Verdict::Loses(outside) }
     }
 
-    /// Returns the connection that the peer would get if it logged in with the same proof now. Its present connection
-    /// wins against equally narrow ones, and any other connection must allow all that the peer has.
+    /// Returns the connection that the peer would get if it logged in now with the same evidence.
+    /// Its current connection wins against equally narrow ones, and any other connection must allow
+    /// all of the peer's Child SAs and addresses.
     fn connection_by_evidence<'s>(
         &'s self,
         sa: &'s IkeSa,
@@ -106,7 +110,7 @@ impl Rules<'_> {
         let Login { evidence, at } = login;
         let opens = self.opened_by(identity, evidence, key_mark.as_ref(), *at);
         let present = self.named(connection).filter(|(_, it)| {
-            // A key counts when a peer connects, so replacing it ends no session.
+            // A pre-shared key is only checked at login, so replacing it does not end a session.
             let is_open = (*evidence == Evidence::Key && it.is_keyed()) || opens(it);
             let is_admitted = admits(it, identity, Some(evidence)) && !evidence.lacks_name_for(it);
             is_open && is_admitted && at.is_none_or(|at| it.is_at(at))
@@ -129,11 +133,13 @@ impl Rules<'_> {
         }
     }
 
-    /// Returns the connection of an SA from below cluster level 15, whose record has only the identity and the mark of a
-    /// key. Such an SA keeps its connection for as long as that admits the identity, and follows a renamed connection.
+    /// Returns the connection of an SA from below cluster level 15, whose record has only the
+    /// identity and a key fingerprint. Such an SA keeps its connection while that connection admits
+    /// the identity, even if the connection is renamed.
     fn connection_without_evidence(&self, sa: &IkeSa) -> Option<&Connection> {
         let Authenticated { identity, connection, key_mark, .. } = &sa.authenticated;
-        // The peer logged in under the previous meaning of `remote_id`, and the upgrade ends no session.
+        // The peer logged in under the previous meaning of `remote_id`, and the upgrade ends no
+        // session.
         let was_named = |it: &Connection| it.previous_remote_id.as_ref() == Some(identity);
         let admits = |it: &Connection| was_named(it) || it.admits(identity, self.format);
         if let Some((_, present)) = self.named(connection) {
@@ -150,7 +156,8 @@ impl Rules<'_> {
 }
 
 impl Connection {
-    /// Returns whether all that a Child SA selects, including ports and protocols, lies within this connection.
+    /// Returns whether all that a Child SA selects, including ports and protocols, lies within this
+    /// connection.
     #[must_use]
     pub fn covers(&self, selectors: &Selectors) -> bool {
         within(&selectors.local, &self.local_ts) && within(&selectors.remote, &self.remote_ts)
@@ -180,8 +187,8 @@ impl IkeSa {
 }
 
 impl Ike {
-    /// Judges an IKE SA by the configuration in force. Whether a local user was removed is not known here, because
-    /// `--keep-connected` is part of the replicated log.
+    /// Checks an IKE SA against the active configuration. This does not check whether a local user
+    /// was removed, because `--keep-connected` is part of the replicated log.
     ///
     /// The selectors of an SA from below cluster level 15 are only compared if `has_new_selectors`.
     #[must_use]
@@ -190,9 +197,11 @@ impl Ike {
         sa.map_or(Verdict::Stays, |sa| self.rules().judge(sa, has_new_selectors))
     }
 
-    /// Carries out a verdict. Child SAs that end are removed at once, whatever the peer answers.
+    /// Applies a verdict. Child SAs that must end are removed immediately, without waiting for the
+    /// peer.
     pub fn enforce(&mut self, now: Nanos, spi: IkeSpi, verdict: Verdict) {
-        // Each record of a withdrawn user's SA brings the verdict again, so cutting it off twice must write no record.
+        // Each new record of a removed user's SA triggers the verdict again, so a repeated verdict
+        // must not write a record.
         let is_cut_off = self.sas.get(&spi).is_some_and(|sa| sa.is_cut_off());
         if verdict == Verdict::Stays || is_cut_off {
             return;
@@ -219,14 +228,16 @@ impl Ike {
         self.flush(now);
     }
 
-    /// Lets a restored IKE SA follow its connection if that has been renamed since the record was written.
+    /// Moves a restored IKE SA to its connection's new name if the connection was renamed after the
+    /// record was written.
     pub(crate) fn adopt(&mut self, sa: &mut IkeSa) {
         let rules = self.rules();
         if rules.named(sa.authenticated.connection()).is_none()
             && let Verdict::Moves(connection) = rules.judge(sa, false)
         {
             self.move_to(sa, connection);
-            // Under the old name, the next successor could only find the connection by a key that may be replaced by then.
+            // Record the new name. Otherwise the next owner could only find the connection by its
+            // key, which may have changed by then.
             if sa.authenticated.login.is_some() {
                 self.step.dirty.insert(sa.local_spi);
             }

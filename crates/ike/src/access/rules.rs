@@ -1,4 +1,4 @@
-//! The rules by which a proof opens a connection, and by which one of several connections wins.
+//! The rules that decide which connections accept a peer's authentication, and which of them wins.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,8 +13,8 @@ use crate::config::{Connection, Identity};
 use crate::credentials::RemoteAuth;
 use crate::{Ike, RecordFormat};
 
-/// The breadth of a connection. Of the connections that a peer's proof opens, the narrowest wins. The fields are in the
-/// order of their weight.
+/// A measure of how many peers a connection matches. The narrowest connection that accepts a peer
+/// wins. The fields are in order of significance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Breadth {
     identities: Identities,
@@ -50,12 +50,14 @@ impl Breadth {
     }
 }
 
-/// An index of a list of connections, so that a review of many SAs does not search the whole list for each.
+/// An index of a list of connections, so that a review of many SAs does not search the whole list
+/// for each.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConnectionIndex {
     breadths: Vec<Breadth>,
     by_name: BTreeMap<String, usize>,
-    /// The connections for one identity each, by [`key_of`] that identity, narrowest first.
+    /// The connections with an exact `remote_id`, keyed by [`key_of`] that identity, narrowest
+    /// first.
     exact: BTreeMap<u64, Vec<usize>>,
     /// All other connections, narrowest first.
     broad: Vec<usize>,
@@ -98,16 +100,17 @@ fn key_of(identity: &Identity) -> u64 {
 pub(super) enum Choice<'a, T> {
     /// The peer's connection, with the result of checking the proof against it.
     Connection(&'a Connection, T),
-    /// The peer belongs to a connection that does not suit it. It gets no broader one instead.
+    /// The narrowest connection that accepts the peer is otherwise unsuitable. There is no fallback
+    /// to a broader connection.
     Unsuitable,
-    /// The proof opens no connection.
+    /// No connection accepts the peer's proof.
     None,
 }
 
 /// A connection with its breadth.
 pub(super) type Candidate<'a> = (Breadth, &'a Connection);
 
-/// The configuration, as far as it decides about access.
+/// The parts of the configuration that control access.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules<'a> {
     pub(super) connections: &'a [Connection],
@@ -130,13 +133,14 @@ impl Ike {
 }
 
 impl<'a> Rules<'a> {
-    /// Returns whether every member knows the rules of cluster level 15. Until then a peer gets the first connection in
-    /// the file that fits, as it would from a member of an earlier release.
+    /// Returns whether every member supports the rules of cluster level 15. Until then, a peer gets
+    /// the first matching connection in the file, as in earlier releases.
     pub(super) fn is_current(&self) -> bool {
         self.format == RecordFormat::Newest
     }
 
-    /// Completes the proof of a new IKE SA. `at` is the address that the peer connected to, if the peer initiated.
+    /// Completes the proof of a new IKE SA. `at` is the address that the peer connected to, if the
+    /// peer initiated.
     pub(crate) fn record(&self, mut proof: Authenticated, at: Option<IpAddr>) -> Authenticated {
         // A login under the previous rules must not be judged by the current ones later.
         proof.login = proof.login.filter(|_| self.is_current());
@@ -146,8 +150,8 @@ impl<'a> Rules<'a> {
         proof
     }
 
-    /// Picks a peer's connection: the narrowest of the `candidates` that its proof `opens`. Among equally narrow ones it
-    /// is the first that `suits` the peer.
+    /// Selects the narrowest of the `candidates` that accepts the peer's proof, as tested by
+    /// `opens`. Among equally narrow candidates, the first that passes `suits` wins.
     pub(super) fn choose<T, E>(
         &self,
         candidates: impl IntoIterator<Item = Candidate<'a>>,
@@ -199,9 +203,9 @@ impl<'a> Rules<'a> {
         narrow.filter(|(_, it)| is_reached(it) && admits(it, identity, evidence)).collect()
     }
 
-    /// Returns whether a review would assign a certificate to a narrower connection than `chosen`. That happens if the
-    /// narrower connection trusts a CA on the verified path but refused the login, for example because the peer left out
-    /// an intermediate certificate.
+    /// Returns whether a review would assign a certificate to a narrower connection than `chosen`.
+    /// That happens if the narrower connection trusts a CA on the verified path but refused the
+    /// login, for example because the peer left out an intermediate certificate.
     pub(super) fn belongs_to_narrower(
         &self,
         proof: &'a Authenticated,
@@ -228,7 +232,8 @@ impl<'a> Rules<'a> {
         Some((*self.index.breadths.get(place)?, self.connections.get(place)?))
     }
 
-    /// Returns a test for whether a connection accepts this evidence and whoever vouched for it.
+    /// Returns a predicate for whether a connection accepts this evidence and the CA or server that
+    /// vouched for it.
     pub(super) fn opened_by(
         &self,
         identity: &'a Identity,
@@ -258,8 +263,8 @@ impl<'a> Rules<'a> {
         match (evidence, offer) {
             (Evidence::Password, Offer::Passwords | Offer::PasswordsOrRelay)
             | (Evidence::Server { .. }, Offer::Relay) => true,
-            // `auth = "eap"` also takes a server's users, unless they have connections of their own. A server cannot
-            // vouch for a local user.
+            // `auth = "eap"` also accepts RADIUS users, unless a RADIUS connection exists at this
+            // address. A server cannot vouch for a local user.
             (Evidence::Server { name, .. }, Offer::PasswordsOrRelay) => {
                 let is_reached = |common: &Option<IpAddr>| common.is_none() || *common == at;
                 let is_local = self.user_names.find(self.users, name).is_some();

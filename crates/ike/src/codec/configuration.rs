@@ -17,26 +17,26 @@ const INTERNAL_IP6_SUBNET: u16 = 15;
 const INTERNAL_DNS_DOMAIN: u16 = 25;
 /// The highest bit of an attribute's type is reserved.
 const TYPE_MASK: u16 = 0x7fff;
-/// Attributes in one payload: the largest known requests have about a dozen.
+/// The maximum number of attributes in one payload. The largest known requests have about a dozen.
 const ATTRIBUTES_MAX: usize = 64;
-/// Bits of an address that is a host's own.
+/// The prefix length of a single IPv6 address.
 const HOST_BITS_V6: u8 = 128;
 
-/// What a peer asks to be told.
+/// The attributes that a peer requests in a CFG_REQUEST.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ConfigurationRequest {
-    /// An address of IPv4, and which one it would like; unspecified for any.
+    /// The requested IPv4 address. The unspecified address means any.
     pub(crate) v4: Option<Ipv4Addr>,
-    /// Likewise one of IPv6.
+    /// The requested IPv6 address. The unspecified address means any.
     pub(crate) v6: Option<Ipv6Addr>,
-    /// The names that the tunnel's DNS servers are for.
+    /// Whether the peer requests the split DNS domains.
     pub(crate) domains: bool,
-    /// What runs here.
+    /// Whether the peer requests the gateway's application version.
     pub(crate) version: bool,
 }
 
 impl ConfigurationRequest {
-    /// Reads the body of a payload; `None` when it asks for nothing, as an answer does.
+    /// Parses the body of a Configuration payload. Returns `None` if it is not a CFG_REQUEST.
     pub(crate) fn parse(body: &[u8]) -> Result<Option<Self>, Malformed> {
         let mut cursor = Cursor::new(body);
         let kind = cursor.u8()?;
@@ -57,7 +57,7 @@ impl ConfigurationRequest {
                     request.v4.get_or_insert(wish.into());
                 }
                 INTERNAL_IP6_ADDRESS => {
-                    // With the length of a prefix behind it, which some leave out.
+                    // The address is followed by a prefix length, which some clients omit.
                     let wish = match value {
                         [] => [0; 16],
                         [address @ .., _] if value.len() == 17 => exactly(address)?,
@@ -73,7 +73,7 @@ impl ConfigurationRequest {
         Ok((kind == CFG_REQUEST).then_some(request))
     }
 
-    /// Whether it asks for an address.
+    /// Returns whether the peer requests an address.
     pub(crate) const fn wants_address(&self) -> bool {
         self.v4.is_some() || self.v6.is_some()
     }
@@ -83,7 +83,7 @@ fn exactly<const N: usize>(value: &[u8]) -> Result<[u8; N], Malformed> {
     value.try_into().map_err(|_| Malformed::Length)
 }
 
-/// The body of an answer, as it is written.
+/// A builder for the body of a CFG_REPLY.
 #[derive(Debug)]
 pub(crate) struct ConfigurationReply(Writer);
 
@@ -94,7 +94,7 @@ impl ConfigurationReply {
         Self(writer)
     }
 
-    /// An address that is the peer's inside the tunnel.
+    /// Adds an inner address for the peer.
     pub(crate) fn address(&mut self, address: IpAddr) {
         match address {
             IpAddr::V4(address) => self.attribute(INTERNAL_IP4_ADDRESS, &address.octets()),
@@ -105,7 +105,7 @@ impl ConfigurationReply {
         }
     }
 
-    /// A DNS server that answers through the tunnel.
+    /// Adds a DNS server that is reachable through the tunnel.
     pub(crate) fn dns(&mut self, server: IpAddr) {
         match server {
             IpAddr::V4(server) => self.attribute(INTERNAL_IP4_DNS, &server.octets()),
@@ -113,7 +113,7 @@ impl ConfigurationReply {
         }
     }
 
-    /// A network that is reached through the tunnel.
+    /// Adds a subnet that is reachable through the tunnel.
     pub(crate) fn network(&mut self, address: IpAddr, prefix_bits: u8) {
         match address {
             IpAddr::V4(address) => {
@@ -128,12 +128,13 @@ impl ConfigurationReply {
         }
     }
 
-    /// Nothing about what runs here, as section 2.20 has it: it would help attackers alone.
+    /// Adds an empty APPLICATION_VERSION, as section 2.20 allows. The real version would help only
+    /// attackers.
     pub(crate) fn no_version(&mut self) {
         self.attribute(APPLICATION_VERSION, &[]);
     }
 
-    /// A domain whose names those DNS servers know.
+    /// Adds a split DNS domain, which the tunnel's DNS servers resolve.
     pub(crate) fn domain(&mut self, name: &str) {
         self.attribute(INTERNAL_DNS_DOMAIN, name.as_bytes());
     }
@@ -154,8 +155,9 @@ mod tests {
     const ANY: Option<Ipv4Addr> = Some(Ipv4Addr::UNSPECIFIED);
 
     #[test]
-    fn requests_of_real_clients_are_understood() {
-        // Android: addresses, DNS, a netmask and its version, all empty.
+    fn cfg_requests_of_real_clients_are_parsed() {
+        // Android requests addresses, DNS servers, a netmask and the version, all with empty
+        // values.
         let android =
             [1, 0, 0, 0, 0, 1, 0, 0, 0, 8, 0, 0, 0, 3, 0, 0, 0, 10, 0, 0, 0, 2, 0, 0, 0, 7, 0, 0];
         let request = ConfigurationRequest::parse(&android).unwrap().unwrap();
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_lie_are_refused() {
+    fn cfg_request_with_bad_lengths_or_too_many_attributes_is_rejected() {
         for (body, reason) in [
             (&[1, 0][..], Malformed::Truncated),
             (&[1, 0, 0, 0, 0, 1, 0, 4, 10], Malformed::Truncated),
@@ -187,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_the_forms_of_the_rfc() {
+    fn cfg_reply_attributes_are_encoded_as_in_rfc_7296() {
         let mut reply = ConfigurationReply::new();
         reply.address([10, 9, 0, 7].into());
         reply.address("fd00::7".parse().unwrap());

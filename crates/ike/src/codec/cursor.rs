@@ -1,83 +1,77 @@
-//! A cursor that cannot run past the end, and its mirror image for writing.
+//! A bounds-checked reader and a writer for big-endian fields.
 
 use super::Malformed;
 
-/// Reads big-endian fields from the front of a byte string.
+/// A reader of big-endian fields from a byte slice.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
-    /// Starts at the front of `bytes`.
+    /// Creates a cursor at the start of `bytes`.
     pub(crate) const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    /// The next `len` octets.
+    /// Reads the next `len` bytes.
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
         let (taken, rest) = self.0.split_at_checked(len).ok_or(Malformed::Truncated)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    /// The next `N` octets as an array.
+    /// Reads the next `N` bytes as an array.
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let (taken, rest) = self.0.split_first_chunk().ok_or(Malformed::Truncated)?;
         self.0 = rest;
         Ok(*taken)
     }
 
-    /// The next octet.
     pub(crate) fn u8(&mut self) -> Result<u8, Malformed> {
         self.array().map(u8::from_be_bytes)
     }
 
-    /// The next two octets as a number.
     pub(crate) fn u16(&mut self) -> Result<u16, Malformed> {
         self.array().map(u16::from_be_bytes)
     }
 
-    /// The next four octets as a number.
     pub(crate) fn u32(&mut self) -> Result<u32, Malformed> {
         self.array().map(u32::from_be_bytes)
     }
 
-    /// The next eight octets as a number.
     pub(crate) fn u64(&mut self) -> Result<u64, Malformed> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// Everything that is left; the cursor is then at the end.
+    /// Reads all remaining bytes.
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 
-    /// Octets left.
+    /// Returns the number of unread bytes.
     pub(crate) const fn remaining(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether nothing is left.
+    /// Returns whether all bytes have been read.
     pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Insists that nothing is left.
+    /// Returns an error unless all bytes have been read.
     pub(crate) const fn finish(&self) -> Result<(), Malformed> {
         if self.is_empty() { Ok(()) } else { Err(Malformed::Length) }
     }
 }
 
-/// Appends big-endian fields to a byte string.
+/// A buffer to which big-endian fields are appended.
 #[derive(Debug, Default)]
 pub(crate) struct Writer(Vec<u8>);
 
 impl Writer {
-    /// An empty byte string.
     pub(crate) const fn new() -> Self {
         Self(Vec::new())
     }
 
-    /// An empty byte string with room for `capacity` octets.
     pub(crate) fn with_capacity(capacity: usize) -> Self {
         Self(Vec::with_capacity(capacity))
     }
@@ -104,13 +98,13 @@ impl Writer {
         self
     }
 
-    /// A length as the two octets every length on the wire has. What does not fit is written as the
-    /// largest number: our own messages are bounded far below it.
+    /// Writes a 16-bit length field. Larger values saturate, but our own messages are far smaller
+    /// than that.
     pub(crate) fn len16(&mut self, len: usize) -> &mut Self {
         self.u16(u16::try_from(len).unwrap_or(u16::MAX))
     }
 
-    /// The byte string.
+    /// Returns the written bytes.
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         self.0
     }
@@ -121,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_back_what_was_written() {
+    fn cursor_reads_the_fields_that_writer_wrote() {
         let mut writer = Writer::new();
         writer.u8(1).u16(2).u32(3).u64(4).bytes(&[5, 6]);
         let bytes = writer.into_bytes();
@@ -136,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_read_takes_nothing() {
+    fn read_past_the_end_fails_without_advancing_the_cursor() {
         let mut cursor = Cursor::new(&[1, 2, 3]);
         assert_eq!(cursor.u32(), Err(Malformed::Truncated));
         assert_eq!(cursor.take(4), Err(Malformed::Truncated));

@@ -17,7 +17,7 @@
 use super::{Cursor, Malformed, Writer};
 use crate::IkeSpi;
 
-/// Octets of the IKE header.
+/// The length of the IKE header, in bytes.
 pub(crate) const HEADER_LEN: usize = 28;
 
 const FLAG_INITIATOR: u8 = 0x08;
@@ -25,18 +25,18 @@ const FLAG_RESPONSE: u8 = 0x20;
 /// Major version 2, minor version 0.
 const VERSION: u8 = 0x20;
 
-/// What an exchange is for.
+/// The Exchange Type field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExchangeType {
     IkeSaInit,
     IkeAuth,
     CreateChildSa,
     Informational,
-    /// RFC 9242.
+    /// IKE_INTERMEDIATE (RFC 9242).
     Intermediate,
-    /// RFC 9370.
+    /// IKE_FOLLOWUP_KE (RFC 9370).
     FollowUpKe,
-    /// One this implementation does not know.
+    /// An unknown exchange type.
     Other(u8),
 }
 
@@ -66,34 +66,35 @@ impl ExchangeType {
     }
 }
 
-/// The meaning of an IKE header; Next Payload and Length belong to the message around it.
+/// A parsed IKE header, without the Next Payload and Length fields, which depend on the rest of the
+/// message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     /// SPI of the IKE SA's original initiator.
     pub(crate) spi_i: u64,
     /// SPI of the original responder; zero in the first message.
     pub(crate) spi_r: u64,
-    /// What the exchange is for.
+    /// The exchange type.
     pub(crate) exchange: ExchangeType,
     /// Whether the sender is the original initiator of the IKE SA.
     pub(crate) from_initiator: bool,
     /// Whether this is a response.
     pub(crate) response: bool,
-    /// Which exchange of this direction.
+    /// The Message ID, which numbers the exchanges of each direction.
     pub(crate) message_id: u32,
 }
 
 impl Header {
-    /// The SPI that names the IKE SA to whoever received this message.
+    /// Returns the SPI that the receiver of this message chose for the IKE SA.
     pub(crate) const fn own_spi(&self) -> IkeSpi {
         IkeSpi(if self.from_initiator { self.spi_r } else { self.spi_i })
     }
 
-    /// Reads a header and checks that `message` has exactly the length it states. Returns the type of
-    /// the first payload too.
+    /// Parses a header and checks that its Length field equals the length of `message`. Also
+    /// returns the type of the first payload.
     ///
     /// # Errors
-    /// [`Malformed::Truncated`], [`Malformed::Length`], or [`Malformed::Version`] when the major
+    /// [`Malformed::Truncated`], [`Malformed::Length`], or [`Malformed::Version`] if the major
     /// version is not 2 (section 2.5).
     pub(crate) fn parse(message: &[u8]) -> Result<(Self, u8), Malformed> {
         let mut cursor = Cursor::new(message);
@@ -120,7 +121,7 @@ impl Header {
         Ok((header, next_payload))
     }
 
-    /// The octets of the header of a message of `length` octets in all.
+    /// Serializes the header for a message with a total of `length` bytes.
     pub(crate) fn emit(&self, next_payload: u8, length: usize) -> Vec<u8> {
         let mut flags = 0;
         if self.from_initiator {
@@ -136,7 +137,7 @@ impl Header {
         writer.into_bytes()
     }
 
-    /// The header of the response to this request.
+    /// Returns the header of the response to this request.
     pub(crate) const fn reply(&self) -> Self {
         Self { from_initiator: !self.from_initiator, response: true, ..*self }
     }
@@ -156,14 +157,14 @@ mod tests {
     };
 
     #[test]
-    fn reads_back_what_was_written() {
+    fn ike_header_round_trips() {
         let bytes = HEADER.emit(46, HEADER_LEN);
         assert_eq!(bytes.len(), HEADER_LEN);
         assert_eq!(Header::parse(&bytes), Ok((HEADER, 46)));
     }
 
     #[test]
-    fn a_wrong_length_or_version_is_refused() {
+    fn ike_header_with_wrong_length_or_major_version_is_rejected() {
         let mut bytes = HEADER.emit(46, HEADER_LEN + 1);
         assert_eq!(Header::parse(&bytes), Err(Malformed::Length));
         bytes[17] = 0x30;

@@ -1,7 +1,8 @@
-//! IKE messages as octets (RFC 7296 section 3): parsing that cannot run past the end, and writing.
+//! The wire format of IKE messages (RFC 7296 section 3): bounds-checked parsing and serialization.
 //!
-//! Nothing here knows states or keys. A [`Contents`] holds every payload of a message sorted by type;
-//! the exchanges take out of it what they require and name what is missing.
+//! This module knows nothing about states or keys. A [`Contents`] holds the payloads of a message
+//! by type. Each exchange takes the payloads that it needs from there, and gets an error for any
+//! that are missing.
 
 mod configuration;
 mod cursor;
@@ -21,31 +22,31 @@ pub(crate) use payload::{
 pub(crate) use proposal::{NONE, Proposal, Protocol, Transform, TransformType};
 pub(crate) use selector::{emit_selectors, parse_selectors};
 
-/// What is wrong with a message.
+/// The reason why a message is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
-    /// It ends inside a field.
+    /// The message ends in the middle of a field.
     #[error("the message is truncated")]
     Truncated,
-    /// Two lengths disagree.
+    /// Two length fields are inconsistent.
     #[error("the length fields of the message are inconsistent")]
     Length,
-    /// A field has a value it must not have.
+    /// A field has an invalid value.
     #[error("a field of the message has an invalid value")]
     Value,
-    /// The public value of a key exchange is no element of its group.
+    /// The public value of a key exchange is not an element of its group.
     #[error("the key exchange payload has an invalid public value")]
     PublicValue,
-    /// More of something than we are willing to look at.
+    /// The message exceeds one of the parser's limits.
     #[error("the message has too many elements")]
     TooMany,
-    /// A payload that may come once came twice.
+    /// A payload that may appear only once is repeated.
     #[error("the message has more than one payload of type {0}")]
     Duplicate(u8),
-    /// A payload the exchange requires is not there.
+    /// A payload that the exchange requires is missing.
     #[error("the message has no payload of type {0}")]
     Missing(u8),
-    /// Another major version of the protocol.
+    /// The major version is not supported.
     #[error("IKE major version {0} is not supported")]
     Version(u8),
 }

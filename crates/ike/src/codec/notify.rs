@@ -60,7 +60,7 @@ impl NotifyType {
     /// RFC 9611 section 5.1.
     pub(crate) const SA_RESOURCE_INFO: Self = Self(16444);
 
-    /// Whether the type reports an error.
+    /// Returns whether the type reports an error.
     pub(crate) const fn is_error(self) -> bool {
         self.0 < 16384
     }
@@ -69,23 +69,24 @@ impl NotifyType {
 /// One Notify payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Notify<'a> {
-    /// The protocol of the SA it concerns, meaningful when there is an SPI.
+    /// The protocol of the SA that the notification refers to. It is meaningful only if there is an
+    /// SPI.
     pub(crate) protocol: u8,
-    /// SPI of the SA it concerns, or empty.
+    /// The SPI of the SA that the notification refers to, or empty.
     pub(crate) spi: &'a [u8],
-    /// What it says.
+    /// The notify message type.
     pub(crate) kind: NotifyType,
-    /// Depends on the type.
+    /// The notification data, whose format depends on the type.
     pub(crate) data: &'a [u8],
 }
 
 impl<'a> Notify<'a> {
-    /// One that concerns no Child SA.
+    /// Creates a notification that does not refer to a Child SA.
     pub(crate) const fn new(kind: NotifyType, data: &'a [u8]) -> Self {
         Self { protocol: 0, spi: &[], kind, data }
     }
 
-    /// One that concerns the ESP SA with this SPI.
+    /// Creates a notification that refers to the ESP SA with this SPI.
     pub(crate) const fn about_esp(kind: NotifyType, spi: &'a [u8]) -> Self {
         Self { protocol: Protocol::Esp.to_wire(), spi, kind, data: &[] }
     }
@@ -106,24 +107,25 @@ impl<'a> Notify<'a> {
         writer.into_bytes()
     }
 
-    /// The SPI, when this concerns an ESP SA.
+    /// Returns the SPI if the notification refers to an ESP SA.
     pub(crate) fn esp_spi(&self) -> Option<u32> {
         let spi = self.spi.try_into().map(u32::from_be_bytes).ok()?;
         (self.protocol == Protocol::Esp.to_wire()).then_some(spi)
     }
 }
 
-/// Child SAs one Delete payload may name; we never hold more on one IKE SA, so the rest name nothing.
+/// The maximum number of SPIs that are read from one Delete payload. An IKE SA never has more Child
+/// SAs, so further SPIs are ignored.
 const DELETE_SPIS_MAX: usize = 256;
 
 /// One Delete payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Delete {
-    /// The IKE SA that carries it.
+    /// Deletes the IKE SA that carries the payload.
     Ike,
-    /// The ESP SAs the sender receives on under these SPIs.
+    /// Deletes the ESP SAs with these SPIs, which are the sender's inbound SPIs.
     Esp(Vec<u32>),
-    /// AH or something newer, neither of which exists here.
+    /// Deletes SAs of AH or an unknown protocol, which the gateway never has.
     Other,
 }
 
@@ -168,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notify_reads_back_what_was_written() {
+    fn notify_payload_round_trips() {
         let notify = Notify::about_esp(NotifyType::REKEY_SA, &[1, 2, 3, 4]);
         let bytes = notify.emit();
         assert_eq!(Notify::parse(&bytes), Ok(notify.clone()));
@@ -177,14 +179,14 @@ mod tests {
     }
 
     #[test]
-    fn delete_reads_back_what_was_written() {
+    fn delete_payload_round_trips() {
         for delete in [Delete::Ike, Delete::Esp(vec![0x1234_5678, 9])] {
             assert_eq!(Delete::parse(&delete.emit()), Ok(delete));
         }
     }
 
     #[test]
-    fn delete_counts_must_agree_with_the_length() {
+    fn delete_payload_with_inconsistent_spi_count_or_size_is_rejected() {
         let mut bytes = Delete::Esp(vec![1, 2]).emit();
         bytes[3] = 3;
         assert_eq!(Delete::parse(&bytes), Err(Malformed::Length));

@@ -1,4 +1,4 @@
-//! The chain of payloads (RFC 7296 section 3.2) and what it is sorted into.
+//! Parsing and building the payload chain of a message (RFC 7296 section 3.2).
 
 use crate::credentials::ENCODING_X509;
 
@@ -6,10 +6,10 @@ use super::{
     ConfigurationRequest, Cursor, Delete, Malformed, Notify, NotifyType, Proposal, Writer,
 };
 
-/// Octets of the generic payload header.
+/// The length of the generic payload header, in bytes.
 pub(crate) const PAYLOAD_HEADER_LEN: usize = 4;
-/// Payloads in one message: strongSwan's largest default message has about twenty, most of them
-/// CERTREQ and Notify.
+/// The maximum number of payloads in one message. strongSwan's largest default message has about
+/// 20, mostly CERTREQ and Notify.
 const PAYLOADS_MAX: usize = 128;
 const CRITICAL: u8 = 0x80;
 
@@ -39,7 +39,7 @@ impl PayloadType {
     pub(crate) const SKF: Self = Self(53);
 }
 
-/// The generic payload header.
+/// Serializes a generic payload header.
 pub(crate) fn payload_header(next: PayloadType, body_len: usize) -> Vec<u8> {
     let mut writer = Writer::new();
     writer.u8(next.0).u8(0).len16(PAYLOAD_HEADER_LEN + body_len);
@@ -77,21 +77,21 @@ pub(crate) struct Encrypted<'a> {
     pub(crate) first: PayloadType,
     /// Whether this is a fragment (RFC 7383).
     pub(crate) fragment: bool,
-    /// What follows the generic payload header: IV, ciphertext, checksum.
+    /// The bytes after the generic payload header: IV, ciphertext and ICV.
     pub(crate) body: &'a [u8],
-    /// Octets of the message before `body`.
+    /// The offset of `body` in the message, in bytes.
     pub(crate) offset: usize,
 }
 
 impl Encrypted<'_> {
-    /// Whether it is a whole message or the first fragment of one: that is what a repeated answer is for
-    /// (RFC 7383 section 2.6.1).
+    /// Returns whether this is an unfragmented message or a first fragment. Only these trigger the
+    /// retransmission of a response (RFC 7383 section 2.6.1).
     pub(crate) fn is_first(&self) -> bool {
         !self.fragment || self.body.starts_with(&[0, 1])
     }
 }
 
-/// Every payload of a message, sorted by type. Types this implementation has no use for are skipped.
+/// The payloads of a message, by type. Types that this implementation does not use are skipped.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contents<'a> {
     sa: Option<&'a [u8]>,
@@ -103,14 +103,15 @@ pub(crate) struct Contents<'a> {
     ts_i: Option<&'a [u8]>,
     ts_r: Option<&'a [u8]>,
     cp: Option<&'a [u8]>,
-    /// Certificates in the order they came, in DER. Others than X.509's are skipped.
+    /// The DER-encoded X.509 certificates, in message order. Other encodings are skipped.
     pub(crate) certificates: Vec<&'a [u8]>,
     eap: Option<&'a [u8]>,
-    /// Whether the sender wants the other side to prove itself by a certificate (section 3.7).
+    /// Whether the message has a CERTREQ payload, which requests certificate authentication
+    /// (section 3.7).
     pub(crate) asks_for_certificate: bool,
-    /// Notify payloads in the order they came.
+    /// The Notify payloads, in message order.
     pub(crate) notifies: Vec<Notify<'a>>,
-    /// Delete payloads in the order they came.
+    /// The Delete payloads, in message order.
     pub(crate) deletes: Vec<Delete>,
     /// The first unknown payload marked critical: the message must be rejected (section 2.5).
     pub(crate) unknown_critical: Option<PayloadType>,
@@ -119,10 +120,12 @@ pub(crate) struct Contents<'a> {
 }
 
 impl<'a> Contents<'a> {
-    /// Sorts the chain that starts with type `first` in `message` after `offset` octets.
+    /// Parses the payload chain that starts at byte `offset` of `message` with a payload of type
+    /// `first`.
     ///
     /// # Errors
-    /// When the chain breaks, has too many payloads, or a payload that may come once comes twice.
+    /// If the chain is malformed, has too many payloads, or repeats a payload that may appear only
+    /// once.
     pub(crate) fn parse(
         first: PayloadType,
         message: &'a [u8],
@@ -200,33 +203,33 @@ impl<'a> Contents<'a> {
         }
     }
 
-    /// The proposals.
+    /// Parses the proposals of the SA payload.
     pub(crate) fn proposals(&self) -> Result<Vec<Proposal>, Malformed> {
         Proposal::parse_all(require(self.sa, PayloadType::SA)?)
     }
 
-    /// The Key Exchange payload, if there is one.
+    /// Returns the Key Exchange payload, if there is one.
     pub(crate) fn key_exchange(&self) -> Result<Option<KeyExchange<'a>>, Malformed> {
         self.ke.map(KeyExchange::parse).transpose()
     }
 
-    /// The nonce, 16 to 256 octets (section 3.9).
+    /// Returns the nonce, which must have 16 to 256 bytes (section 3.9).
     pub(crate) fn nonce(&self) -> Result<&'a [u8], Malformed> {
         let nonce = require(self.nonce, PayloadType::NONCE)?;
         if (16..=256).contains(&nonce.len()) { Ok(nonce) } else { Err(Malformed::Length) }
     }
 
-    /// The body of IDi.
+    /// Returns the body of IDi.
     pub(crate) fn id_i(&self) -> Result<&'a [u8], Malformed> {
         require(self.id_i, PayloadType::ID_I)
     }
 
-    /// The body of IDr.
+    /// Returns the body of IDr.
     pub(crate) fn id_r(&self) -> Result<&'a [u8], Malformed> {
         require(self.id_r, PayloadType::ID_R)
     }
 
-    /// The authentication method and data (section 3.8), if there is an AUTH payload.
+    /// Returns the authentication method and data (section 3.8), if there is an AUTH payload.
     pub(crate) fn auth(&self) -> Result<Option<(u8, &'a [u8])>, Malformed> {
         let Some(body) = self.auth else { return Ok(None) };
         let mut cursor = Cursor::new(body);
@@ -235,27 +238,27 @@ impl<'a> Contents<'a> {
         Ok(Some((method, cursor.rest())))
     }
 
-    /// What the peer asks to be told in a Configuration payload, if it does.
+    /// Returns the CFG_REQUEST of the Configuration payload, if there is one.
     pub(crate) fn configuration(&self) -> Result<Option<ConfigurationRequest>, Malformed> {
         self.cp.map_or(Ok(None), ConfigurationRequest::parse)
     }
 
-    /// The EAP packet (section 3.16), if there is one.
+    /// Returns the EAP packet (section 3.16), if there is one.
     pub(crate) const fn eap(&self) -> Option<&'a [u8]> {
         self.eap
     }
 
-    /// The bodies of TSi and TSr.
+    /// Returns the bodies of TSi and TSr.
     pub(crate) fn selectors(&self) -> Result<(&'a [u8], &'a [u8]), Malformed> {
         Ok((require(self.ts_i, PayloadType::TS_I)?, require(self.ts_r, PayloadType::TS_R)?))
     }
 
-    /// The first Notify payload of a type.
+    /// Returns the first Notify payload of a type.
     pub(crate) fn notify(&self, kind: NotifyType) -> Option<&Notify<'a>> {
         self.notifies.iter().find(|notify| notify.kind == kind)
     }
 
-    /// The first Notify payload that reports an error.
+    /// Returns the first Notify payload that reports an error.
     pub(crate) fn error(&self) -> Option<&Notify<'a>> {
         self.notifies.iter().find(|notify| notify.kind.is_error())
     }
@@ -265,12 +268,12 @@ fn require<T>(payload: Option<T>, kind: PayloadType) -> Result<T, Malformed> {
     payload.ok_or(Malformed::Missing(kind.0))
 }
 
-/// Payloads to be sent, in order.
+/// An ordered list of payloads to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Chain(Vec<(PayloadType, Vec<u8>)>);
 
 impl Chain {
-    /// No payloads.
+    /// Creates an empty chain.
     pub(crate) const fn new() -> Self {
         Self(Vec::new())
     }
@@ -286,17 +289,17 @@ impl Chain {
         self.push(PayloadType::NOTIFY, notify.emit())
     }
 
-    /// The body of the first payload of a type.
+    /// Returns the body of the first payload of a type.
     pub(crate) fn body(&self, kind: PayloadType) -> Option<&[u8]> {
         self.0.iter().find(|(found, _)| *found == kind).map(|(_, body)| body.as_slice())
     }
 
-    /// The type of the first payload.
+    /// Returns the type of the first payload.
     pub(crate) fn first(&self) -> PayloadType {
         self.0.first().map_or(PayloadType::NONE, |(kind, _)| *kind)
     }
 
-    /// The octets of all payloads.
+    /// Serializes all payloads.
     pub(crate) fn emit(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let next = self.0.iter().skip(1).map(|(kind, _)| *kind).chain([PayloadType::NONE]);
@@ -320,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn sorts_what_was_written() {
+    fn payload_chain_round_trips_and_truncation_is_rejected() {
         let bytes = chain().emit();
         let contents = Contents::parse(chain().first(), &bytes, 0).unwrap();
         assert_eq!(contents.nonce(), Ok(&[7; 16][..]));
@@ -332,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_nonce_is_refused() {
+    fn duplicate_nonce_payload_is_rejected() {
         let mut twice = chain();
         twice.push(PayloadType::NONCE, vec![8; 16]);
         let bytes = twice.emit();

@@ -2,9 +2,10 @@
 
 use super::{Cursor, Malformed, Writer};
 
-/// Proposals in one payload: clients offer a handful, and each costs a comparison with our list.
+/// The maximum number of proposals in one payload. Clients offer only a few, and each costs a
+/// comparison with our list.
 const PROPOSALS_MAX: usize = 32;
-/// Transforms in all proposals together; strongSwan's default has about seventy.
+/// The maximum number of transforms in all proposals together. strongSwan's default has about 70.
 const TRANSFORMS_MAX: usize = 512;
 
 const PROPOSAL_FOLLOWS: u8 = 2;
@@ -12,7 +13,7 @@ const TRANSFORM_FOLLOWS: u8 = 3;
 const PROPOSAL_HEADER_LEN: usize = 8;
 const TRANSFORM_HEADER_LEN: usize = 8;
 const ATTRIBUTE_KEY_LENGTH: u16 = 14;
-/// AF bit: type and value in four octets.
+/// The Attribute Format (AF) bit, which marks an attribute whose type and value fit in four bytes.
 const ATTRIBUTE_SHORT: u16 = 0x8000;
 /// The transform ID that stands for no algorithm.
 pub(crate) const NONE: u16 = 0;
@@ -54,26 +55,25 @@ impl TransformType {
     pub(crate) const INTEG: Self = Self(3);
     pub(crate) const DH: Self = Self(4);
     pub(crate) const ESN: Self = Self(5);
-    /// The first of seven (RFC 9370 section 2.2.1).
+    /// The first of the seven Additional Key Exchange types (RFC 9370 section 2.2.1).
     pub(crate) const ADDKE1: Self = Self(6);
 
-    /// Whether it is one of the additional key exchanges.
+    /// Returns whether this is an Additional Key Exchange type.
     pub(crate) const fn is_additional(self) -> bool {
         matches!(self.0, 6..=12)
     }
 }
 
-/// One algorithm on offer.
+/// A transform: one algorithm in a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Transform {
-    /// Which of the suite's places it would fill.
+    /// The transform type, such as encryption or PRF.
     pub(crate) kind: TransformType,
-    /// The algorithm, in the number space of its type.
+    /// The transform ID, whose meaning depends on the type.
     pub(crate) id: u16,
     /// The Key Length attribute.
     pub(crate) key_bits: Option<u16>,
-    /// Whether there was an attribute we do not know: such a transform is unacceptable
-    /// (section 3.3.6).
+    /// Whether the transform has an unknown attribute, which makes it unacceptable (section 3.3.6).
     pub(crate) foreign: bool,
 }
 
@@ -112,22 +112,23 @@ impl Transform {
     }
 }
 
-/// One proposal: an offer, or the one that was chosen.
+/// A proposal, either offered in a request or chosen in a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Proposal {
-    /// Its number, from 1; the answer repeats the number of the offer it accepts.
+    /// The proposal number, starting at 1. A response repeats the number of the offer that it
+    /// accepts.
     pub(crate) number: u8,
-    /// The protocol on offer, if we know it.
+    /// The protocol, or `None` if it is unknown.
     pub(crate) protocol: Option<Protocol>,
-    /// The sender's SPI for the SA to be; empty in IKE_SA_INIT.
+    /// The sender's SPI for the new SA. Empty in IKE_SA_INIT.
     pub(crate) spi: Vec<u8>,
-    /// The algorithms on offer.
+    /// The proposed algorithms.
     pub(crate) transforms: Vec<Transform>,
 }
 
 impl Proposal {
-    /// Whether this is what `other` is, but for the SPI: the same number, protocol and transforms. A
-    /// choice must be one of each kind and nothing else (section 3.3.6).
+    /// Returns whether both proposals have the same number, protocol and transforms, ignoring the
+    /// SPI. A response must have exactly one transform of each type (section 3.3.6).
     pub(crate) fn has_exactly(&self, other: &Self) -> bool {
         let within = |a: &Self, b: &Self| a.transforms.iter().all(|t| b.transforms.contains(t));
         self.number == other.number
@@ -137,8 +138,9 @@ impl Proposal {
             && within(other, self)
     }
 
-    /// Gives the answer to `offer` one transform of each type that the offer has, and of no other (section 2.7): what
-    /// was chosen to do without is NONE where that was offered.
+    /// Adapts a response proposal to the transform types of `offer` (section 2.7). Drops the types
+    /// that were not offered, and adds NONE for an unused integrity algorithm or group if NONE was
+    /// offered.
     pub(crate) fn answering(mut self, offer: Option<&Self>) -> Self {
         let Some(offer) = offer else { return self };
         self.transforms.retain(|transform| offer.mentions(transform.kind));
@@ -150,11 +152,11 @@ impl Proposal {
         self
     }
 
-    /// Reads a Security Association payload.
+    /// Parses a Security Association payload.
     ///
     /// # Errors
-    /// When lengths and counts disagree, or there are more proposals or transforms than the bounds
-    /// above.
+    /// If lengths and counts are inconsistent, or there are more than `PROPOSALS_MAX` proposals or
+    /// `TRANSFORMS_MAX` transforms.
     pub(crate) fn parse_all(body: &[u8]) -> Result<Vec<Self>, Malformed> {
         let mut cursor = Cursor::new(body);
         let mut proposals = Vec::new();
@@ -201,7 +203,7 @@ impl Proposal {
         Ok(Self { number, protocol, spi, transforms })
     }
 
-    /// The body of a Security Association payload with these proposals.
+    /// Returns the body of a Security Association payload with these proposals.
     pub(crate) fn emit_all(proposals: &[Self]) -> Vec<u8> {
         let mut writer = Writer::new();
         for (index, proposal) in proposals.iter().enumerate() {
@@ -222,12 +224,12 @@ impl Proposal {
         writer.into_bytes()
     }
 
-    /// The transforms of one type, without those that carry unknown attributes.
+    /// Returns the transforms of one type, except those with unknown attributes.
     pub(crate) fn of(&self, kind: TransformType) -> impl Iterator<Item = &Transform> {
         self.transforms.iter().filter(move |transform| transform.kind == kind && !transform.foreign)
     }
 
-    /// Whether the type is part of this proposal at all.
+    /// Returns whether the proposal has any transform of this type.
     pub(crate) fn mentions(&self, kind: TransformType) -> bool {
         self.transforms.iter().any(|transform| transform.kind == kind)
     }
@@ -250,12 +252,12 @@ mod tests {
     }
 
     #[test]
-    fn reads_back_what_was_written() {
+    fn sa_payload_round_trips() {
         assert_eq!(Proposal::parse_all(&Proposal::emit_all(&offer())), Ok(offer()));
     }
 
     #[test]
-    fn every_truncation_is_refused() {
+    fn truncated_sa_payload_is_rejected() {
         let bytes = Proposal::emit_all(&offer());
         for len in 0..bytes.len() {
             assert!(Proposal::parse_all(&bytes[..len]).is_err(), "{len}");
@@ -263,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_attribute_marks_the_transform() {
+    fn transform_with_an_unknown_attribute_is_not_selectable() {
         let mut bytes = Proposal::emit_all(&offer()[1..]);
         let attribute = 4 + 8 + 8;
         bytes[attribute + 1] = 77;
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_one_transform_of_each_type_on_offer_and_of_no_other() {
+    fn response_proposal_follows_the_transform_types_of_the_offer() {
         let [aes, integrity, group, esn] = [
             (TransformType::ENCR, 20, Some(256)),
             (TransformType::INTEG, NONE, None),
@@ -286,7 +288,7 @@ mod tests {
         let answer = Proposal { transforms: vec![aes, esn], ..offer()[0].clone() };
         for (offered, expected) in [
             (vec![aes, integrity, other_group, group, esn], vec![aes, esn, integrity, group]),
-            // Some peers leave out what is mandatory, or have a group where none can be chosen.
+            // Some peers omit a mandatory transform, or offer a group where none can be chosen.
             (vec![aes], vec![aes]),
             (vec![aes, other_group, esn], vec![aes, esn]),
         ] {
@@ -296,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_bounded() {
+    fn sa_payload_with_too_many_proposals_is_rejected() {
         let many = vec![offer()[1].clone(); PROPOSALS_MAX + 1];
         assert_eq!(Proposal::parse_all(&Proposal::emit_all(&many)), Err(Malformed::TooMany));
     }

@@ -8,16 +8,16 @@ use super::{Cursor, Malformed, Writer};
 
 const TS_IPV4_ADDR_RANGE: u8 = 7;
 const TS_IPV6_ADDR_RANGE: u8 = 8;
-/// Octets of an IPv4 selector, its header included.
+/// The length of an IPv4 selector including its header, in bytes.
 const IPV4_LEN: u16 = 16;
-/// Octets of an IPv6 selector, its header included.
+/// The length of an IPv6 selector including its header, in bytes.
 const IPV6_LEN: u16 = 40;
 
-/// Reads the selectors we can use. Unknown types are left out, so that they are not returned in the
-/// narrowed set (section 2.9); so are reversed ranges, which select nothing.
+/// Parses the body of a Traffic Selector payload. Skips unknown selector types, so that they do not
+/// appear in the narrowed set (section 2.9). Also skips reversed ranges, which match nothing.
 ///
 /// # Errors
-/// When lengths and counts disagree.
+/// If lengths and counts are inconsistent.
 pub(crate) fn parse_selectors(body: &[u8]) -> Result<Vec<TrafficSelector>, Malformed> {
     let mut cursor = Cursor::new(body);
     let count = cursor.u8()?;
@@ -49,7 +49,7 @@ pub(crate) fn parse_selectors(body: &[u8]) -> Result<Vec<TrafficSelector>, Malfo
     Ok(selectors)
 }
 
-/// The body of a Traffic Selector payload.
+/// Returns the body of a Traffic Selector payload with these selectors.
 pub(crate) fn emit_selectors(selectors: &[TrafficSelector]) -> Vec<u8> {
     let mut writer = Writer::new();
     writer.u8(u8::try_from(selectors.len()).unwrap_or(u8::MAX)).bytes(&[0; 3]);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_back_what_was_written() {
+    fn traffic_selectors_round_trip_and_truncation_is_rejected() {
         let bytes = emit_selectors(&[selector(), selector_v6()]);
         assert_eq!(parse_selectors(&bytes), Ok(vec![selector(), selector_v6()]));
         for len in 0..bytes.len() {
@@ -96,7 +96,7 @@ mod tests {
 
     /// RFC 7296 section 3.13.1.
     #[test]
-    fn an_ipv6_selector_has_type_8_and_40_octets() {
+    fn ipv6_selector_has_type_8_and_is_40_bytes_long() {
         let bytes = emit_selectors(&[selector_v6()]);
         assert_eq!(bytes[..12], [1, 0, 0, 0, 8, 17, 0, 40, 0, 0, 255, 255]);
         assert_eq!((bytes.len(), &bytes[12..16]), (44, &[0xfd, 0x77, 0, 0][..]));
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_of_other_families_are_left_out() {
+    fn selectors_of_unknown_types_are_skipped() {
         let mut bytes = emit_selectors(&[selector()]);
         bytes[0] = 2;
         bytes.extend_from_slice(&[9, 0, 0, 40]);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn reversed_ranges_select_nothing_but_opaque_is_kept() {
+    fn selectors_with_reversed_port_ranges_are_skipped_except_opaque() {
         let mut opaque = selector();
         opaque.ports = TrafficSelector::OPAQUE_PORT;
         let mut reversed = selector();

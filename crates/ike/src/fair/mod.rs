@@ -1,10 +1,12 @@
-//! Tables, queues and per-second budgets that no single source can use up.
+//! Tables, queues and per-second budgets that no single source can exhaust.
 //!
-//! All three follow one rule: a source is limited only under pressure, which begins when it holds as much as is still
-//! free. One source alone therefore gets half of a resource, and the other half stays available to everybody else.
+//! All three follow one rule: a source is limited only once it holds as much as is still free. A
+//! single source therefore gets half of a resource, and the other half stays available to all other
+//! sources.
 //!
-//! A [`Source`] has two levels. Sites are compared first, and then the networks within a site. The holder of an IPv6 /48
-//! thus counts once, however many /64s it uses, and cannot exclude a neighbour in the same /48 either.
+//! A [`Source`] has two levels. Sites are compared first, and then the networks within a site. The
+//! holder of an IPv6 /48 thus counts once, however many /64s it uses, and cannot lock out a
+//! neighbor in the same /48 either.
 
 mod queue;
 mod rate;
@@ -38,7 +40,8 @@ enum Site {
 }
 
 impl Source {
-    /// All senders whose address may be spoofed. They share one account, so the real owner of an address is never charged.
+    /// All senders whose address may be spoofed. They share one account, so the real owner of an
+    /// address is never charged.
     pub const UNVERIFIED: Self = Self { site: Site::Unverified, network: 0 };
 
     /// Returns the source of a sender that has shown that it receives packets at `address`.
@@ -49,8 +52,8 @@ impl Source {
         Self { site, network }
     }
 
-    /// Returns the source of an authenticated peer, given the hash of its identity. Devices that share an identity are
-    /// told apart by their addresses.
+    /// Returns the source of an authenticated peer, given the hash of its identity. Devices that
+    /// share an identity are told apart by their addresses.
     pub(crate) const fn peer(identity: u64, address: IpAddr) -> Self {
         Self { site: Site::Peer(identity), network: network_of(address) }
     }

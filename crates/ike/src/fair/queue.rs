@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{FairTable, Site, Source};
 
-/// A queue with at most one item for each key. Sites get equal shares of the total cost (self-clocked fair queueing), the
-/// networks of a site take turns, and the items of a network leave in order.
+/// A queue with at most one item for each key. Sites get equal shares of the total cost
+/// (self-clocked fair queueing), the networks of a site take turns, and the items of a network
+/// leave in order.
 #[derive(Debug)]
 pub struct FairQueue<K, T> {
     table: FairTable<K>,
     /// Each item with its cost.
     items: BTreeMap<K, (T, u32)>,
-    /// The virtual time at which each site with items is served next, and the network that was served last.
+    /// The virtual time at which each site with items is served next, and the network that was
+    /// served last.
     sites: BTreeMap<Site, (u64, u64)>,
     turns: BTreeSet<(u64, Site)>,
     virtual_time: u64,
@@ -30,14 +32,15 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         }
     }
 
-    /// Returns whether no item waits.
+    /// Returns whether the queue is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    /// Adds an item, replacing any item with the same key. Under pressure one item is dropped and its key is returned:
-    /// the oldest item of the largest source, or the new item if its own source has too many.
+    /// Adds an item, replacing any item with the same key. Under pressure one item is dropped and
+    /// its key is returned: the oldest item of the largest source, or the new item if its own
+    /// source has too many.
     pub fn push(&mut self, key: K, source: Source, cost: u32, item: T) -> Option<K> {
         self.remove(key);
         if !self.table.admits(source) {

@@ -6,7 +6,8 @@ use holdfast_packet::Nanos;
 
 use super::{Site, Source};
 
-/// A budget that is renewed every second. Sources that use little are never limited, even when others have spent it all.
+/// A budget that is renewed every second. Sources that use little are never limited, even when
+/// others have spent it all.
 #[derive(Debug)]
 pub(crate) struct FairRate {
     per_second: u32,

@@ -1,4 +1,5 @@
-//! Accounting for a bounded table: whether a source may add an entry, and whose entry goes when the table is full.
+//! Accounting for a bounded table: decides whether a source may add an entry, and which entry is
+//! evicted when the table is full.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -79,8 +80,8 @@ impl<K: Copy + Ord> FairTable<K> {
         if self.is_full() { self.victim_for(source).is_some() } else { self.has_room_for(source) }
     }
 
-    /// Returns the entry to evict in favour of `source`: the oldest entry of the source that has the most. Returns `None`
-    /// if `source` is unverified, or is itself among the largest.
+    /// Returns the entry to evict in favour of `source`: the oldest entry of the source that has
+    /// the most. Returns `None` if `source` is unverified, or is itself among the largest.
     #[must_use]
     pub fn victim_for(&self, source: Source) -> Option<K> {
         if source == Source::UNVERIFIED {
@@ -94,8 +95,9 @@ impl<K: Copy + Ord> FairTable<K> {
         self.oldest_of(Source { site, network })
     }
 
-    /// Adds an entry, or makes an existing entry the newest. If the table is full, evicts the entry that
-    /// [`Self::victim_for`] names and returns its key. The caller checks [`Self::admits`] first.
+    /// Adds an entry, or makes an existing entry the newest. If the table is full, evicts the entry
+    /// that [`Self::victim_for`] names and returns its key. The caller checks [`Self::admits`]
+    /// first.
     pub fn insert(&mut self, key: K, source: Source) -> Option<K> {
         let is_new = !self.remove(key);
         let victim = if is_new && self.is_full() { self.victim_for(source) } else { None };
@@ -125,7 +127,8 @@ impl<K: Copy + Ord> FairTable<K> {
         true
     }
 
-    /// Returns the oldest entry of the next network of the same site, in a circle.
+    /// Returns the oldest entry of the next network in the same site, wrapping around after the
+    /// last network.
     pub(super) fn next_after(&self, source: Source) -> Option<(Source, K)> {
         let first_from = |start| {
             let ((found, _), key) = self.by_age.range(start..).next()?;
@@ -145,8 +148,9 @@ impl<K: Copy + Ord> FairTable<K> {
     }
 }
 
-/// Returns whether a source with `larger` entries gives way to a source with `smaller` entries. The margin keeps two large
-/// sources, such as a carrier-grade NAT and a flooding host, from evicting each other's entries in turn.
+/// Returns whether a source with `larger` entries gives way to a source with `smaller` entries. The
+/// margin keeps two large sources, such as a carrier-grade NAT and a flooding host, from evicting
+/// each other's entries in turn.
 const fn outweighs(larger: usize, smaller: usize) -> bool {
     larger > smaller.saturating_mul(2)
 }

@@ -53,7 +53,7 @@ fn among_equal_sources_the_oldest_entry_is_evicted() {
 }
 
 #[test]
-fn the_holder_of_a_48_evicts_only_its_own_entries() {
+fn a_flood_from_one_ipv6_48_prefix_evicts_only_its_own_entries() {
     let mut table = FairTable::new(100);
     offer(&mut table, 0..20, |_| v4(1));
     let (_, evicted) = offer(&mut table, 20..1_000, |network| v6(1, network, 1));
@@ -89,7 +89,7 @@ fn a_full_queue_drops_an_item_of_the_largest_source() {
 }
 
 #[test]
-fn a_rate_limits_heavy_sources_only_and_is_renewed_every_second() {
+fn fair_rate_limits_only_heavy_sources_and_resets_every_second() {
     let mut rate = FairRate::new(1_000, 10);
     let mut spend = |ms, source| {
         let now = Nanos::from_ms(ms);

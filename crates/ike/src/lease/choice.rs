@@ -1,4 +1,5 @@
-//! The choice of one address for a login. Choosing starts probes, but it neither leases nor closes anything.
+//! Selection of a pool address for a login. Selection may start liveness probes, but does not lease
+//! addresses or close SAs.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,12 +13,13 @@ use crate::probe::{Inquiry, Presence};
 use crate::sa::IkeSa;
 use crate::{Ike, IkeSpi};
 
-/// The number of obstacles after which the search for a free address gives up. An obstacle is a run of leases, a fixed
-/// address, or a range that a Child SA holds, whatever its size.
+/// The number of obstacles after which the search for a free address gives up. An obstacle is a run
+/// of leases, a fixed address, or a range that a Child SA holds, whatever its size.
 const SEARCH_STEPS_MAX: usize = 16_384;
-/// The number of holders that one login looks at when the pool is full.
+/// The maximum number of address holders that one login checks when the pool is full.
 const HOLDERS_MAX: usize = 256;
-/// Milliseconds for which a holder that answered a probe is not probed again because the pool is full.
+/// Milliseconds for which a full pool does not trigger another probe of a holder that has answered
+/// one.
 const REPROBE_MS: u64 = 10_000;
 
 /// The outcome for one IP version.
@@ -31,7 +33,8 @@ pub(super) enum Choice {
     Exhausted,
     /// The RADIUS server assigned this address, which belongs to somebody else.
     AssignedTaken(IpAddr),
-    /// Another peer holds the login's `fixed` address. The login gets a dynamic `substitute` if one is left.
+    /// Another peer holds the login's `fixed` address. The login gets a dynamic `substitute` if one
+    /// is left.
     FixedTaken { fixed: IpAddr, substitute: Option<IpAddr> },
 }
 
@@ -49,7 +52,8 @@ impl IkeSa {
 }
 
 impl Ike {
-    /// Chooses an address of the IP version of `wish`, which is unspecified if the peer has no preference.
+    /// Chooses an address of the IP version of `wish`, which is unspecified if the peer has no
+    /// preference.
     pub(super) fn choose_address(
         &mut self,
         inquiry: &mut Inquiry,
@@ -76,7 +80,7 @@ impl Ike {
         let ranges = pool.unreserved(is_v6).starting_at(usual_hash(identity));
         let dynamic = Dynamic { ranges, fixed };
         candidates.extend(self.preferred(login, &dynamic, wish));
-        // The loop goes on behind a pending candidate, so that all probes that may matter run at the same time.
+        // Continue past a pending candidate, so that all relevant probes run in parallel.
         let mut is_pending = false;
         let mut found = None;
         for address in candidates {
@@ -103,9 +107,10 @@ impl Ike {
         }
     }
 
-    /// Returns the dynamic addresses that suit a login best, the best one first. No other user holds any of them.
+    /// Returns the preferred dynamic addresses for a login, best first. No other user holds any of
+    /// them.
     fn preferred(&self, login: &Login<'_>, dynamic: &Dynamic, wish: IpAddr) -> Vec<IpAddr> {
-        // While its user is away, an address that a RADIUS server assigns looks like any free address.
+        // While its user is offline, a RADIUS-assigned address looks like any free address.
         let is_wish_safe = self.holders_of(wish).next().is_some() || !self.has_server(login);
         let mut addresses = self.addresses_of_device(login);
         addresses.extend(is_wish_safe.then_some(wish));
@@ -127,7 +132,8 @@ impl Ike {
         login.sa.account.is_some() || self.config.connections.iter().any(asks_server)
     }
 
-    /// Returns whether an address is neither reserved nor fixed, nor known to have been assigned to its holder.
+    /// Returns whether an address is neither reserved nor fixed, nor known to have been assigned to
+    /// its holder.
     fn is_dynamic(&self, dynamic: &Dynamic, address: IpAddr) -> bool {
         let is_assigned = |holder: &IkeSa| holder.assigned(address.is_ipv6()) == Some(address);
         dynamic.ranges.contains(address)
@@ -145,7 +151,8 @@ impl Ike {
         others.map(|holder| holder.local_spi).collect()
     }
 
-    /// Returns the state of whoever keeps an address from a login. A free address counts as [`Presence::Gone`].
+    /// Probes the other holders of an address and returns their liveness. A free address counts as
+    /// [`Presence::Gone`].
     fn probe_holders(&mut self, inquiry: &mut Inquiry, sa: &IkeSa, address: IpAddr) -> Presence {
         // A peer of a connection without a pool has claimed the address.
         if self.holders_of(address).next().is_none() && self.held_up_to(address).is_some() {
@@ -155,7 +162,7 @@ impl Ike {
         self.probe_all(inquiry, &rivals)
     }
 
-    /// Returns the first dynamic address that nobody has.
+    /// Returns the first free dynamic address.
     fn first_free(&self, dynamic: &Dynamic) -> Option<IpAddr> {
         let mut ranges = dynamic.ranges.ends.iter().copied();
         let (mut next, mut last) = ranges.next()?;
@@ -171,7 +178,7 @@ impl Ike {
         None
     }
 
-    /// Probes the holders of a full pool, and chooses the address of one that is gone.
+    /// Probes the address holders in a full pool, and chooses the address of a dead peer.
     fn reclaim(&mut self, inquiry: &mut Inquiry, sa: &IkeSa, dynamic: &Dynamic) -> Choice {
         // The SPI is random, so in a large pool each attempt to log in looks at other holders.
         let ranges = dynamic.ranges.starting_at(sa.local_spi.0.into());

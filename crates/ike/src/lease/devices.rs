@@ -1,4 +1,4 @@
-//! The other devices of an identity that logs in, and the limit on their number.
+//! Tracks the other devices of an identity that logs in, and enforces the per-user device limit.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,12 +9,14 @@ use crate::probe::{Inquiry, Presence, STARTS_MAX};
 use crate::sa::{IkeSa, Phase};
 use crate::{Ike, IkeSpi};
 
-/// The number of IKE SAs up to which an identity is taken for one user, whose devices are all probed at a login.
-/// Beyond it, unrelated clients share the identity, and the address of a silent one is no better than any other.
+/// The maximum number of IKE SAs for which an identity is treated as one user, whose devices are
+/// all probed at login. Above it, unrelated clients are assumed to share the identity, so a dead
+/// client's address is no better than any other.
 const PERSONAL_SAS_MAX: usize = STARTS_MAX;
 
 impl IkeSa {
-    /// Returns whether two IKE SAs belong to one device, which creates a new IKE SA before it deletes the old one.
+    /// Returns whether two IKE SAs belong to one device, which creates a new IKE SA before it
+    /// deletes the old one.
     pub(super) fn is_same_device(&self, other: &Self) -> bool {
         self.path.remote == other.path.remote && self.is_same_user(other)
     }
@@ -26,7 +28,8 @@ impl IkeSa {
 }
 
 impl Ike {
-    /// Returns the IKE SAs in use that have the identity of a login. An SA that was rekeyed is not in use.
+    /// Returns the IKE SAs in use that have the identity of a login. An SA that was rekeyed is not
+    /// in use.
     fn sas_of_user(&self, login: &Login<'_>) -> impl Iterator<Item = &IkeSa> {
         let sas = self.sas_of_peer(login.sa.authenticated.identity(), login.connection);
         sas.filter(|sa| sa.phase == Phase::Established)
@@ -41,8 +44,9 @@ impl Ike {
         own.map(|sa| sa.lease.clone()).unwrap_or_default()
     }
 
-    /// Returns the addresses of the user's devices. The likeliest former self of the device that logs in comes first:
-    /// a device at the same outer address, and then the device that was heard last.
+    /// Returns the addresses of the user's devices, starting with the most likely previous session
+    /// of the device that logs in: first a device at the same outer address, then the most recently
+    /// active device.
     pub(super) fn addresses_of_user(&self, login: &Login<'_>) -> Vec<IpAddr> {
         let most = PERSONAL_SAS_MAX.max(login.pool.devices_per_user);
         let mut sas: Vec<&IkeSa> = self.sas_of_user(login).take(most.saturating_add(1)).collect();
@@ -54,8 +58,8 @@ impl Ike {
         sas.into_iter().flat_map(|sa| sa.lease.iter().copied()).collect()
     }
 
-    /// Applies `devices_per_user`. Returns the state of the devices that are in the way of a login, and the IKE SAs to
-    /// close if they are [gone](Presence::Gone).
+    /// Applies `devices_per_user`. Returns the liveness of the devices that block a login, and the
+    /// IKE SAs to close if they are [gone](Presence::Gone).
     pub(super) fn check_device_limit(
         &mut self,
         inquiry: &mut Inquiry,
@@ -73,7 +77,8 @@ impl Ike {
             } else if !sa.authenticated.is_name_unproven()
                 || login.sa.authenticated.is_name_unproven()
             {
-                // Devices are told apart by their leases, because MOBIKE can move many IKE SAs to one port.
+                // Devices are told apart by their leases, because MOBIKE can move many IKE SAs to
+                // one port.
                 let device = (sa.lease.clone(), sa.lease.is_empty().then_some(sa.path.remote));
                 others.entry(device).or_default().push(sa.local_spi);
             }

@@ -14,13 +14,14 @@ pub struct AddressPool {
     pub name: String,
     /// The IPv4 and IPv6 addresses. A peer gets at most one address of each version.
     pub ranges: Vec<AddressRange>,
-    /// The parts of `ranges` that only a RADIUS server or `fixed` gives out.
+    /// The parts of `ranges` that are assigned only by a RADIUS server or by `fixed`.
     pub reserved: Vec<AddressRange>,
     /// Addresses that belong to one identity.
     pub fixed: Vec<(Identity, IpAddr)>,
-    /// The number of devices that one identity may have connected to one connection; 0 for no limit.
+    /// The number of devices that one identity may have connected to one connection; 0 for no
+    /// limit.
     pub devices_per_user: usize,
-    /// DNS servers that answer through the tunnel.
+    /// The DNS servers that are reachable through the tunnel.
     pub dns: Vec<IpAddr>,
     /// The domains that these servers resolve (RFC 8598).
     pub domains: Vec<String>,
@@ -42,13 +43,15 @@ impl AddressPool {
             || self.fixed.iter().any(|(_, fixed)| *fixed == address)
     }
 
-    /// Returns whether `reserved` has an entry that is more than the address of one of the pool's DNS servers.
+    /// Returns whether `reserved` has an entry that is more than the address of one of the pool's
+    /// DNS servers.
     pub(super) fn reserves_for_users(&self) -> bool {
         let is_dns = |range| self.dns.iter().any(|dns| AddressRange::only(*dns) == range);
         !self.reserved.iter().copied().all(is_dns)
     }
 
-    /// Returns the fixed addresses of an identity. The identity of an EAP user is a name in its normal form.
+    /// Returns the fixed addresses of an identity. The identity of an EAP user is a name in its
+    /// normal form.
     pub(super) fn fixed_for(&self, identity: &Identity, is_user: bool) -> Vec<IpAddr> {
         let is_own = |entry: &Identity| match (entry, identity) {
             _ if entry == identity => true,
@@ -80,8 +83,8 @@ impl AddressPool {
     }
 }
 
-/// Ranges in the order of their first addresses, for a binary search. The ranges may overlap, so each entry has its first
-/// address and the highest last address of all ranges up to it.
+/// Ranges in the order of their first addresses, for a binary search. The ranges may overlap, so
+/// each entry has its first address and the highest last address of all ranges up to it.
 struct RangeIndex(Vec<(IpAddr, (bool, u128))>);
 
 impl RangeIndex {
@@ -128,7 +131,7 @@ impl Ranges {
         self.ends.first().map(|(first, _)| address_of(self.is_v6, *first))
     }
 
-    /// Returns the same addresses in an order that starts at a place that `hash` selects, and goes once around.
+    /// Returns the same addresses, rotated to start at a position selected by `hash`.
     pub(super) fn starting_at(&self, hash: u128) -> Self {
         let size = |(first, last): &(u128, u128)| last.saturating_sub(*first).saturating_add(1);
         let total = self.ends.iter().map(size).fold(0, u128::saturating_add);
@@ -145,10 +148,10 @@ impl Ranges {
     }
 }
 
-/// Returns the hash that selects the usual address of an identity. The identity gets that address whenever it is free,
-/// and no member has to remember it.
+/// Returns the hash that selects an identity's default address. The identity gets that address
+/// whenever it is free, so no member has to store it.
 pub(super) fn usual_hash(identity: &Identity) -> u128 {
-    // FNV-1a with 128 bits, because an IPv6 pool has room for all of them.
+    // 128-bit FNV-1a, because an IPv6 pool can be large enough to use all bits.
     identity.emit().to_ascii_lowercase().into_iter().fold(
         0x6c62_272e_07bb_0142_62b8_2175_6295_c58d_u128,
         |hash, byte| {
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn every_order_of_a_pool_has_each_unreserved_address_once() {
+    fn every_rotation_of_a_pool_has_each_unreserved_address_once() {
         let range = |first: u32, last: u32| AddressRange::V4(first.into(), last.into());
         let pool = AddressPool {
             ranges: vec![range(0, 5), range(10, 12), range(20, 20)],

@@ -1,40 +1,40 @@
-//! Certificates of tests, valid for a hundred years, and the time at which they are looked at. Those of Ed25519 and RSA
-//! alone, whose signatures follow from their input.
+//! Test certificates, valid for a hundred years, and the time at which tests validate them. They
+//! use only Ed25519 and RSA, whose signatures are deterministic.
 
 use std::sync::Arc;
 
 use holdfast_pki::{Credential, PkiError, Trust};
 
-/// What the clocks of tests start from, in seconds since 1970: a day at the end of 2026.
+/// The initial Unix time of test clocks, in seconds: a day at the end of 2026.
 pub const UNIX_S: u64 = 1_798_000_000;
 
-/// The authority that issued all of the others but [`STRANGER`].
+/// The CA that issued all end-entity certificates here except [`STRANGER`].
 pub const AUTHORITY: &str = include_str!("certificates/authority.pem");
-/// The one that issued that.
+/// The CA that issued [`STRANGER`].
 pub const OTHER_AUTHORITY: &str = include_str!("certificates/other-authority.pem");
-/// `gateway.example.org`, 198.51.100.100
+/// A certificate for `gateway.example.org` and 198.51.100.100.
 pub const GATEWAY: &str = include_str!("certificates/gateway.pem");
-/// `gateway.example.org`, `vpn.example.org`, with RSA
+/// An RSA certificate for `gateway.example.org` and `vpn.example.org`.
 pub const GATEWAY_RSA: &str = include_str!("certificates/gateway-rsa.pem");
-/// `client@example.org`, `client.example.org`, `O=Example, CN=client`
+/// A certificate for `client@example.org`, `client.example.org` and `O=Example, CN=client`.
 pub const CLIENT: &str = include_str!("certificates/client.pem");
-/// `client@example.org`, with RSA
+/// An RSA certificate for `client@example.org`.
 pub const CLIENT_RSA: &str = include_str!("certificates/client-rsa.pem");
-/// `client@example.org`, says somebody else.
+/// A certificate for `client@example.org`, issued by [`OTHER_AUTHORITY`].
 pub const STRANGER: &str = include_str!("certificates/stranger.pem");
 
-/// A certificate with its key.
+/// Parses a certificate and its private key from one PEM text.
 ///
 /// # Errors
-/// For no text here.
+/// Fails if `pem` lacks a valid certificate or key.
 pub fn credential(pem: &str) -> Result<Arc<Credential>, PkiError> {
     Credential::from_pem(pem.as_bytes(), pem.as_bytes()).map(Arc::new)
 }
 
-/// Those who believe an authority.
+/// Creates a trust store with the CA in `pem`.
 ///
 /// # Errors
-/// For no text of an authority here.
+/// Fails if `pem` is not a valid CA certificate.
 pub fn trust(pem: &str) -> Result<Arc<Trust>, PkiError> {
     Trust::new(&[pem.as_bytes()], &[]).map(Arc::new)
 }

@@ -1,4 +1,5 @@
-//! An initiator: IKE_SA_INIT and IKE_AUTH; what follows is done by the machine itself.
+//! A test initiator. It implements IKE_SA_INIT and IKE_AUTH itself, and leaves later exchanges to
+//! an [`Ike`] instance.
 
 mod farewell;
 mod rounds;
@@ -36,75 +37,77 @@ use crate::{Datagram, Ike, IkeSpi, Outcome, Ready, SyncSupport};
 pub use farewell::Farewell;
 pub use stubborn::Stubborn;
 
-/// How a [`Client`] connects.
+/// The configuration of a test [`Client`].
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// Its address.
+    /// The client's address.
     pub address: IpAddr,
-    /// The address it connects to.
+    /// The gateway's address.
     pub gateway: IpAddr,
-    /// The gateway's port that it dials, and the one that it goes on with behind a NAT.
+    /// The gateway's port for IKE_SA_INIT, and the port that the client switches to behind a NAT.
     pub gateway_ports: (u16, u16),
-    /// Who it says it is.
+    /// The client's IKE identity.
     pub identity: Identity,
-    /// Who it wants the gateway to be, if it says so.
+    /// The gateway identity that the client requests in IDr, if any.
     pub asks_for: Option<Identity>,
-    /// The key it has.
+    /// The pre-shared key.
     pub psk: SecretBytes,
-    /// The certificate it shows in place of the key.
+    /// The certificate that the client authenticates with instead of the pre-shared key.
     pub credential: Option<Arc<Credential>>,
-    /// The authorities whose certificate the gateway must show, in place of the key.
+    /// The CAs that the client trusts. If set, the gateway must authenticate with a certificate.
     pub trust: Option<Arc<Trust>>,
-    /// Whether it knows but the old ways to sign, as Windows does.
+    /// Whether the client supports only the legacy signature methods, as Windows does.
     pub signs_as_of_old: bool,
-    /// Its user, if it proves itself by EAP: the key is the gateway's alone then.
+    /// The EAP user. If set, only the gateway authenticates with the pre-shared key.
     pub eap: Option<Peer>,
-    /// Whether it says that it does without a proof of the gateway in IKE (RFC 5998). It wants one all the same.
+    /// Whether the client announces EAP-only authentication (RFC 5998). It still requires the
+    /// gateway's AUTH payload.
     pub eap_only: bool,
-    /// The number of IKE_AUTH responses after which it abandons the login, and the way in which it does.
+    /// The number of IKE_AUTH responses after which the client abandons the login, and how it does
+    /// so.
     pub leaves_after: Option<(u32, Farewell)>,
-    /// Has the gateway asked for a certificate.
+    /// Whether the client sends a certificate request.
     pub asks_for_certificate: bool,
-    /// What is behind it.
+    /// The traffic selectors for the client's side.
     pub local_ts: Vec<TrafficSelector>,
-    /// What it wants to reach.
+    /// The traffic selectors for the gateway's side.
     pub remote_ts: Vec<TrafficSelector>,
-    /// The suites it offers for the IKE SA, one proposal each.
+    /// The suites offered for the IKE SA, one proposal each.
     pub ike_suites: Vec<IkeSuite>,
-    /// The group it guesses.
+    /// The Diffie-Hellman group of the first KE payload.
     pub ke_group: Group,
-    /// The ciphers it offers for the Child SA.
+    /// The ciphers offered for the Child SA.
     pub ciphers: Vec<AeadAlgorithm>,
-    /// Whether it offers extended sequence numbers besides 32-bit ones.
+    /// Whether extended sequence numbers are offered in addition to 32-bit ones.
     pub esn: bool,
-    /// Whether it pretends to be behind a NAT, to have ESP in UDP.
+    /// Whether the client fakes a NAT to force UDP encapsulation of ESP.
     pub pretend_nat: bool,
-    /// Octets of the largest IP datagram, beyond which it fragments.
+    /// The largest IP datagram size in bytes. Longer messages are fragmented.
     pub fragment_size: u16,
-    /// Whether it can put fragments together (RFC 7383).
+    /// Whether the client supports IKE fragmentation (RFC 7383).
     pub fragmentation: bool,
-    /// Whether it says that it has no other IKE SA.
+    /// Whether the client sends INITIAL_CONTACT.
     pub initial_contact: bool,
-    /// What it asserts of RFC 6311.
+    /// The RFC 6311 capabilities that the client announces.
     pub sync: SyncSupport,
-    /// Whether it asks for transport mode.
+    /// Whether the client requests transport mode.
     pub transport: bool,
-    /// Whether it wants an SA for each of its processors (RFC 9611).
+    /// Whether the client requests per-CPU Child SAs (RFC 9611).
     pub per_worker: bool,
-    /// Whether it tells when it changes its address (RFC 4555).
+    /// Whether the client announces MOBIKE support (RFC 4555).
     pub mobike: bool,
-    /// Whether it says that no NAT may be on its way.
+    /// Whether the client sends NO_NATS_ALLOWED.
     pub forbids_nat: bool,
-    /// The body of its Configuration payload; none without.
+    /// The body of the Configuration payload. If empty, no such payload is sent.
     pub configuration: Vec<u8>,
-    /// Payloads of no use, to make IKE_AUTH this much longer.
+    /// The number of filler bytes that lengthen the IKE_AUTH request.
     pub ballast: usize,
     /// The retransmission timers of the handshake.
     pub retransmit: RetransmitSchedule,
 }
 
 impl ClientConfig {
-    /// A client with the algorithms strongSwan would choose by default.
+    /// Creates a client configuration with the algorithms that strongSwan would choose by default.
     #[must_use]
     pub fn new(address: impl Into<IpAddr>, gateway: impl Into<IpAddr>, psk: SecretBytes) -> Self {
         let (address, gateway) = (address.into(), gateway.into());
@@ -152,8 +155,8 @@ impl ClientConfig {
 }
 
 impl ClientConfig {
-    /// Offers every suite of this proposal, in the notation of operators, instead of what it had: what cannot be read
-    /// changes nothing.
+    /// Replaces the offered suites with all suites of `proposal`, given in configuration syntax. An
+    /// invalid proposal is ignored.
     pub fn offer(&mut self, proposal: &str) {
         if let Ok(proposal) = proposal.parse() {
             self.ike_suites = suites_of(&proposal);
@@ -162,7 +165,7 @@ impl ClientConfig {
     }
 }
 
-/// One end that connects to a gateway and then keeps the SAs alive.
+/// A test peer that connects to a gateway and then maintains the SAs.
 #[derive(Debug)]
 pub struct Client {
     config: ClientConfig,
@@ -171,7 +174,7 @@ pub struct Client {
     datagrams: VecDeque<Datagram>,
     readies: u64,
     stubborn: Option<Stubborn>,
-    /// The user as it is in the present handshake.
+    /// The EAP state of the current handshake.
     user: Option<Peer>,
 }
 
@@ -202,29 +205,30 @@ struct Auth {
     keys: IkeKeys,
     nonce_i: Vec<u8>,
     nonce_r: Vec<u8>,
-    /// The IKE_SA_INIT request, which its AUTH covers.
+    /// The IKE_SA_INIT request, which the client's AUTH payload covers.
     request: Vec<u8>,
     response: Vec<u8>,
     covered: IntAuth,
-    /// The private value of an IKE_INTERMEDIATE exchange, while that is under way.
+    /// The private key of an IKE_INTERMEDIATE exchange in progress.
     additional: Option<KemKey>,
     inbound: Spi,
     nat: Nat,
     fragmentation: bool,
-    /// The hashes that the gateway takes in signatures.
+    /// The signature hash algorithms that the gateway accepts.
     hashes: Hashes,
     fragments: Option<crate::fragment::Reassembly>,
     sealed: u64,
-    /// Requests of IKE_AUTH before the present one.
+    /// The number of IKE_AUTH requests before the current one.
     rounds: u32,
     messages: Vec<Vec<u8>>,
     repeat: Repeat,
-    /// What the gateway proved before the first round of EAP, and the body of its IDr.
+    /// The gateway's authentication from the first IKE_AUTH response. `id_r` is the body of its
+    /// IDr.
     gateway: Option<Authenticated>,
     id_r: Vec<u8>,
 }
 
-/// When to send again.
+/// The retransmission timer of a handshake request.
 #[derive(Clone, Copy, Debug)]
 struct Repeat {
     attempt: u32,
@@ -237,7 +241,7 @@ impl Repeat {
         Self { attempt: 0, at: now.plus_ms(schedule.first_ms as u64), schedule }
     }
 
-    /// Whether it is time, and whether it is time to give up.
+    /// Returns `None` if nothing is due, `Some(true)` to retransmit, and `Some(false)` to give up.
     fn due(&mut self, now: Nanos) -> Option<bool> {
         if now < self.at {
             return None;
@@ -250,7 +254,7 @@ impl Repeat {
 }
 
 impl Client {
-    /// A client that has not connected yet.
+    /// Creates a client that has not connected yet.
     #[must_use]
     pub fn new(config: ClientConfig, seed: [u8; 32]) -> Self {
         let mut connection = Connection::new("gateway", config.psk.clone());
@@ -283,7 +287,7 @@ impl Client {
         }
     }
 
-    /// Begins to connect.
+    /// Starts the handshake.
     pub fn connect(&mut self, now: Nanos) {
         self.user.clone_from(&self.config.eap);
         let spi = self.ike.draw_ike_spi();
@@ -295,8 +299,8 @@ impl Client {
         self.handshake = Handshake::Init(Box::new(init));
     }
 
-    /// Insists on this from now on when its Child SAs are rekeyed, in the notation of operators: what cannot be
-    /// read changes nothing.
+    /// Accepts only this ESP proposal in future Child SA rekeys. It is given in configuration
+    /// syntax, and ignored if invalid.
     pub fn insist_on(&mut self, proposal: &str) {
         if let (Some(own), Ok(proposal)) =
             (self.ike.config.connections.first_mut(), proposal.parse())
@@ -305,7 +309,7 @@ impl Client {
         }
     }
 
-    /// From now on asks for this traffic of its side.
+    /// Sets the traffic selectors that the client requests for its own side from now on.
     pub fn ask_for(&mut self, local_ts: Vec<TrafficSelector>) {
         for connection in &mut self.ike.config.connections {
             connection.local_ts.clone_from(&local_ts);
@@ -313,18 +317,18 @@ impl Client {
         self.config.local_ts = local_ts;
     }
 
-    /// The machine that keeps the SAs alive after the handshake.
+    /// Returns the state machine that maintains the SAs after the handshake.
     pub const fn ike(&mut self) -> &mut Ike {
         &mut self.ike
     }
 
-    /// Whether the handshake is complete.
+    /// Returns whether the handshake has succeeded.
     #[must_use]
     pub const fn established(&self) -> bool {
         matches!(self.handshake, Handshake::Established)
     }
 
-    /// The notification that ended the handshake; 0 when the gateway did not answer.
+    /// Returns the type of the error notification that ended the handshake, or 0 after a timeout.
     #[must_use]
     pub const fn failure(&self) -> Option<u16> {
         match self.handshake {
@@ -333,7 +337,7 @@ impl Client {
         }
     }
 
-    /// Takes in one datagram.
+    /// Processes a received datagram.
     pub fn handle_datagram(&mut self, now: Nanos, datagram: &Datagram) {
         match std::mem::replace(&mut self.handshake, Handshake::Idle) {
             Handshake::Init(init) => self.handshake = self.init_answered(now, init, datagram),
@@ -347,7 +351,7 @@ impl Client {
         }
     }
 
-    /// Does what has become due.
+    /// Processes expired timers.
     pub fn handle_timeout(&mut self, now: Nanos) {
         let (due, messages) = match &mut self.handshake {
             Handshake::Init(init) => (init.repeat.due(now), vec![init.request.clone()]),
@@ -362,8 +366,8 @@ impl Client {
         self.ike.handle_timeout(now);
     }
 
-    /// Asks for one more Child SA for the traffic of the first, as for another processor (RFC 9611), unless
-    /// something else is asked already.
+    /// Requests another Child SA with the selectors of the first, as for another CPU (RFC 9611).
+    /// Does nothing while a request is outstanding.
     pub fn add_child(&mut self, now: Nanos) {
         let free = |sa: &IkeSa| sa.phase == Phase::Established && sa.outstanding.is_none();
         let spi = self.ike.sas.iter().find(|(_, sa)| free(sa)).map(|(spi, _)| *spi);
@@ -377,7 +381,7 @@ impl Client {
             if self.config.per_worker {
                 chain.notify(&Notify::new(NotifyType::SA_RESOURCE_INFO, &[]));
             }
-            // It takes the place of none.
+            // This Child SA replaces no other, so pass an unused SPI as the old SPI.
             let none = self.ike.draw_spi();
             self.ike.ask_for_child(now, &mut sa, none, (suite, coverage), chain);
         }
@@ -385,7 +389,8 @@ impl Client {
         self.ike.flush(now);
     }
 
-    /// Says that it is at another address now, unless something else is asked.
+    /// Announces an address change with UPDATE_SA_ADDRESSES. Does nothing while a request is
+    /// outstanding.
     pub fn tell_address(&mut self, now: Nanos) {
         let free = |sa: &IkeSa| sa.outstanding.is_none();
         let spi = self.ike.sas.iter().find(|(_, sa)| free(sa)).map(|(spi, _)| *spi);
@@ -398,7 +403,7 @@ impl Client {
         self.ike.flush(now);
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) has something to do.
+    /// Returns the time at which to call [`handle_timeout`](Self::handle_timeout).
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
         match &self.handshake {
@@ -408,7 +413,8 @@ impl Client {
         }
     }
 
-    /// The next step; a client commits nowhere, so its datagrams may go at once.
+    /// Returns the next output step. A client commits nothing, so its datagrams may be sent
+    /// immediately.
     pub fn poll_ready(&mut self) -> Option<Ready> {
         if let Some(datagram) = self.datagrams.pop_front() {
             self.readies += 1;
@@ -417,18 +423,18 @@ impl Client {
         self.ike.poll_ready()
     }
 
-    /// How the next thing came out; what its gateway asks of it is there too.
+    /// Returns the next [`Outcome`], including those caused by the gateway's requests.
     pub fn poll_outcome(&mut self) -> Option<Outcome> {
         self.ike.poll_outcome()
     }
 
-    /// The gateway's SPIs of the IKE SAs on which a request waits for its answer.
+    /// Returns the gateway's SPIs of the IKE SAs on which the client has an outstanding request.
     pub fn waiting(&self) -> impl Iterator<Item = IkeSpi> {
         let waiting = self.ike.sas.values().filter(|sa| sa.outstanding.is_some());
         waiting.map(|sa| IkeSpi(sa.remote_spi))
     }
 
-    /// Every Child SA it has, as seen from its end.
+    /// Returns all Child SAs, from the client's point of view.
     pub fn children(&self) -> impl Iterator<Item = &ChildSaParameters> {
         self.ike.sas.values().flat_map(|sa| sa.children.values()).map(|child| &child.parameters)
     }
@@ -469,7 +475,7 @@ impl Client {
         let ke = KeyExchange { group, public: &init.private.public_bytes() };
         chain.push(PayloadType::KE, ke.emit());
         chain.push(PayloadType::NONCE, init.nonce.clone());
-        // A wrong source address makes the gateway believe in a NAT.
+        // A NAT detection hash of the wrong source address makes the gateway detect a NAT.
         let shown = match self.config.address {
             address if !self.config.pretend_nat => address,
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -579,7 +585,8 @@ impl Client {
         self.seal(auth, &header, &chain)
     }
 
-    /// The gateway answered the additional key exchange: IKE_AUTH follows, under new keys.
+    /// Handles the response to the additional key exchange, and builds the IKE_AUTH request with
+    /// the new keys.
     fn intermediate_answered(
         &mut self,
         now: Nanos,
@@ -645,7 +652,7 @@ impl Client {
             chain.notify(&Notify::new(NotifyType::EAP_ONLY_AUTHENTICATION, &[]));
         }
         if self.config.asks_for_certificate {
-            // Of any authority.
+            // An empty CA list accepts any CA.
             chain.push(PayloadType::CERTREQ, vec![ENCODING_X509]);
         }
         if self.config.forbids_nat {
@@ -787,7 +794,7 @@ impl Client {
             keys: auth.keys.clone(),
         };
         if self.config.initial_contact {
-            // It has said that it has no other.
+            // INITIAL_CONTACT declared that the client has no other IKE SA.
             for former in std::mem::take(&mut self.ike.sas).into_values() {
                 self.ike.discard(now, former);
             }
@@ -842,7 +849,7 @@ impl Client {
 }
 
 impl Auth {
-    /// Of the next request.
+    /// Returns the header of the next request.
     const fn header(&self, exchange: ExchangeType) -> Header {
         Header {
             spi_i: self.spi.0,

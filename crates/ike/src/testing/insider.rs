@@ -1,16 +1,16 @@
-//! A client that knows the keys and keeps to no rule: its messages authenticate, whatever is in them.
+//! A misbehaving authenticated client, which encrypts arbitrary content with valid keys.
 
 use crate::codec::{Contents, ExchangeType, HEADER_LEN, Header, PayloadType};
 use crate::protect::{FragmentNumber, IvSource};
 use crate::testing::Client;
 use crate::{Ike, IkeSpi};
 
-/// The type of the first payload, and all that is encrypted: payloads, or anything else.
+/// The type of the first encrypted payload, and the plaintext, which need not be valid payloads.
 pub type Inside<'a> = (u8, &'a [u8]);
 
 impl Client {
-    /// A request of the exchange type `exchange` about its IKE SA number `place`, counted anew behind the last.
-    /// `None` when it has no IKE SA.
+    /// Builds a request of type `exchange` on the client's IKE SA with index `place`, modulo the
+    /// number of SAs. Returns `None` if the client has no IKE SA.
     pub fn forge_request(
         &mut self,
         place: usize,
@@ -32,8 +32,8 @@ impl Client {
         self.seal_anything(own, &header, inside, None)
     }
 
-    /// An answer to a request of the gateway, which the client then takes for answered. `None` when it is no
-    /// request, or its IKE SA is gone.
+    /// Builds a response to a request from the gateway, and marks that request as answered. Returns
+    /// `None` if the message is not a request, or if its IKE SA is gone.
     pub fn forge_response(&mut self, request: &[u8], inside: Inside<'_>) -> Option<Vec<u8>> {
         let (header, _) = Header::parse(request).ok().filter(|(header, _)| !header.response)?;
         let own = header.own_spi();
@@ -43,13 +43,13 @@ impl Client {
         self.seal_anything(own, &header.reply(), inside, None)
     }
 
-    /// A message of the client's own with something else inside. `None` when nothing in it is encrypted, or
-    /// its IKE SA is gone.
+    /// Decrypts one of the client's own messages, applies `change` and encrypts it again. Returns
+    /// `None` if the message has no Encrypted payload, or if its IKE SA is gone.
     pub fn tamper(&mut self, message: &[u8], change: impl FnOnce(&mut Vec<u8>)) -> Option<Vec<u8>> {
         let (header, first) = Header::parse(message).ok()?;
         let outer = Contents::parse(PayloadType(first), message, HEADER_LEN).ok()?;
         let encrypted = outer.encrypted?;
-        // Who sends names itself where the receiver finds the other end.
+        // `own_spi` returns the receiver's SPI, so the reply header yields the sender's SPI.
         let own = header.reply().own_spi();
         let Ike { sas, departed, .. } = self.ike();
         let sa = sas.get(&own).or_else(|| departed.get(&own))?;

@@ -1,6 +1,8 @@
-//! The other end, for tests: a client that initiates, and a [`Pair`] of both ends over a bad network
-//! in virtual time. Built from the same codec and the same machine, so it proves flows and recovery,
-//! not the format; against other implementations there is `examples/responder.rs`.
+//! Test support: an initiating [`Client`], and a [`Pair`] that connects it to a gateway over a
+//! simulated network in virtual time.
+//!
+//! Both ends use the same codec and state machine, so these tests verify exchanges and recovery,
+//! but not the wire format. Use `examples/responder.rs` to test against other implementations.
 
 pub mod certificates;
 mod client;

@@ -1,4 +1,5 @@
-//! Both ends over a network that loses, doubles and reorders, in virtual time.
+//! A gateway and a client in virtual time, on a network that can lose, duplicate and reorder
+//! datagrams.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,50 +14,53 @@ use crate::testing::certificates::UNIX_S;
 use crate::testing::{Client, ClientConfig};
 use crate::{Change, Datagram, Ike, IkeConfig, IkeSpi};
 
-/// Milliseconds within which a login succeeds on a network without loss, unless a test sets [`Pair::login_ms`].
+/// Milliseconds within which a login succeeds on a network without loss, unless a test sets
+/// [`Pair::login_ms`].
 const LOGIN_MS: u64 = 3_000;
-/// Milliseconds within which a login is refused on such a network. Android waits no longer for an answer.
+/// Milliseconds within which a login is refused on such a network. Android waits no longer for an
+/// answer.
 const REFUSAL_MS: u64 = 15_000;
 /// Milliseconds within which every wait ends. Both ends give up on a request sooner.
 const WAIT_MS: u64 = 300_000;
-/// The number of steps within which every wait ends, also if virtual time stands still.
+/// The maximum number of steps in one wait, which applies even if virtual time stands still.
 const WAIT_STEPS: u32 = 100_000;
 
-/// What the network does to datagrams.
+/// The behavior of the simulated network.
 #[derive(Clone, Copy, Debug)]
 pub struct Network {
-    /// Milliseconds every datagram takes.
+    /// The base latency in milliseconds.
     pub latency_ms: u64,
-    /// Milliseconds some take longer; above zero they overtake each other.
+    /// The bound on random extra latency in milliseconds. A nonzero value can reorder datagrams.
     pub jitter_ms: u64,
-    /// Datagrams lost, in percent.
+    /// The percentage of datagrams that are lost.
     pub loss_percent: u32,
-    /// Datagrams that arrive twice, in percent.
+    /// The percentage of datagrams that are duplicated.
     pub duplicate_percent: u32,
 }
 
 impl Network {
-    /// Ten milliseconds, nothing lost.
+    /// A network with 10 ms latency and no loss.
     pub const GOOD: Self =
         Self { latency_ms: 10, jitter_ms: 0, loss_percent: 0, duplicate_percent: 0 };
-    /// A third lost, a fifth doubled, everything out of order.
+    /// A network with 33% loss, 20% duplication and heavy reordering.
     pub const BAD: Self =
         Self { latency_ms: 10, jitter_ms: 400, loss_percent: 33, duplicate_percent: 20 };
 }
 
-/// What the gateway has committed.
+/// The state that the gateway has committed.
 #[derive(Clone, Debug, Default)]
 pub struct Committed {
-    /// Exported IKE SAs.
+    /// The serialized IKE SAs.
     pub ike_sas: BTreeMap<IkeSpi, SecretBytes>,
-    /// Child SAs and the IKE SAs they belong to.
+    /// The Child SAs, each with the IKE SA that owns it.
     pub children: BTreeMap<Spi, (IkeSpi, ChildSaParameters)>,
-    /// Child SAs the peer made in place of others.
+    /// The old SPI for each Child SA that the peer created by a rekey.
     replaces: BTreeMap<Spi, Spi>,
 }
 
 impl Committed {
-    /// Child SAs the peer made in place of others that are still there, each with that other.
+    /// Returns the new and the old SPI of each Child SA that the peer has rekeyed, if both SAs
+    /// still exist.
     #[must_use]
     pub fn replacements(&self) -> Vec<(Spi, Spi)> {
         let standing = |spi: &Spi| self.children.contains_key(spi);
@@ -98,24 +102,24 @@ enum End {
     Client,
 }
 
-/// A gateway, a client, and the way between them.
+/// A gateway, a client, and the simulated network between them.
 #[derive(Debug)]
 pub struct Pair {
-    /// The gateway's machine.
+    /// The gateway's state machine.
     pub gateway: Ike,
     /// The client.
     pub client: Client,
-    /// The present.
+    /// The current virtual time.
     pub now: Nanos,
-    /// What the way does; may be changed at any time.
+    /// The network behavior, which may be changed at any time.
     pub network: Network,
-    /// What the gateway has committed.
+    /// The state that the gateway has committed.
     pub committed: Committed,
-    /// Every datagram that was sent, with `true` for those of the gateway.
+    /// All sent datagrams, each with `true` if the gateway sent it.
     pub sent: Vec<(bool, Datagram)>,
     /// Milliseconds within which a login must succeed if the network loses nothing.
     pub login_ms: u64,
-    /// The start of the present series of [steps](Self::step), and their number.
+    /// The start time of the current series of [steps](Self::step), and their number.
     waiting: Option<(Nanos, u32)>,
     config: IkeConfig,
     client_address: IpAddr,
@@ -125,7 +129,7 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// Both ends, not connected yet. Every random number follows from `seed`.
+    /// Creates both ends without connecting them. All randomness is derived from `seed`.
     #[must_use]
     pub fn new(config: IkeConfig, client: ClientConfig, seed: u64) -> Self {
         let mut random = ChaCha20Rng::seed_from_u64(seed);
@@ -156,7 +160,7 @@ impl Pair {
         }
     }
 
-    /// Puts the client behind a NAT, whose address is all that the gateway sees of it.
+    /// Puts the client behind a NAT with this public address.
     pub fn translate(&mut self, address: impl Into<IpAddr>) {
         self.client_address = address.into();
     }
@@ -173,7 +177,8 @@ impl Pair {
     /// Finishes a handshake that is under way, and returns whether it succeeded.
     ///
     /// # Panics
-    /// If the handshake takes too long after the client's next retransmission: its last request may have been lost.
+    /// If the handshake takes too long after the client's next retransmission: its last request may
+    /// have been lost.
     pub fn connect_on(&mut self) -> bool {
         let retransmission = self.client.poll_timeout().filter(|_| !self.is_handshake_over());
         self.finish_handshake(retransmission.unwrap_or(self.now))
@@ -213,10 +218,11 @@ impl Pair {
         self.work();
     }
 
-    /// Jumps to the next event and does everything that is due.
+    /// Advances to the next event and processes everything that is due.
     ///
     /// # Panics
-    /// If a series of steps lasts longer than any exchange can, so that every loop that waits for something is bounded.
+    /// If a series of steps lasts longer than any exchange can. This bounds every loop that waits
+    /// for a condition.
     pub fn step(&mut self) {
         let (start, steps) = self.waiting.unwrap_or((self.now, 0));
         let ms = self.now.ms_since(start);
@@ -253,19 +259,19 @@ impl Pair {
         self.collect();
     }
 
-    /// Replaces the gateway by another instance that is configured like this and knows only what was committed.
+    /// Simulates a failover to a new gateway instance that has this configuration.
     pub fn take_over_with(&mut self, config: IkeConfig) {
         self.config = config;
         self.take_over();
     }
 
-    /// Replaces the gateway by another instance that knows only what was committed. What is under way
-    /// stays under way.
+    /// Simulates a failover to a new gateway instance that knows only the committed state.
+    /// Datagrams in flight are still delivered.
     pub fn take_over(&mut self) {
         self.carry_on(false);
     }
 
-    /// Replaces the gateway by another instance that cannot know whether what was committed is all there was.
+    /// Simulates a failover to a new gateway instance whose committed state may be stale.
     pub fn take_over_behind(&mut self) {
         self.carry_on(true);
     }
@@ -285,7 +291,8 @@ impl Pair {
         debug_assert!(errors.is_empty(), "{errors:?}");
     }
 
-    /// A datagram of the client as it arrives: ports and addresses change places.
+    /// Converts a datagram sent by the client to the gateway's view, by swapping the local and
+    /// remote endpoints.
     #[must_use]
     pub fn as_seen_by_gateway(&self, datagram: Datagram) -> Datagram {
         let remote = SocketAddr::new(self.client_address, datagram.local_port);
@@ -300,7 +307,8 @@ impl Pair {
         self.gateway.handle_datagram(self.now, datagram);
     }
 
-    /// Commits the gateway's steps without sending anything, as if it died right after the commit.
+    /// Commits the gateway's steps and returns their datagrams unsent, as if it crashed right after
+    /// the commit.
     pub fn commit_without_sending(&mut self) -> Vec<Datagram> {
         let mut unsent = Vec::new();
         while let Some(ready) = self.gateway.poll_ready() {
@@ -310,13 +318,13 @@ impl Pair {
         unsent
     }
 
-    /// Commits and sends what both ends have ready.
+    /// Commits and sends the pending output of both ends.
     pub fn collect(&mut self) {
         while let Some(ready) = self.gateway.poll_ready() {
             self.committed.apply(&ready.changes);
             for datagram in ready.datagrams {
                 self.sent.push((true, datagram.clone()));
-                // Seen from the other side, ports and addresses change places.
+                // Swap the local and remote endpoints for the client's view.
                 let common = || self.config.address_towards(self.client_address);
                 let own = datagram.local.unwrap_or_else(common);
                 let remote = SocketAddr::new(own, datagram.local_port);
@@ -341,7 +349,7 @@ impl Pair {
     }
 
     fn send(&mut self, to: End, datagram: Datagram) {
-        // Whoever takes datagrams from the wire swallows these.
+        // A real receiver drops NAT keepalives before they reach IKE.
         if datagram.is_keepalive() {
             return;
         }

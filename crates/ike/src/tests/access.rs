@@ -1,4 +1,5 @@
-//! The choice of a peer's connection, and the review of established SAs.
+//! Tests for connection selection, and for the review of established SAs after a configuration
+//! change.
 
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::testing::Peer;
@@ -16,8 +17,8 @@ use crate::{
 
 const KINDS: [&str; 5] = ["psk", "certificate", "eap", "radius", "eap-tls"];
 
-/// Returns a connection from a description such as `eap alice`: its `auth` and perhaps its `remote_id`. The description is
-/// also its name.
+/// Builds a connection from a description such as `eap alice`, which gives its `auth` and
+/// optionally its `remote_id`. The description is also its name.
 fn connection(description: &str) -> Connection {
     let (kind, remote_id) = description.split_once(' ').unzip();
     let kind = kind.unwrap_or(description);
@@ -45,7 +46,8 @@ fn gateway(descriptions: &[&str]) -> IkeConfig {
     IkeConfig { connections: connections(descriptions), users, ..config() }
 }
 
-/// Returns a client with the proof that connections of this kind ask for, and the name that it proves.
+/// Returns a client with credentials for this kind of connection, and the name that it
+/// authenticates as.
 fn peer_for(kind: &str) -> (ClientConfig, &'static str) {
     let identity = "client@example.org".parse().unwrap();
     match kind {
@@ -76,7 +78,8 @@ fn connection_of(pair: &Pair) -> Option<String> {
     pair.gateway.sas().next().map(|sa| sa.connection)
 }
 
-/// Returns the verdict of `config` on the only SA, after checking that a plan, the owner and a successor agree.
+/// Returns the verdict of `config` on the only SA, after checking that the preview, the owner and a
+/// new owner agree.
 fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
     let spi = the_ike_sa(pair);
     let (connections, users) = (config.connections.clone(), config.users.clone());
@@ -93,11 +96,12 @@ fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
 }
 
 #[test]
-fn every_proof_gets_the_connection_of_its_kind_from_every_ordered_pair_of_kinds() {
+fn connection_is_selected_by_authentication_method_regardless_of_order() {
     for (first, second) in KINDS.iter().flat_map(|a| KINDS.map(|b| (*a, b))) {
         for proof in KINDS {
             let (client, name) = peer_for(proof);
-            // The second connection is the more specific one, so its place in the file must not count.
+            // The second connection is the more specific one, so its place in the file must not
+            // count.
             let named = format!("{second} {name}");
             for order in [[first, &named], [&named, first]] {
                 let mut pair = log_in(gateway(&order), client.clone());
@@ -129,7 +133,7 @@ fn an_exact_identity_wins_over_patterns_and_a_longer_pattern_over_a_shorter_one(
 }
 
 #[test]
-fn a_connection_for_one_address_or_fewer_cas_wins() {
+fn a_connection_bound_to_one_vip_or_with_fewer_cas_wins() {
     let mut config = gateway(&["certificate", "certificate *"]);
     let both = trust(&[AUTHORITY, OTHER_AUTHORITY].concat()).unwrap();
     config.connections[0].remote_auth = RemoteAuth::Certificate(both);
@@ -186,7 +190,7 @@ fn below_level_15_the_first_connection_wins_and_the_upgrade_ends_no_session() {
 }
 
 #[test]
-fn a_wildcard_is_no_wildcard_below_level_15() {
+fn remote_id_wildcards_do_not_match_below_level_15() {
     for wildcard in ["psk %any", "psk *", "psk *@example.org"] {
         let connection_at = |format, descriptions: &[&str]| {
             connection_of(&log_in_at(format, gateway(descriptions), peer_for("psk").0))
@@ -229,7 +233,7 @@ fn below_level_15_remote_id_is_the_literal_name_and_the_upgrade_ends_no_session(
 }
 
 #[test]
-fn a_remote_id_that_all_releases_read_alike_has_one_meaning() {
+fn a_plain_remote_id_has_no_separate_legacy_meaning() {
     for text in ["branch", "@branch", "b@a.org", "keyid:a ", "10.0.0.7", "fd00::7", "O=A, CN=b"] {
         assert_eq!(Identity::parse_previous_remote(text), None, "{text}");
     }
@@ -249,7 +253,7 @@ fn a_wildcard_or_a_prefix_does_not_match_a_responder_below_level_15() {
 }
 
 #[test]
-fn any_ranks_like_a_connection_without_remote_id_from_level_15_on() {
+fn remote_id_any_ranks_like_no_remote_id_from_level_15_on() {
     for order in [["psk", "psk %any"], ["psk %any", "psk"]] {
         let pair = log_in(gateway(&order), peer_for("psk").0);
         assert_eq!(connection_of(&pair).unwrap(), order[0]);
@@ -257,7 +261,7 @@ fn any_ranks_like_a_connection_without_remote_id_from_level_15_on() {
 }
 
 #[test]
-fn a_change_of_auth_or_remote_id_withdraws_access_and_a_new_name_does_not() {
+fn changing_auth_or_remote_id_ends_a_session_but_renaming_the_connection_does_not() {
     for kind in KINDS {
         let (client, name) = peer_for(kind);
         let verdict_of = |changed: &str, new_name: &str| {
@@ -284,7 +288,7 @@ fn a_radius_server_cannot_vouch_for_a_local_user() {
 }
 
 #[test]
-fn removing_the_ca_ends_a_session_and_a_wrong_clock_or_a_further_ca_does_not() {
+fn removing_the_ca_ends_a_session_but_a_wrong_clock_or_an_added_ca_does_not() {
     let both = [AUTHORITY, OTHER_AUTHORITY].concat();
     for (cas, wanted) in [(&*both, Verdict::Stays), (OTHER_AUTHORITY, Verdict::Ends)] {
         let mut config = gateway(&["certificate"]);
@@ -296,14 +300,14 @@ fn removing_the_ca_ends_a_session_and_a_wrong_clock_or_a_further_ca_does_not() {
 }
 
 #[test]
-fn replacing_the_key_ends_no_session() {
+fn replacing_the_psk_keeps_existing_sessions() {
     let mut config = config();
     config.connections[0].psk = b"a new key"[..].into();
     assert_eq!(verdict(&mut connected(1), &config), Verdict::Stays);
 }
 
 #[test]
-fn a_peer_with_the_former_key_is_not_taken_for_one_with_the_present_key() {
+fn a_peer_with_the_previous_psk_does_not_match_a_connection_with_only_the_new_psk() {
     let mut config = gateway(&["psk", "psk client@example.org"]);
     let former = OtherKey { psk: super::psk(), reading: "as it was before" };
     config.connections[0].other_keys = vec![former];
@@ -314,7 +318,7 @@ fn a_peer_with_the_former_key_is_not_taken_for_one_with_the_present_key() {
 }
 
 #[test]
-fn a_new_specific_connection_takes_over_a_session_only_if_it_allows_all_of_it() {
+fn a_session_moves_to_a_new_narrower_connection_only_if_its_selectors_are_allowed() {
     let mut config = gateway(&["psk", "psk client@example.org"]);
     let pair = || log_in(gateway(&["psk"]), peer_for("psk").0);
     assert_eq!(verdict(&mut pair(), &config), Verdict::Moves(config.connections[1].name.clone()));
@@ -323,7 +327,7 @@ fn a_new_specific_connection_takes_over_a_session_only_if_it_allows_all_of_it() 
 }
 
 #[test]
-fn a_successor_that_never_saw_the_change_ends_a_child_sa_outside_the_selectors() {
+fn a_new_owner_removes_a_child_sa_outside_the_changed_selectors() {
     let (mut pair, mut config) = (connected(2), config());
     config.connections[0].local_ts = vec![TrafficSelector::host([192, 0, 2, 1].into())];
     let found = verdict(&mut pair, &config);
@@ -334,7 +338,7 @@ fn a_successor_that_never_saw_the_change_ends_a_child_sa_outside_the_selectors()
 }
 
 #[test]
-fn a_peer_that_is_cut_off_gets_no_child_sa_from_a_rekey_under_way() {
+fn a_disconnected_peer_gets_no_child_sa_from_a_pending_rekey() {
     let mut pair = connected(3);
     pair.gateway.rekey_child(pair.now, the_child(&pair)).unwrap();
     pair.gateway.enforce(pair.now, the_ike_sa(&pair), Verdict::Ends);
@@ -381,7 +385,7 @@ fn a_login_fails_if_the_password_changes_after_it_was_checked() {
 }
 
 #[test]
-fn identities_in_the_notation_of_strongswan_are_understood() {
+fn identities_in_strongswan_syntax_are_parsed_and_matched() {
     let (name, email) = (Identity::Fqdn("a.org".into()), Identity::Email("b@a.org".into()));
     for (text, wanted) in [
         ("fqdn:a.org", &name),
@@ -411,7 +415,7 @@ fn identities_in_the_notation_of_strongswan_are_understood() {
 }
 
 #[test]
-fn a_connection_is_hidden_only_by_an_equal_one_before_it() {
+fn a_connection_is_shadowed_only_by_an_equivalent_earlier_connection() {
     let mut all = connections(&["radius", "eap", "radius *", "eap Al", "eap al", "psk", "psk *"]);
     assert_eq!(hidden_connections(&all), [(2, 0), (4, 3), (6, 5)]);
     all[2].common = Some(super::GATEWAY.into());
@@ -420,7 +424,7 @@ fn a_connection_is_hidden_only_by_an_equal_one_before_it() {
 }
 
 #[test]
-fn the_connections_that_an_upgrade_changes_are_known_beforehand() {
+fn connection_reassignments_at_level_15_are_predicted() {
     let changes = |descriptions: &[&str]| {
         let config = gateway(descriptions);
         let changes = changed_by_level(&config.connections, &config.users).into_iter();

@@ -1,4 +1,4 @@
-//! Several peers of one gateway, who ask for each other's inner addresses.
+//! Tests for peers that request each other's inner addresses.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -20,7 +20,7 @@ fn network(length: u8) -> TrafficSelector {
     TrafficSelector::prefix(Ipv4Addr::new(10, 77, 0, 0), length)
 }
 
-/// A peer with an identity of its own that asks for this.
+/// Returns a peer with a unique identity that requests the selector `asks_for` for its side.
 fn peer(n: u8, asks_for: TrafficSelector) -> ClientConfig {
     ClientConfig {
         address: outer(n),
@@ -31,7 +31,7 @@ fn peer(n: u8, asks_for: TrafficSelector) -> ClientConfig {
 }
 
 impl Crowd {
-    /// Has a peer ask for one more Child SA, or for one in place of that it has.
+    /// Makes a peer request an additional Child SA, or a rekey of its existing Child SA.
     fn ask(&mut self, address: IpAddr, wanted: TrafficSelector, rekeys: bool) {
         self.ask_all(address, vec![wanted], rekeys);
     }
@@ -64,7 +64,7 @@ impl Crowd {
 }
 
 #[test]
-fn an_address_stays_with_who_asked_for_it_first_whatever_others_ask_for() {
+fn an_inner_address_stays_with_the_first_peer_that_requested_it() {
     let everything = TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0);
     for takes_over in [false, true] {
         let mut crowd = Crowd::new(config());
@@ -93,18 +93,18 @@ fn an_address_stays_with_who_asked_for_it_first_whatever_others_ask_for() {
 }
 
 #[test]
-fn who_has_the_rest_gives_way_and_keeps_its_selectors_through_rekeys() {
+fn a_peer_with_the_whole_network_yields_addresses_and_keeps_its_selectors_on_rekey() {
     let mut crowd = Crowd::new(config());
     assert_eq!(crowd.connect(peer(2, network(16))), [network(16)]);
     assert_eq!(crowd.connect(peer(1, inner(5))), [inner(5)]);
-    // In two halves it is the whole network all the same.
+    // Two halves count as the whole network.
     let halves = [network(17), TrafficSelector::prefix(Ipv4Addr::new(10, 77, 128, 0), 17)];
     let split = ClientConfig { local_ts: halves.to_vec(), ..peer(3, inner(0)) };
     assert_eq!(crowd.connect(split), halves);
     assert_eq!(crowd.connect(peer(4, inner(6))), [inner(6)]);
     crowd.ask(outer(2), network(16), true);
     assert_eq!(crowd.committed_for(outer(2)), [network(16)]);
-    // A part is claimed, but for what others have of it.
+    // A subnet is claimed exclusively, except for the addresses that other peers already hold.
     assert_eq!(crowd.connect(peer(5, network(24))), [network(24)]);
     assert_eq!(crowd.connect(peer(6, inner(7))), []);
     assert_eq!(crowd.connect(peer(7, network(23))), [network(23)]);
@@ -112,7 +112,7 @@ fn who_has_the_rest_gives_way_and_keeps_its_selectors_through_rekeys() {
 }
 
 #[test]
-fn a_peer_that_authenticates_anew_keeps_its_address_beside_who_has_more() {
+fn reauthentication_keeps_an_address_inside_another_peers_subnet() {
     let anew = |n, wanted| ClientConfig { initial_contact: false, ..peer(n, wanted) };
     let mut crowd = Crowd::new(config());
     crowd.connect(anew(1, inner(5)));
@@ -125,13 +125,13 @@ fn a_peer_that_authenticates_anew_keeps_its_address_beside_who_has_more() {
 }
 
 #[test]
-fn a_peer_that_does_not_answer_loses_its_address_to_who_asks_for_it() {
+fn a_dead_peer_loses_its_inner_address_to_a_peer_that_requests_it() {
     let mut crowd = Crowd::new(config());
     crowd.connect(peer(1, inner(5)));
     crowd.peers.remove(&outer(1));
     assert_eq!(crowd.connect(peer(2, inner(5))), [inner(5)]);
     assert_eq!(crowd.committed_for(outer(1)), []);
-    // The same within an IKE SA that stands.
+    // The same applies to CREATE_CHILD_SA on an established IKE SA.
     crowd.connect(peer(3, inner(6)));
     crowd.peers.remove(&outer(3));
     crowd.ask(outer(2), inner(6), false);
@@ -140,9 +140,9 @@ fn a_peer_that_does_not_answer_loses_its_address_to_who_asks_for_it() {
 }
 
 #[test]
-fn an_identity_moves_with_its_address_only_if_its_key_proves_it() {
+fn a_peer_replaces_a_live_session_of_its_identity_only_if_the_psk_is_not_shared() {
     let moved = |n| ClientConfig { address: outer(n), ..peer(1, inner(5)) };
-    // Anybody who knows the key can say to be peer 1.
+    // Anybody who knows the shared key can claim to be peer 1.
     let mut crowd = Crowd::new(config());
     crowd.connect(moved(1));
     assert_eq!(crowd.connect(moved(2)), []);
@@ -157,12 +157,12 @@ fn an_identity_moves_with_its_address_only_if_its_key_proves_it() {
         places.collect::<Vec<_>>()
     };
     assert_eq!(told(&crowd), [(outer(1), outer(2), false)]);
-    // Once the first one is gone it is believed.
+    // The claim is accepted once the first peer is gone.
     crowd.peers.remove(&outer(1));
     crowd.peers.remove(&outer(2));
     assert_eq!(crowd.connect(moved(3)), [inner(5)]);
     assert_eq!(crowd.committed_for(outer(1)), []);
-    // Nobody else has the key of a connection for one identity.
+    // The key of a connection with an exact `remote_id` proves that identity.
     let mut own = config();
     own.connections[0].remote_identity = Some("peer1@example.org".parse().unwrap());
     let mut crowd = Crowd::new(own);
@@ -173,7 +173,7 @@ fn an_identity_moves_with_its_address_only_if_its_key_proves_it() {
 }
 
 #[test]
-fn households_with_one_private_address_do_not_replace_each_other() {
+fn peers_with_the_same_private_ip_identity_behind_different_nats_coexist() {
     let home = |n, inner| {
         let identity = Identity::Ipv4(Ipv4Addr::new(192, 168, 1, 2));
         ClientConfig { identity, ..peer(n, inner) }
@@ -183,7 +183,8 @@ fn households_with_one_private_address_do_not_replace_each_other() {
     crowd.connect(home(2, inner(12)));
     assert_eq!(crowd.committed_for(outer(1)), [inner(11)]);
     assert_eq!(crowd.committed_for(outer(2)), [inner(12)]);
-    // At one address the later one takes the place of the earlier, unless that is not wanted.
+    // At the same outer address, the later peer replaces the earlier one unless `unique` is
+    // `Never`.
     for (unique, expected) in [(Unique::Replace, 1), (Unique::Never, 2)] {
         let mut config = config();
         config.connections[0].unique = unique;
@@ -195,7 +196,7 @@ fn households_with_one_private_address_do_not_replace_each_other() {
 }
 
 #[test]
-fn an_address_is_for_the_connection_with_the_fewest_around_it() {
+fn an_inner_address_is_reserved_for_the_connection_with_the_narrowest_remote_ts() {
     let connection = |name: &str, remote| Connection {
         remote_ts: vec![remote],
         remote_identity: Some(format!("{name}@example.org").parse().unwrap()),
@@ -228,7 +229,7 @@ fn for_domain(name: &str, remote: TrafficSelector) -> Connection {
 }
 
 #[test]
-fn a_wildcard_opens_the_addresses_of_its_connection_only_from_level_15_on() {
+fn a_wildcard_remote_id_grants_its_connections_addresses_only_from_level_15_on() {
     for (format, expected) in
         [(RecordFormat::Accounts, vec![]), (RecordFormat::Newest, vec![inner(5)])]
     {
@@ -242,7 +243,7 @@ fn a_wildcard_opens_the_addresses_of_its_connection_only_from_level_15_on() {
 }
 
 #[test]
-fn the_key_of_a_wildcard_connection_proves_no_identity() {
+fn the_psk_of_a_wildcard_connection_does_not_prove_an_identity() {
     let mut shared = config();
     shared.connections = vec![for_domain("road", network(16))];
     let mut crowd = Crowd::new(shared);
@@ -252,7 +253,7 @@ fn the_key_of_a_wildcard_connection_proves_no_identity() {
 }
 
 #[test]
-fn of_too_many_networks_the_first_ones_are_served_and_the_ike_sa_stands() {
+fn excess_traffic_selectors_are_dropped_and_the_ike_sa_stays_up() {
     let networks = |count: u8| -> Vec<TrafficSelector> {
         (0..count).map(|n| TrafficSelector::prefix(Ipv4Addr::new(10, 77, n, 0), 24)).collect()
     };
@@ -267,7 +268,7 @@ fn of_too_many_networks_the_first_ones_are_served_and_the_ike_sa_stands() {
 }
 
 #[test]
-fn a_peer_may_have_a_child_sa_for_each_of_its_subnets() {
+fn a_peer_may_have_one_child_sa_per_subnet_up_to_the_limit() {
     let mut crowd = Crowd::new(config());
     crowd.connect(peer(1, inner(0)));
     for n in 1..=130 {

@@ -1,4 +1,5 @@
-//! Many clients and a flooding host at one gateway, whose jobs take virtual time on a single thread.
+//! Admission control tests with many clients and a flooding host. The gateway's jobs run on one
+//! simulated thread.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,9 +16,10 @@ use crate::{Datagram, Identity, Ike, IkeConfig, Job, Refusal, RemoteAuth, Retran
 
 const NAT: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
 const FLOODER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 66));
-/// The round-trip time of honest clients, which is that of a mobile network.
+/// The round-trip time of legitimate clients, typical of a mobile network.
 const ROUND_TRIP_MS: u64 = 100;
-/// Retransmissions after 4, 12 and 28 s: slightly slower than strongSwan, which is the slowest of the common clients.
+/// Retransmissions after 4, 12 and 28 s: slightly slower than strongSwan, which is the slowest of
+/// the common clients.
 const SLOW: RetransmitSchedule =
     RetransmitSchedule { first_ms: 4_000, longest_ms: 60_000, attempts: 5 };
 
@@ -29,7 +31,8 @@ struct Crowd {
     jobs: VecDeque<(Nanos, Job)>,
     clients: BTreeMap<SocketAddr, Client>,
     under_way: VecDeque<(Nanos, Datagram)>,
-    /// The request that a flooding host repeats with ever new SPIs, and its addresses.
+    /// The request that a flooding host repeats with a new SPI each time. `flooders` has its
+    /// addresses.
     template: Vec<u8>,
     flooders: BTreeSet<IpAddr>,
     flooded: u64,
@@ -71,7 +74,8 @@ impl Crowd {
         self.clients.insert(SocketAddr::new(address, 10_000 + number), client);
     }
 
-    /// Sends one IKE_SA_INIT that will never be followed up. The host returns the cookie unless the address is spoofed.
+    /// Sends one IKE_SA_INIT that will never be followed up. The host returns the cookie unless the
+    /// address is spoofed.
     fn flood(&mut self, address: IpAddr, is_spoofed: bool) {
         self.flooded += 1;
         if !is_spoofed {
@@ -147,7 +151,8 @@ impl Crowd {
         }
     }
 
-    /// Runs until all clients are connected, calling `each_tick` in between, and fails after `limit_ms`.
+    /// Runs until all clients are connected, calling `each_tick` in between, and fails after
+    /// `limit_ms`.
     fn connect_within(&mut self, limit_ms: u64, mut each_tick: impl FnMut(&mut Self)) {
         let end = self.now.plus_ms(limit_ms);
         while !self.clients.values().all(Client::established) {
@@ -176,7 +181,7 @@ fn user(number: u16) -> Option<Peer> {
     Some(Peer::new(&format!("user{number}"), &["secret"]))
 }
 
-/// When a flood of 1000 requests a second begins, relative to the reconnection.
+/// The start of a flood of 1000 requests per second, relative to the clients' reconnection.
 #[derive(Clone, Copy, PartialEq)]
 enum Flood {
     Never,
@@ -215,7 +220,7 @@ fn a_thousand_users_behind_one_nat_log_in_within_30_seconds() {
 }
 
 #[test]
-fn a_client_connects_at_once_while_a_48_keeps_the_half_open_table_full() {
+fn a_client_connects_while_an_ipv6_48_prefix_floods_the_half_open_table() {
     let address =
         |site, network| IpAddr::from(Ipv6Addr::new(0x2001, 0xdb8, site, network, 0, 0, 0, 1));
     let mut crowd = Crowd::new(IkeConfig { half_open_limit: 100, ..with_passwords() });
@@ -269,7 +274,7 @@ fn a_full_table_of_replicated_logins_makes_room_for_a_new_source() {
 }
 
 #[test]
-fn a_storm_of_requests_from_one_peer_is_limited_and_answered_later() {
+fn a_request_burst_from_one_peer_is_rate_limited_and_answered_later() {
     let mut pair = connected(4001);
     pair.network.latency_ms = 0;
     let spi = pair.client.ike().sas().next().unwrap().spi;

@@ -1,4 +1,4 @@
-//! Addresses that a RADIUS server assigns, and fixed addresses.
+//! Tests for RADIUS-assigned and fixed pool addresses.
 
 use std::net::IpAddr;
 
@@ -35,7 +35,7 @@ fn unproven() -> Terms {
 }
 
 #[test]
-fn a_wish_for_a_free_address_is_ignored_where_a_server_assigns_addresses() {
+fn a_requested_free_address_is_ignored_if_radius_assigns_addresses() {
     let mut crowd = with_server(pool());
     assert_eq!(log_in(&mut crowd, "admin", at(1), assigning(5)), [inner(5)]);
     crowd.log_out(1);
@@ -51,7 +51,7 @@ fn a_user_whose_assigned_address_is_in_use_gets_no_other() {
     let [row] = crowd.refusals(Refusal::AddressTaken)[..] else { panic!("{:?}", crowd.remarks) };
     assert_eq!(row.offered, "10.9.0.5, assigned by the RADIUS server");
     assert_eq!(row.accepted, "10.9.0.5 is held by bob at 198.51.100.1");
-    // The server's assignment also beats another user who no longer answers.
+    // The server's assignment also wins over another user who no longer answers.
     crowd.vanish(1);
     assert_eq!(log_in(&mut crowd, "carol", at(3), assigning(5)), [inner(5)]);
     assert_eq!(crowd.committed_for(outer(1)), []);
@@ -94,7 +94,7 @@ fn a_fixed_address_that_another_peer_holds_is_reported_with_its_holder() {
         assert_eq!(row.offered, "10.9.0.7, the user's fixed address in the pool");
         let holder = "10.9.0.7 is held by client@example.org at 198.51.100.1";
         assert_eq!(row.accepted, format!("{holder}{ending}"));
-        // A login that gets its fixed address adds no row.
+        // A login that gets its fixed address reports no refusal.
         crowd.log_out(1);
         assert_eq!(crowd.log_in(anns_device(3)), [inner(7)]);
         assert_eq!(crowd.refusals(Refusal::AddressTaken).len(), 1);
@@ -136,8 +136,8 @@ fn reserved_addresses_go_only_to_users_for_whom_they_are_assigned_or_fixed() {
     assert_eq!(log_in(&mut crowd, "admin", at(1), assigning(1)), [inner(1)]);
     assert_eq!(log_in(&mut crowd, "ann", at(2), Terms::default()), [inner(2)]);
     assert_eq!(log_in(&mut crowd, "guest", at(3), Terms::default()), [inner(4)]);
-    // Neither a claimed name nor a full pool gets a silent holder's address, although a new owner does not know how
-    // the holder got it.
+    // A dead peer's reserved address is given neither to an unproven name nor because the pool is
+    // full, although a new owner does not know how the peer got it.
     crowd.vanish(1);
     crowd.take_over();
     assert!(log_in(&mut crowd, "admin", wishing(at(4), inner(1)), unproven()).is_empty());
@@ -172,13 +172,13 @@ fn an_assigned_ipv6_address_is_treated_like_an_ipv4_address() {
     let mut crowd = with_server(both);
     assert!(log_in(&mut crowd, "bob", dual_stack(at(1)), terms.clone()).contains(&address.into()));
     assert!(log_in(&mut crowd, "bob", dual_stack(at(2)), terms.clone()).is_empty());
-    // A pool without IPv6 gives no unrestricted IPv6 address either.
+    // With an IPv4-only pool, the client gets no IPv6 address at all.
     let mut crowd = with_server(AddressPool { reserved: vec![range(1, 9)], ..pool() });
     assert_eq!(log_in(&mut crowd, "bob", dual_stack(at(1)), terms).len(), 1);
 }
 
 #[test]
-fn a_claimed_name_does_not_use_up_the_devices_of_its_real_user() {
+fn an_unproven_name_does_not_count_against_the_real_users_device_limit() {
     let mut crowd = with_server(AddressPool { devices_per_user: 1, ..pool() });
     assert_eq!(log_in(&mut crowd, "bob", at(1), unproven()).len(), 1);
     assert_eq!(log_in(&mut crowd, "bob", at(2), Terms::default()).len(), 1);

@@ -1,4 +1,4 @@
-//! An instance carries on from records that may be older than what the peer has seen.
+//! Tests for restoring from records that may be stale, so that the peer's Message IDs are ahead.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use super::{client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Committed, Network, Pair};
 use crate::{Datagram, Ike, Outcome, SyncSupport, TakeoverPolicy};
 
-/// As a cluster that was put back to `copy`, or lost power just after it was made.
+/// Rolls the cluster back to `copy`, as after a restore from backup or a power loss.
 fn put_back(pair: &mut Pair, copy: Committed) {
     pair.committed = copy;
     pair.take_over_behind();
 }
 
-/// Has the gateway ask so many times whether its peer lives.
+/// Makes the gateway send `times` liveness checks.
 fn ask(pair: &mut Pair, times: u32) {
     for _ in 0..times {
         pair.gateway.check_liveness(pair.now, the_ike_sa(pair)).unwrap();
@@ -20,7 +20,7 @@ fn ask(pair: &mut Pair, times: u32) {
     }
 }
 
-/// No two messages of the gateway under one IKE SA may have the same IV: octets 32 to 40 for GCM.
+/// Asserts that the gateway never reused a GCM IV (bytes 32 to 40) within an IKE SA.
 fn assert_no_iv_twice(pair: &Pair) {
     let mut seen = BTreeMap::new();
     for (_, datagram) in pair.sent.iter().filter(|(gateway, d)| *gateway && d.local_port == 4500) {
@@ -35,7 +35,7 @@ fn outcomes(pair: &mut Pair) -> Vec<Outcome> {
 }
 
 #[test]
-fn the_place_of_a_peer_is_found_however_far_it_has_come() {
+fn message_id_search_finds_a_peer_up_to_100_requests_ahead() {
     for ahead in [0, 1, 2, 7, 8, 30, 100] {
         let mut pair = connected(800 + u64::from(ahead));
         let copy = pair.committed.clone();
@@ -52,7 +52,7 @@ fn the_place_of_a_peer_is_found_however_far_it_has_come() {
 }
 
 #[test]
-fn a_lossy_way_does_not_mislead_the_search() {
+fn message_id_search_succeeds_on_a_lossy_network() {
     for seed in 820..850 {
         let mut pair = connected(seed);
         let copy = pair.committed.clone();
@@ -71,7 +71,7 @@ fn a_lossy_way_does_not_mislead_the_search() {
 }
 
 #[test]
-fn a_child_sa_that_the_peer_has_no_more_gets_another_in_its_place() {
+fn a_restored_child_sa_that_the_peer_no_longer_has_is_replaced() {
     let mut pair = connected(860);
     let copy = pair.committed.clone();
     let child = the_child(&pair);
@@ -90,8 +90,8 @@ fn a_child_sa_that_the_peer_has_no_more_gets_another_in_its_place() {
 }
 
 #[test]
-fn an_old_answer_makes_no_sa_a_second_time() {
-    // The copy has a rekey under way, which the peer then answered.
+fn a_restored_rekey_request_does_not_recreate_the_same_child_sa_keys() {
+    // The backup has an outstanding rekey request, which the peer answers afterwards.
     let mut pair = connected(870);
     let child = the_child(&pair);
     pair.gateway.rekey_child(pair.now, child).unwrap();
@@ -112,7 +112,7 @@ fn an_old_answer_makes_no_sa_a_second_time() {
 }
 
 #[test]
-fn a_peer_that_went_ahead_with_its_own_requests_is_answered_once_it_is_found() {
+fn requests_with_higher_message_ids_are_answered_after_the_search_succeeds() {
     let mut pair = connected(880);
     let copy = pair.committed.clone();
     for _ in 0..5 {
@@ -126,7 +126,7 @@ fn a_peer_that_went_ahead_with_its_own_requests_is_answered_once_it_is_found() {
     pair.run_ms(10_000);
     assert_eq!(pair.client.ike().sas().count(), 1, "it was answered");
     assert_eq!(pair.client.ike().counters().retransmissions, 1, "when it asked again");
-    // And so it is by whoever takes over next.
+    // The next owner answers the peer too.
     pair.take_over();
     pair.client.ike().check_liveness(pair.now, theirs).unwrap();
     pair.run_ms(400);
@@ -134,7 +134,7 @@ fn a_peer_that_went_ahead_with_its_own_requests_is_answered_once_it_is_found() {
 }
 
 #[test]
-fn who_is_not_found_is_told_and_gets_no_answer() {
+fn a_failed_message_id_search_reports_out_of_step() {
     let mut pair = connected(890);
     let copy = pair.committed.clone();
     ask(&mut pair, 200);
@@ -145,7 +145,7 @@ fn who_is_not_found_is_told_and_gets_no_answer() {
     assert_eq!(outcomes(&mut pair), []);
     pair.run_ms(200);
     assert_eq!(outcomes(&mut pair), [Outcome::OutOfStep(ike)]);
-    // What follows from it: a new IKE SA, and the old one is gone at both ends.
+    // The caller then creates a new IKE SA, and the old IKE SA is removed at both ends.
     pair.gateway.reestablish(pair.now, ike).unwrap();
     pair.run_ms(5_000);
     assert_ne!(the_ike_sa(&pair), ike);
@@ -154,7 +154,7 @@ fn who_is_not_found_is_told_and_gets_no_answer() {
 }
 
 #[test]
-fn whoever_searches_next_sends_the_same_octets() {
+fn repeated_stale_restores_send_identical_search_requests() {
     let mut pair = connected(895);
     let copy = pair.committed.clone();
     let child = the_child(&pair);
@@ -167,9 +167,10 @@ fn whoever_searches_next_sends_the_same_octets() {
     assert_eq!(searches[0], searches[1]);
 }
 
-/// Messages of the search may be under way for long. A request with the ID of one would be taken for a repeated one.
+/// Search requests may stay in flight for a long time. The peer would treat a new request with the
+/// same Message ID as a retransmission.
 #[test]
-fn a_successor_uses_no_id_that_a_search_has_used() {
+fn a_new_owner_skips_message_ids_used_by_a_search() {
     for seed in 910..916 {
         let mut pair = connected(seed);
         let copy = pair.committed.clone();
@@ -203,7 +204,7 @@ fn message_id((_, datagram): &(bool, Datagram)) -> u32 {
 }
 
 #[test]
-fn what_was_only_begun_is_given_up() {
+fn a_stale_restore_abandons_unfinished_initiations() {
     let mut pair = connected(897);
     let old = the_ike_sa(&pair);
     pair.gateway.reestablish(pair.now, old).unwrap();
@@ -217,7 +218,7 @@ fn what_was_only_begun_is_given_up() {
     assert_eq!((successor.begun(), successor.sas().count()), (0, 1));
 }
 
-/// A pair whose peer takes synchronisations.
+/// Returns a connected pair that has negotiated RFC 6311 synchronization.
 fn synchronised(seed: u64) -> Pair {
     let (mut ours, mut theirs) = (config(), client());
     ours.connections[0].policy = TakeoverPolicy::Sync;
@@ -229,7 +230,7 @@ fn synchronised(seed: u64) -> Pair {
 }
 
 #[test]
-fn a_peer_that_no_synchronisation_has_reached_is_found() {
+fn message_id_search_succeeds_after_a_lost_sync_request() {
     for (seed, unanswered_ms) in (890..).zip([0, 300]) {
         let mut pair = synchronised(seed);
         pair.take_over();
@@ -246,8 +247,8 @@ fn a_peer_that_no_synchronisation_has_reached_is_found() {
     }
 }
 
-/// A pair whose gateway has begun another IKE SA, which was given up when the records went back. Its IKE_AUTH request is
-/// under way.
+/// Returns a pair whose gateway initiated a second IKE SA and abandoned it after a stale restore.
+/// The IKE_AUTH request is still in flight.
 fn given_up(seed: u64) -> Pair {
     let mut pair = connected(seed);
     let old = the_ike_sa(&pair);
@@ -260,7 +261,7 @@ fn given_up(seed: u64) -> Pair {
 }
 
 #[test]
-fn what_was_given_up_is_closed_when_its_peer_makes_it_yet() {
+fn an_abandoned_initiation_is_deleted_if_the_peer_completes_it() {
     let mut pair = given_up(898);
     let old = the_child(&pair);
     while pair.client.ike().sas().count() < 2 {
@@ -274,7 +275,7 @@ fn what_was_given_up_is_closed_when_its_peer_makes_it_yet() {
 }
 
 #[test]
-fn what_was_given_up_is_closed_when_the_answer_was_lost() {
+fn an_abandoned_initiation_is_deleted_even_if_the_ike_auth_response_was_lost() {
     let mut pair = given_up(899);
     pair.network = Network { loss_percent: 100, ..Network::GOOD };
     pair.run_ms(10);
@@ -283,7 +284,7 @@ fn what_was_given_up_is_closed_when_the_answer_was_lost() {
     let theirs: Vec<_> = pair.client.children().map(|theirs| theirs.outbound_spi).collect();
     assert_eq!(theirs.len(), 2);
     theirs.into_iter().for_each(|spi| pair.gateway.recall(pair.now, spi));
-    // Whoever closes it dies on the way.
+    // The owner fails while it is closing the SA.
     pair.run_ms(25);
     assert_eq!(pair.client.ike().sas().count(), 2);
     pair.take_over();
@@ -293,7 +294,7 @@ fn what_was_given_up_is_closed_when_the_answer_was_lost() {
 }
 
 #[test]
-fn what_was_given_up_is_forgotten_when_no_peer_can_make_it_any_more() {
+fn an_abandoned_initiation_expires_after_30_seconds() {
     let mut pair = given_up(900);
     let old = the_ike_sa(&pair);
     pair.network = Network { loss_percent: 100, ..Network::GOOD };

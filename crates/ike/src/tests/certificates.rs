@@ -1,4 +1,4 @@
-//! Certificates on either side.
+//! Tests for certificate authentication of the gateway and the peer.
 
 use super::{CLIENT, assert_agreement, client, config, psk, the_child, the_ike_sa};
 use crate::testing::certificates::{self, AUTHORITY, OTHER_AUTHORITY, UNIX_S, credential, trust};
@@ -7,7 +7,7 @@ use crate::{Identity, IkeConfig, LocalAuth, Outcome, Refusal, RefusedPeer, Remar
 use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
 
-/// A gateway that shows a certificate and wants one.
+/// Returns a gateway that authenticates with a certificate and requires one from its peers.
 pub(super) fn gateway() -> IkeConfig {
     let mut config = config();
     config.credentials = vec![
@@ -21,7 +21,8 @@ pub(super) fn gateway() -> IkeConfig {
     config
 }
 
-/// A client that shows this one and wants the gateway's.
+/// Returns a client that authenticates with the certificate `pem` and requires one from the
+/// gateway.
 pub(super) fn with(pem: &str) -> ClientConfig {
     ClientConfig {
         credential: Some(credential(pem).unwrap()),
@@ -38,7 +39,7 @@ fn refusal(pair: &mut Pair) -> RefusedPeer {
 }
 
 #[test]
-fn both_sides_prove_themselves_with_certificates_and_a_successor_carries_on() {
+fn mutual_certificate_authentication_works_and_survives_a_failover() {
     for (pem, seed) in [(certificates::CLIENT, 1), (certificates::CLIENT_RSA, 2)] {
         let mut pair = Pair::new(gateway(), with(pem), seed);
         assert!(pair.connect(), "{:?}", pair.gateway.poll_remark());
@@ -54,8 +55,8 @@ fn both_sides_prove_themselves_with_certificates_and_a_successor_carries_on() {
 }
 
 #[test]
-fn each_side_has_its_own_way() {
-    // A key in one direction, a certificate in the other.
+fn psk_and_certificate_authentication_can_be_mixed() {
+    // One side uses a pre-shared key, and the other a certificate.
     let mut config = gateway();
     config.connections[0].remote_auth = RemoteAuth::Psk;
     config.connections[0].psk = psk();
@@ -75,7 +76,7 @@ fn each_side_has_its_own_way() {
 }
 
 #[test]
-fn who_knows_the_key_gets_nowhere_where_a_certificate_is_wanted() {
+fn a_psk_is_refused_if_the_connection_requires_a_certificate() {
     for key in [SecretBytes::default(), psk()] {
         for config_key in [SecretBytes::default(), psk()] {
             let mut config = gateway();
@@ -91,11 +92,11 @@ fn who_knows_the_key_gets_nowhere_where_a_certificate_is_wanted() {
 }
 
 #[test]
-fn peers_of_the_old_kind_get_an_rsa_signature() {
+fn peers_with_only_legacy_signature_methods_get_an_rsa_signature() {
     let old = ClientConfig { signs_as_of_old: true, ..with(certificates::CLIENT_RSA) };
     let mut pair = Pair::new(gateway(), old.clone(), 7);
     assert!(pair.connect(), "{:?}", pair.gateway.poll_remark());
-    // With nothing but Ed25519 there is none that it could check.
+    // The client cannot verify Ed25519, which is now the gateway's only credential.
     let mut config = gateway();
     config.credentials.pop();
     let mut pair = Pair::new(config, old, 8);
@@ -104,7 +105,7 @@ fn peers_of_the_old_kind_get_an_rsa_signature() {
 }
 
 #[test]
-fn a_peer_gets_the_certificate_of_the_name_that_it_asks_for() {
+fn the_gateway_certificate_is_selected_by_the_requested_idr() {
     let name = |text: &str| text.parse::<Identity>().unwrap();
     let mut config = gateway();
     config.local_identity = name("gateway.example.org");
@@ -124,7 +125,7 @@ fn a_peer_gets_the_certificate_of_the_name_that_it_asks_for() {
 }
 
 #[test]
-fn each_reason_for_a_refusal_has_its_name() {
+fn certificate_refusals_report_their_specific_reason() {
     let stranger = with(certificates::STRANGER);
     let somebody = ClientConfig {
         identity: "boss@example.org".parse().unwrap(),
@@ -154,7 +155,7 @@ fn each_reason_for_a_refusal_has_its_name() {
 }
 
 #[test]
-fn the_connection_decides_whose_certificates_count() {
+fn the_issuing_ca_selects_the_connection() {
     let mut config = gateway();
     let mut second = config.connections[0].clone();
     second.name = "partners".to_owned();
@@ -168,7 +169,7 @@ fn the_connection_decides_whose_certificates_count() {
 }
 
 #[test]
-fn without_certificates_nothing_is_said_of_them() {
+fn ike_sa_init_omits_certreq_and_hash_algorithms_without_certificates() {
     let mut plain = Pair::new(config(), client(), 13);
     assert!(plain.connect());
     let mut pair = Pair::new(gateway(), with(certificates::CLIENT), 13);
@@ -177,12 +178,12 @@ fn without_certificates_nothing_is_said_of_them() {
         let first = pair.sent.iter().find(|(is_gateway, _)| *is_gateway);
         first.map(|(_, datagram)| datagram.payload.len()).unwrap()
     };
-    // Four hashes, and one authority.
+    // The extra bytes are a notification with four hash algorithms and a CERTREQ with one CA.
     assert_eq!(answer(&pair), answer(&plain) + 8 + 8 + 5 + 20);
 }
 
 #[test]
-fn a_new_ike_sa_is_begun_with_certificates_in_place_of_an_old_one() {
+fn an_ike_sa_is_reestablished_with_certificates() {
     let mut pair = Pair::new(gateway(), with(certificates::CLIENT), 14);
     assert!(pair.connect());
     pair.run_ms(100);
@@ -199,7 +200,7 @@ fn a_new_ike_sa_is_begun_with_certificates_in_place_of_an_old_one() {
 }
 
 #[test]
-fn a_connection_that_we_begin_says_that_no_certificate_serves() {
+fn initiating_without_a_usable_certificate_reports_no_credential() {
     let mut config = gateway();
     config.credentials.clear();
     config.retransmit.attempts = 2;
@@ -211,9 +212,10 @@ fn a_connection_that_we_begin_says_that_no_certificate_serves() {
     assert_eq!(outcomes, [Outcome::NotDialled { connection, reason }]);
 }
 
-/// The same identity from elsewhere is the same peer: nobody else has its certificate.
+/// The same identity from another address is the same peer, because nobody else has its
+/// certificate.
 #[test]
-fn a_certificate_proves_that_an_identity_is_one_peer() {
+fn a_certificate_proves_an_identity_but_a_shared_psk_does_not() {
     let config = gateway();
     let connection = config.connections[0].clone();
     assert_eq!(connection.remote_identity, None);
@@ -224,7 +226,7 @@ fn a_certificate_proves_that_an_identity_is_one_peer() {
 }
 
 #[test]
-fn certificates_pass_through_narrow_networks() {
+fn certificates_are_fragmented_to_fit_a_small_mtu() {
     let mut config = gateway();
     config.fragment_size = 576;
     let narrow = ClientConfig { fragment_size: 576, ..with(certificates::CLIENT_RSA) };
@@ -234,7 +236,7 @@ fn certificates_pass_through_narrow_networks() {
 }
 
 #[test]
-fn an_answer_with_certificates_is_forgotten_once_the_peer_has_used_it() {
+fn the_cached_ike_auth_response_is_dropped_once_the_peer_sends_esp() {
     let mut pair = Pair::new(gateway(), with(certificates::CLIENT), 60);
     assert!(pair.connect(), "{:?}", pair.gateway.poll_remark());
     pair.run_ms(100);
@@ -252,9 +254,10 @@ fn an_answer_with_certificates_is_forgotten_once_the_peer_has_used_it() {
     assert_agreement(&mut pair);
 }
 
-/// Who asks for another's address waits until that one had its time to answer, and is looked at again and again.
+/// A login that requests another peer's address waits for a liveness probe, and is processed
+/// repeatedly in the meantime.
 #[test]
-fn who_waits_for_an_address_costs_one_signature() {
+fn a_login_that_waits_for_an_address_is_signed_only_once() {
     let mut ours = gateway();
     let of_keys = config().connections.remove(0);
     ours.connections[0].name = "by certificate".to_owned();
@@ -269,7 +272,7 @@ fn who_waits_for_an_address_costs_one_signature() {
     pair.client.connect(pair.now);
     pair.run_ms(500);
     assert!(!pair.client.established(), "the holder may still answer");
-    // Without them nothing could be signed any more.
+    // Without credentials, a second signature would fail.
     pair.gateway.set_credentials(Vec::new());
     pair.run_ms(5_000);
     assert!(pair.client.established(), "{:?}", pair.gateway.poll_remark());

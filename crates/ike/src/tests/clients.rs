@@ -1,6 +1,8 @@
-//! What clients offer as they are shipped, and what comes of it here: with the defaults, or with weak algorithms that
-//! the operator names. The offers are those that manuals, sources and logs of others tell, in the words of the
-//! configuration.
+//! Tests of the default proposals of common clients, against our defaults or against explicitly
+//! configured weak algorithms.
+//!
+//! The proposals come from third-party manuals, source code and logs, and are written in
+//! configuration syntax.
 
 use holdfast_crypto::{Group, PrivateKey};
 
@@ -15,17 +17,18 @@ use crate::refused::WORDS;
 use crate::testing::{ClientConfig, Pair};
 use crate::{Connection, Datagram, EsnPolicy, Ike};
 
-/// A client as it is shipped.
+/// The default proposals of a client.
 struct Shipped {
     name: &'static str,
-    /// Its proposals for the IKE SA, and the group of its KE payload.
+    /// The IKE SA proposals. `guess` is the group of the first KE payload.
     ike: &'static [&'static str],
     guess: &'static str,
-    /// Its proposals for the first Child SA.
+    /// The proposals for the first Child SA.
     esp: &'static [&'static str],
-    /// What the operator names for it; nothing means the defaults.
+    /// The IKE and ESP proposals that the operator must configure. An empty string means the
+    /// defaults.
     named: [&'static str; 2],
-    /// What both agree on, for the IKE SA and for the Child SA.
+    /// The expected IKE and ESP algorithms.
     agreed: [&'static str; 2],
 }
 
@@ -35,7 +38,7 @@ const ANDROID_GROUPS_CBC: &str = "aes256ctr-aes256-aes192ctr-aes192-aes128ctr-ae
     aescmac-modp4096-curve25519-modp3072-modp2048-prfsha1-prfaesxcbc-prfsha256-prfsha384-prfsha512-prfaescmac";
 const ANDROID_GROUPS_AEAD: &str = "chacha20poly1305-aes256gcm16-aes256gcm12-aes256gcm8-aes192gcm16-aes128gcm16-\
     modp4096-curve25519-modp3072-modp2048-prfsha1-prfaesxcbc-prfsha256-prfsha384-prfsha512-prfaescmac";
-/// Windows 10 has each cipher with each hash in a proposal of its own, twelve in all.
+/// Windows 10 sends a separate proposal for each combination of cipher and hash, twelve in all.
 const WINDOWS: &[&str] = &[
     "3des-sha1-prfsha1-modp1024",
     "3des-sha256-prfsha256-modp1024",
@@ -264,7 +267,7 @@ const CLIENTS: &[Shipped] = &[
     },
 ];
 
-/// The transform that a word names, as refusals name it.
+/// Returns the transform for a keyword, as spelled in refusal reports.
 fn transform(word: &str) -> Transform {
     let digits: String =
         word.trim_start_matches("aes").chars().take_while(char::is_ascii_digit).collect();
@@ -283,12 +286,12 @@ fn proposals(protocol: Protocol, texts: &[&str]) -> Vec<Proposal> {
         spi: spi.clone(),
         transforms: text.split('-').map(transform).collect(),
     };
-    // As they come over the wire.
+    // Round-trip through the wire format.
     Proposal::parse_all(&Proposal::emit_all(&(1..).zip(texts).map(one).collect::<Vec<_>>()))
         .unwrap()
 }
 
-/// In the order of the text that is expected.
+/// Formats a proposal in configuration syntax, keeping the order of its transforms.
 fn words(proposal: &Proposal) -> String {
     let name = |transform: &Transform| {
         let known =
@@ -311,7 +314,7 @@ fn connection(named: [&str; 2]) -> Connection {
     connection
 }
 
-/// Sends IKE_SA_INIT with a public value of this group and gives the answer.
+/// Sends IKE_SA_INIT with a KE payload of this group, and returns the response.
 fn ask(gateway: &mut Ike, offers: &[Proposal], group: u16, attempt: u64) -> Vec<u8> {
     let header = Header {
         spi_i: attempt,
@@ -337,7 +340,7 @@ fn ask(gateway: &mut Ike, offers: &[Proposal], group: u16, attempt: u64) -> Vec<
     gateway.poll_ready().expect("an answer").datagrams.remove(0).payload
 }
 
-/// The proposal that the gateway accepts, and how often it asked for another group.
+/// Returns the proposal that the gateway accepts, and how often it asked for another group.
 fn agreed_ike(connection: &Connection, shipped: &Shipped) -> Option<(Proposal, u16)> {
     let mut ours = config();
     ours.connections = vec![connection.clone()];
@@ -375,7 +378,7 @@ fn agreed_esp(connection: &Connection, offers: &[&str], ke_group: Option<u16>) -
 }
 
 #[test]
-fn every_client_finds_a_common_suite_as_it_is_shipped() {
+fn default_proposals_of_common_clients_negotiate_the_expected_algorithms() {
     for shipped in CLIENTS {
         let name = shipped.name;
         let connection = connection(shipped.named);
@@ -390,7 +393,7 @@ fn every_client_finds_a_common_suite_as_it_is_shipped() {
 }
 
 #[test]
-fn nobody_gets_what_is_weak_unless_the_operator_names_it() {
+fn weak_algorithms_are_refused_unless_configured() {
     let by_default = connection(NOTHING);
     for shipped in CLIENTS {
         let [ike, esp] = shipped.named;
@@ -400,9 +403,9 @@ fn nobody_gets_what_is_weak_unless_the_operator_names_it() {
     }
 }
 
-/// Clients rekey Child SAs in IKE's group, in another one, or in none.
+/// Clients rekey Child SAs with the IKE SA's group, with another group, or without PFS.
 #[test]
-fn a_rekey_may_have_any_group_or_none() {
+fn a_child_sa_rekey_may_use_any_strong_group_or_no_pfs() {
     let connection = connection(NOTHING);
     let rekey = |offers: &[&str], ke: u16| agreed_esp(&connection, offers, Some(ke));
     for (offers, ke, expected) in [
@@ -422,18 +425,19 @@ fn a_rekey_may_have_any_group_or_none() {
     }
 }
 
-/// macOS rekeys its IKE SA with the proposal that was chosen, under the number it had.
+/// macOS rekeys its IKE SA with only the previously chosen proposal, under its original proposal
+/// number.
 #[test]
-fn a_rekey_with_one_proposal_under_its_old_number_is_taken() {
+fn an_ike_rekey_with_a_single_proposal_not_numbered_one_is_accepted() {
     let mut offers = proposals(Protocol::Ike, &["aes256-prfsha256-sha256-ecp256"]);
     offers[0].number = 3;
     let (suite, number, _) = choose_ike(&connection(NOTHING).ike_proposals, &offers, 19).unwrap();
     assert_eq!((suite.group, number), (Group::Ecp256, 3));
 }
 
-/// Windows closes an IKE SA that the gateway rekeys in another group than it was made with.
+/// Windows closes an IKE SA if the gateway rekeys it with a different Diffie-Hellman group.
 #[test]
-fn an_old_client_connects_and_is_rekeyed_in_its_own_group_before_and_after_a_takeover() {
+fn a_legacy_client_is_rekeyed_with_its_original_group_before_and_after_a_failover() {
     for (seed, text) in (720..).zip(["aes256-sha1-modp1024", "aes256-sha256-modp2048"]) {
         let mut ours = config();
         ours.connections = vec![connection([text, "aes256-sha1"])];

@@ -1,4 +1,5 @@
-//! Both ends do something about the same SA at once (RFC 7296 sections 2.8.1, 2.8.2 and 2.25).
+//! Tests for simultaneous rekeys and deletes of the same SA (RFC 7296 sections 2.8.1, 2.8.2 and
+//! 2.25).
 
 use holdfast_ipsec::Spi;
 
@@ -14,7 +15,7 @@ fn client_ike(pair: &mut Pair) -> crate::IkeSpi {
 }
 
 #[test]
-fn both_rekey_the_same_child_sa() {
+fn simultaneous_child_sa_rekeys_leave_one_child_sa() {
     for seed in 200..230 {
         let mut pair = connected(seed);
         let now = pair.now;
@@ -28,7 +29,7 @@ fn both_rekey_the_same_child_sa() {
 }
 
 #[test]
-fn both_rekey_the_ike_sa() {
+fn simultaneous_ike_sa_rekeys_leave_one_ike_sa() {
     for seed in 300..330 {
         let mut pair = connected(seed);
         let now = pair.now;
@@ -43,7 +44,7 @@ fn both_rekey_the_ike_sa() {
 }
 
 #[test]
-fn a_child_rekey_and_an_ike_rekey_cross() {
+fn crossing_child_sa_and_ike_sa_rekeys_leave_both_ends_consistent() {
     for seed in 400..420 {
         let mut pair = connected(seed);
         let now = pair.now;
@@ -58,7 +59,7 @@ fn a_child_rekey_and_an_ike_rekey_cross() {
 }
 
 #[test]
-fn both_delete_the_same_child_sa() {
+fn simultaneous_child_sa_deletes_remove_it_at_both_ends() {
     let mut pair = connected(500);
     let now = pair.now;
     let theirs = client_child(&pair);
@@ -70,7 +71,7 @@ fn both_delete_the_same_child_sa() {
 }
 
 #[test]
-fn one_deletes_what_the_other_rekeys() {
+fn crossing_child_sa_delete_and_rekey_leave_both_ends_consistent() {
     let mut pair = connected(501);
     let now = pair.now;
     let theirs = client_child(&pair);
@@ -97,8 +98,8 @@ fn a_child_sa_deleted_while_it_is_rekeyed_leaves_nothing() {
     }
 }
 
-/// The peer moves its Child SAs to the new IKE SA when it answers: to delete the old one alone would
-/// leave them there.
+/// The peer moves its Child SAs to the new IKE SA when it responds. Deleting only the old IKE SA
+/// would leave them installed there.
 #[test]
 fn an_ike_sa_deleted_while_it_is_rekeyed_leaves_nothing() {
     for seed in 520..540 {
@@ -110,7 +111,7 @@ fn an_ike_sa_deleted_while_it_is_rekeyed_leaves_nothing() {
         }
         pair.gateway.rekey_ike(now, ours).unwrap();
         if seed % 3 == 0 {
-            // The peer's own rekey has arrived, the answer to ours has not.
+            // The peer's own rekey request has arrived, but its response to our request has not.
             pair.run_ms(15);
         }
         pair.gateway.delete_ike(now, ours).unwrap();
@@ -126,7 +127,7 @@ fn an_ike_sa_deleted_while_it_is_rekeyed_leaves_nothing() {
 }
 
 #[test]
-fn both_delete_the_ike_sa() {
+fn simultaneous_ike_sa_deletes_remove_it_at_both_ends() {
     let mut pair = connected(502);
     let now = pair.now;
     let theirs = client_ike(&mut pair);
@@ -138,7 +139,7 @@ fn both_delete_the_ike_sa() {
 }
 
 #[test]
-fn collisions_resolve_over_a_bad_network() {
+fn rekey_collisions_resolve_on_a_lossy_network() {
     for seed in 600..660 {
         let mut pair = connected(seed);
         pair.network = Network::BAD;
@@ -161,9 +162,9 @@ fn collisions_resolve_over_a_bad_network() {
     }
 }
 
-/// The peer does not get the answer to its rekey, and the next owner rekeys the same Child SA.
+/// The response to the peer's rekey is lost, and the next owner rekeys the same Child SA.
 #[test]
-fn a_successor_rekeys_what_its_peer_rekeyed_unanswered() {
+fn rekeying_a_child_sa_after_a_lost_rekey_response_leaves_one_child_sa() {
     for seed in 700..740 {
         let mut pair = connected(seed);
         let (now, ours, theirs) = (pair.now, the_child(&pair), client_child(&pair));

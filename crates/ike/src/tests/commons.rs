@@ -1,4 +1,4 @@
-//! Peers that connect to another common address than the first.
+//! Tests for peers that connect to a secondary cluster VIP (common address).
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -19,13 +19,13 @@ fn with_both_names() -> IkeConfig {
     IkeConfig { other_identities: vec![Identity::Ipv4(FURTHER)], ..config() }
 }
 
-/// What of the gateway's came from where.
+/// Returns whether the gateway sent all its datagrams from the local address `own`.
 fn came_from(pair: &Pair, own: Option<IpAddr>) -> bool {
     pair.sent.iter().filter(|(is_ours, _)| *is_ours).all(|(_, sent)| sent.local == own)
 }
 
 #[test]
-fn all_that_belongs_to_it_goes_through_that_address_also_after_a_takeover() {
+fn ike_and_esp_keep_using_a_secondary_vip_after_a_failover() {
     for pretend_nat in [false, true] {
         let mut pair =
             Pair::new(with_both_names(), ClientConfig { pretend_nat, ..elsewhere() }, 700);
@@ -51,7 +51,7 @@ fn all_that_belongs_to_it_goes_through_that_address_also_after_a_takeover() {
 }
 
 #[test]
-fn it_sees_the_address_it_has_connected_to_as_our_name_unless_it_asks_for_another() {
+fn gateway_identity_is_the_contacted_vip_unless_the_peer_requests_another() {
     for (asked, shown) in
         [(None, Identity::Ipv4(FURTHER)), (Some(Identity::Ipv4(GATEWAY)), Identity::Ipv4(GATEWAY))]
     {
@@ -64,7 +64,7 @@ fn it_sees_the_address_it_has_connected_to_as_our_name_unless_it_asks_for_anothe
 }
 
 #[test]
-fn a_connection_may_be_for_one_address_alone() {
+fn a_connection_bound_to_one_vip_refuses_peers_at_other_vips() {
     for (bound, is_let_in) in [(FURTHER, true), (GATEWAY, false)] {
         for logs_in in [false, true] {
             let (mut gateway, mut client) = (with_both_names(), elsewhere());
@@ -76,7 +76,7 @@ fn a_connection_may_be_for_one_address_alone() {
             }
             let mut pair = Pair::new(gateway, client, 702);
             pair.client.connect(pair.now);
-            // In the middle of a login there is a record, from which a successor goes on.
+            // A login in progress has a record, from which the new owner continues.
             while logs_in && is_let_in && pair.committed.ike_sas.is_empty() {
                 pair.step();
             }
@@ -87,7 +87,7 @@ fn a_connection_may_be_for_one_address_alone() {
 }
 
 #[test]
-fn a_connection_for_one_address_is_begun_from_there() {
+fn a_connection_bound_to_one_vip_is_initiated_from_that_vip() {
     let mut gateway = with_both_names();
     gateway.connections[0].common = Some(FURTHER.into());
     let mut pair = Pair::new(gateway, elsewhere(), 703);

@@ -1,4 +1,4 @@
-//! A gateway with several peers, in virtual time.
+//! A test harness with one gateway and several peers, in virtual time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,7 +16,7 @@ use crate::{Datagram, Ike, IkeConfig, Outcome, Refusal, RefusedPeer, Remark};
 
 const LATENCY_MS: u64 = 10;
 const LOGIN_MS: u64 = 3_000;
-/// The key that EAP yields with the RADIUS server of a crowd.
+/// The EAP master session key that the simulated RADIUS server returns.
 pub(super) const MSK: [u8; 64] = [5; 64];
 
 /// A gateway and its peers, by their outer addresses.
@@ -26,7 +26,8 @@ pub(super) struct Crowd {
     pub(super) peers: BTreeMap<IpAddr, Client>,
     committed: Committed,
     pub(super) now: Nanos,
-    /// Due datagrams, and the peer each is for; without one, the gateway's.
+    /// The datagrams in flight, each with its arrival time and destination peer (`None` for the
+    /// gateway).
     under_way: VecDeque<(Nanos, Option<IpAddr>, Datagram)>,
     pub(super) remarks: Vec<Remark>,
     /// The user name and the terms with which the RADIUS server accepts the next login.
@@ -69,7 +70,8 @@ impl Crowd {
         address
     }
 
-    /// Waits for the end of a login, which must come within 3 s, and returns the inner addresses of the peer.
+    /// Waits for the end of a login, which must come within 3 s, and returns the inner addresses of
+    /// the peer.
     pub(super) fn finish(&mut self, address: IpAddr) -> Vec<IpAddr> {
         let end = self.now.plus_ms(LOGIN_MS);
         while !self.peers[&address].established() && self.peers[&address].failure().is_none() {
@@ -85,7 +87,8 @@ impl Crowd {
         self.finish(address)
     }
 
-    /// Has a peer connect, lets everything settle, and returns the selectors of the peer's side.
+    /// Connects a peer, waits for all exchanges to finish, and returns the selectors of the peer's
+    /// side.
     pub(super) fn connect(&mut self, peer: ClientConfig) -> Vec<TrafficSelector> {
         let address = peer.address;
         self.log_in(peer);
@@ -99,7 +102,7 @@ impl Crowd {
         self.peers.remove(&outer(n)).unwrap();
     }
 
-    /// Has a peer delete its IKE SA.
+    /// Makes a peer delete its IKE SA.
     pub(super) fn log_out(&mut self, n: u8) {
         let ike = self.peers.get_mut(&outer(n)).unwrap().ike();
         let spi = ike.sas().next().unwrap().spi;
@@ -184,7 +187,7 @@ impl Crowd {
         self.remarks.extend(std::iter::from_fn(|| self.gateway.poll_remark()));
     }
 
-    /// Plays a RADIUS server that accepts after one round of EAP-TLS.
+    /// Simulates a RADIUS server that accepts after one round of EAP-TLS.
     fn server_answer(&self, question: &Question) -> Answer {
         if question.conversation.is_none() {
             let eap = vec![1, question.eap[1].wrapping_add(1), 0, 6, 13, 0x20];
@@ -195,7 +198,7 @@ impl Crowd {
         Answer::Accept { msk: Some(SecretBytes::new(MSK.to_vec())), user_name: Some(name), terms }
     }
 
-    /// Replaces the gateway by another one that continues with the committed records.
+    /// Simulates a failover to a new gateway instance that restores the committed records.
     pub(super) fn take_over(&mut self) {
         self.gateway = Ike::new(self.config.clone(), [self.now.ms() as u8 ^ 0x55; 32]);
         self.gateway.set_clock(Nanos::ZERO, UNIX_S);

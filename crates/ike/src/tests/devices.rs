@@ -1,4 +1,5 @@
-//! Several devices of one user, devices that vanish and return, and full pools. Every login here must end within 3 s.
+//! Tests for several devices of one user, devices that vanish and return, and full pools. Every
+//! login here must end within 3 s.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,12 +24,12 @@ pub(super) fn range(first: u8, last: u8) -> AddressRange {
     AddressRange::V4([10, 9, 0, first].into(), [10, 9, 0, last].into())
 }
 
-/// Returns a device of the usual identity at the outer address `n`.
+/// Returns a device with the default identity at the outer address `n`.
 pub(super) fn at(n: u8) -> ClientConfig {
     device([198, 51, 100, n].into())
 }
 
-/// Returns a device with an identity of its own.
+/// Returns a device with a unique identity.
 fn other_user(n: u8) -> ClientConfig {
     ClientConfig { identity: format!("user{n}@example.org").parse().unwrap(), ..at(n) }
 }
@@ -51,7 +52,7 @@ pub(super) fn v6(address: &str, length: u8) -> TrafficSelector {
     TrafficSelector::any_of(AddressRange::prefix_v6(address.parse().unwrap(), length))
 }
 
-/// Returns a gateway that never checks liveness by itself.
+/// Returns a gateway without periodic liveness checks (DPD).
 pub(super) fn gateway(pool: AddressPool) -> IkeConfig {
     let mut config = leasing(pool);
     config.connections[0].liveness_s = None;
@@ -64,7 +65,7 @@ fn is_served(crowd: &Crowd, n: u8) -> bool {
 }
 
 #[test]
-fn a_second_device_and_a_returning_phone_get_in_with_every_kind_of_login() {
+fn second_and_returning_devices_get_addresses_with_every_authentication_method() {
     let by_key = gateway(pool());
     let mut by_certificate = certificates::gateway();
     by_certificate.connections[0].remote_ts = pool().selectors();
@@ -108,7 +109,7 @@ fn each_of_four_devices_returns_to_its_own_addresses() {
         let mut crowd = Crowd::new(gateway(both.clone()));
         let leases: Vec<_> = (1..=4).map(|n| crowd.log_in(device(n))).collect();
         assert_eq!(leases.iter().flatten().collect::<BTreeSet<_>>().len(), 8);
-        // The usual addresses of the identity are free from now on.
+        // The identity's default addresses are free from now on.
         crowd.log_out(1);
         for (n, lease) in (2..).zip(&leases[1..]) {
             crowd.vanish(n);
@@ -118,7 +119,7 @@ fn each_of_four_devices_returns_to_its_own_addresses() {
 }
 
 #[test]
-fn a_wish_picks_among_the_addresses_of_several_silent_devices() {
+fn the_requested_address_selects_among_the_leases_of_several_dead_devices() {
     for returning in 0..3 {
         let mut crowd = Crowd::new(gateway(pool()));
         let leases: Vec<_> = (1..=3).map(|n| crowd.log_in(at(n))).collect();
@@ -138,7 +139,7 @@ fn a_second_device_that_reauthenticates_keeps_its_address() {
 }
 
 #[test]
-fn a_holder_with_an_outstanding_request_is_asked_again_at_once() {
+fn probing_a_lease_holder_retransmits_its_outstanding_request_immediately() {
     for comes_back in [false, true] {
         let mut crowd = Crowd::new(gateway(pool()));
         let first = crowd.log_in(at(1));
@@ -166,7 +167,7 @@ fn a_holder_whose_ike_sa_was_just_rekeyed_delays_no_login() {
     assert_eq!(crowd.log_in(at(2)), first);
 }
 
-/// Has a peer rekey its IKE SA and vanish before it deletes the old one.
+/// Makes a peer rekey its IKE SA and vanish before it deletes the old IKE SA.
 fn rekey_and_vanish(crowd: &mut Crowd, n: u8) {
     let ike = crowd.peers.get_mut(&outer(n)).unwrap().ike();
     let spi = ike.sas().next().unwrap().spi;
@@ -177,7 +178,7 @@ fn rekey_and_vanish(crowd: &mut Crowd, n: u8) {
 }
 
 #[test]
-fn many_clients_with_one_identity_get_in_at_once_and_few_of_them_are_probed() {
+fn many_clients_sharing_an_identity_log_in_concurrently_with_few_probes() {
     const CLIENTS: u8 = 48;
     let mut config = gateway(pool());
     config.half_open_cookie_threshold = 1_000;
@@ -200,7 +201,7 @@ fn many_clients_with_one_identity_get_in_at_once_and_few_of_them_are_probed() {
 }
 
 #[test]
-fn a_full_pool_frees_the_address_of_a_silent_holder_and_no_other() {
+fn a_full_pool_reclaims_only_the_address_of_a_dead_peer() {
     let mut crowd = Crowd::new(gateway(AddressPool { ranges: vec![range(1, 40)], ..pool() }));
     let leases: Vec<_> = (1..=40).map(|n| crowd.log_in(other_user(n))).collect();
     assert!(crowd.log_in(other_user(41)).is_empty());
@@ -228,7 +229,7 @@ fn no_address_is_leased_before_a_new_owner_has_loaded_all_sas() {
 }
 
 #[test]
-fn the_address_search_skips_a_network_that_an_office_holds() {
+fn address_allocation_skips_a_subnet_held_by_a_site_to_site_peer() {
     let network = v6("fd00:9::", 64).addresses;
     let spare = "fd00:a::1".parse().unwrap();
     let mut config =
@@ -282,7 +283,7 @@ fn a_silent_device_is_replaced_at_the_device_limit() {
     let phone = crowd.log_in(at(2));
     crowd.vanish(2);
     assert_eq!(crowd.log_in(at(3)), phone);
-    // A device that takes another address replaces the silent one all the same.
+    // The new device replaces the dead device even if it takes another address.
     crowd.vanish(3);
     let other = wishing(ClientConfig { initial_contact: false, ..at(4) }, inner(42));
     assert_eq!(crowd.log_in(other), [inner(42)]);

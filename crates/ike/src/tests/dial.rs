@@ -1,4 +1,4 @@
-//! Connections that the gateway begins because they are to be up.
+//! Tests for connections that the gateway initiates.
 
 use holdfast_ipsec::{ChildSaParameters, TrafficSelector};
 use holdfast_packet::Nanos;
@@ -11,7 +11,7 @@ fn outcomes(pair: &mut Pair) -> Vec<Outcome> {
     std::iter::from_fn(|| pair.gateway.poll_outcome()).collect()
 }
 
-/// Both ends, of which neither has begun.
+/// Returns a pair that is not connected yet.
 fn apart(seed: u64) -> Pair {
     Pair::new(config(), client(), seed)
 }
@@ -33,7 +33,7 @@ fn assert_up(pair: &mut Pair) -> IkeSpi {
 }
 
 #[test]
-fn a_connection_that_nobody_had_comes_up() {
+fn initiating_a_connection_establishes_exactly_one_ike_sa() {
     let mut pair = apart(700);
     dial(&mut pair);
     dial(&mut pair);
@@ -41,7 +41,7 @@ fn a_connection_that_nobody_had_comes_up() {
     assert!(pair.gateway.connection_state("road").is_begun);
     pair.run_ms(1_000);
     let ike = assert_up(&mut pair);
-    // Both may go on from here, also under another name.
+    // The connection state follows the IKE SA through a rekey and a delete.
     pair.gateway.rekey_ike(pair.now, ike).unwrap();
     pair.run_ms(1_000);
     let heir = the_ike_sa(&pair);
@@ -53,10 +53,10 @@ fn a_connection_that_nobody_had_comes_up() {
 }
 
 #[test]
-fn who_dies_while_dialling_is_carried_on_by_a_successor() {
+fn a_new_owner_completes_an_initiation_after_a_failover() {
     let mut pair = apart(701);
     dial(&mut pair);
-    // Up to the moment our IKE_AUTH request is committed, and dead before it is sent.
+    // Run until our IKE_AUTH request is committed, then crash before it is sent.
     let lost = loop {
         pair.step();
         if let Some((false, answer)) = pair.sent.last().cloned() {
@@ -74,7 +74,7 @@ fn who_dies_while_dialling_is_carried_on_by_a_successor() {
 }
 
 #[test]
-fn why_a_peer_does_not_take_us_is_told() {
+fn a_failed_initiation_reports_its_reason() {
     let failure = |pair: &mut Pair| {
         dial(pair);
         pair.run_ms(60_000);
@@ -101,7 +101,7 @@ fn why_a_peer_does_not_take_us_is_told() {
 }
 
 #[test]
-fn both_ends_may_dial_at_one_time_and_agree_on_which_one_stays() {
+fn simultaneous_initiators_agree_on_which_ike_sa_to_keep() {
     for delay_ms in 0..40 {
         let mut pair = apart(710 + delay_ms);
         dial(&mut pair);
@@ -132,7 +132,7 @@ fn both_ends_may_dial_at_one_time_and_agree_on_which_one_stays() {
 }
 
 #[test]
-fn a_peer_that_forgot_everything_is_dialled_anew() {
+fn a_connection_can_be_initiated_again_after_the_peer_lost_its_state() {
     let mut pair = connected(750);
     let old = the_ike_sa(&pair);
     drop(pair.client.ike().clear());
@@ -147,14 +147,14 @@ fn a_peer_that_forgot_everything_is_dialled_anew() {
 }
 
 #[test]
-fn a_peer_that_answers_again_while_it_is_dialled_keeps_one_ike_sa() {
+fn initiating_to_a_recovered_peer_reports_a_duplicate_ike_sa_to_close() {
     let mut pair = connected(751);
     let old = the_ike_sa(&pair);
     pair.network = Network { loss_percent: 100, ..Network::GOOD };
     pair.gateway.check_liveness(pair.now, old).unwrap();
     pair.run_ms(25_000);
     assert_eq!(pair.gateway.connection_state("road").ike, None);
-    // The old one is asked again before the answer to IKE_AUTH comes.
+    // The old IKE SA retransmits its liveness check, and this time gets a response.
     pair.network = Network::GOOD;
     pair.run_ms(10_000);
     assert_eq!(pair.gateway.connection_state("road").ike, Some(old), "it works again");
@@ -168,7 +168,7 @@ fn a_peer_that_answers_again_while_it_is_dialled_keeps_one_ike_sa() {
 }
 
 #[test]
-fn a_connection_without_a_peer_to_ask_is_refused_by_name() {
+fn initiating_an_unknown_or_incomplete_connection_fails() {
     let mut pair = apart(760);
     let refused = pair.gateway.dial(Nanos::ZERO, "nowhere", CLIENT.into()).unwrap_err();
     assert!(refused.to_string().contains("not configured"), "{refused}");
@@ -177,7 +177,7 @@ fn a_connection_without_a_peer_to_ask_is_refused_by_name() {
     assert_eq!(Start::ALL.map(Start::name), ["never", "on-traffic", "now"]);
 }
 
-/// The client is a device with ten subnets that takes one pair for each Child SA.
+/// Returns a pair whose client has ten subnets, with one Child SA per subnet pair.
 fn sites() -> Pair {
     let subnet = |third| TrafficSelector::prefix([10, 77, third, 0].into(), 24);
     let own = |last| TrafficSelector::host([198, 51, 100, last].into());
@@ -201,7 +201,7 @@ fn each_pair_of_subnets_gets_a_child_sa() {
     assert!(!pair.gateway.connection_state("road").is_complete);
     pair.gateway.complete(pair.now, ike).unwrap();
     pair.run_ms(1_000);
-    // A successor asks for the rest, and for nothing twice.
+    // The new owner requests only the missing Child SAs.
     let before = pair.committed.children.len();
     assert!((10..110).contains(&before), "{before}");
     pair.take_over();
@@ -215,7 +215,7 @@ fn each_pair_of_subnets_gets_a_child_sa() {
     };
     assert!(pair.committed.children.values().all(|(_, child)| single(child)));
     assert_eq!(pair.gateway.counters().child_rekeys, 0);
-    // All of them go along when the IKE SA is rekeyed.
+    // All Child SAs move to the new IKE SA in a rekey.
     pair.gateway.rekey_ike(pair.now, ike).unwrap();
     pair.run_ms(1_000);
     assert_eq!(pair.committed.children.len(), 120);
@@ -223,7 +223,7 @@ fn each_pair_of_subnets_gets_a_child_sa() {
 }
 
 #[test]
-fn a_pair_that_the_peer_does_not_want_is_named_and_the_others_stand() {
+fn refused_subnet_pairs_are_reported_and_the_other_child_sas_are_created() {
     let mut pair = sites();
     pair.client.ike().config.connections[0].local_ts.pop();
     pair.client.insist_on("aes256gcm16-ecp256");

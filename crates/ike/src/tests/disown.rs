@@ -1,4 +1,4 @@
-//! A peer that sends to an SPI that names nothing here.
+//! Tests for peers that send ESP to an SPI for which we have no Child SA.
 
 use holdfast_ipsec::Spi;
 
@@ -6,7 +6,8 @@ use super::{CLIENT, assert_agreement, connected, the_child, the_ike_sa};
 use crate::testing::Pair;
 use crate::{Datagram, IkeError, IkeSpi};
 
-/// The gateway forgets the Child SA, as if another owner had deleted it and the peer not heard of it.
+/// Removes the Child SA from the gateway, as if a previous owner had deleted it without the peer
+/// noticing.
 fn forget_child(pair: &mut Pair) -> (IkeSpi, Spi) {
     let (ike, child) = (the_ike_sa(pair), the_child(pair));
     pair.gateway.sas.get_mut(&ike).unwrap().children.clear();
@@ -16,7 +17,7 @@ fn forget_child(pair: &mut Pair) -> (IkeSpi, Spi) {
 }
 
 #[test]
-fn a_peer_deletes_its_half_of_a_child_sa_that_is_gone_here() {
+fn a_peer_is_told_to_delete_a_child_sa_that_we_no_longer_have() {
     let mut pair = connected(1);
     let (ike, child) = forget_child(&mut pair);
     assert_eq!(pair.client.children().count(), 1);
@@ -29,7 +30,7 @@ fn a_peer_deletes_its_half_of_a_child_sa_that_is_gone_here() {
 }
 
 #[test]
-fn an_spi_nobody_knows_is_named_and_changes_nothing() {
+fn reporting_an_unknown_spi_to_the_peer_changes_no_sa() {
     let mut pair = connected(2);
     let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
     let unknown = Spi::new(child.get() ^ 0xff).unwrap();
@@ -37,19 +38,19 @@ fn an_spi_nobody_knows_is_named_and_changes_nothing() {
     pair.run_ms(1_000);
     assert_eq!(pair.gateway.counters().disowned, 1);
     assert_eq!(pair.client.children().count(), 1);
-    // The window is free again.
+    // The request window is free again.
     pair.gateway.rekey_child(pair.now, child).unwrap();
     pair.run_ms(1_000);
     assert_ne!(the_child(&pair), child);
 }
 
 #[test]
-fn an_spi_in_use_is_never_disowned_not_even_one_that_came_into_use_meanwhile() {
+fn an_spi_in_use_is_never_reported_as_invalid_even_if_allocated_later() {
     let mut pair = connected(3);
     let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
     assert_eq!(pair.gateway.disown(pair.now, ike, (child, false)), Err(IkeError::Busy));
     let offered = Spi::new(child.get() ^ 0xff).unwrap();
-    // The window is taken, so it waits.
+    // The request window is occupied, so the notification is queued.
     pair.gateway.check_liveness(pair.now, ike).unwrap();
     pair.gateway.disown(pair.now, ike, (offered, false)).unwrap();
     pair.gateway.child_owners.insert(offered, ike);
@@ -58,7 +59,7 @@ fn an_spi_in_use_is_never_disowned_not_even_one_that_came_into_use_meanwhile() {
 }
 
 #[test]
-fn a_peer_is_found_by_its_address_whatever_its_ike_sa_is_called_now() {
+fn lookup_by_peer_address_follows_rekeys_failovers_and_deletes() {
     let mut pair = connected(4);
     let first = the_ike_sa(&pair);
     assert_eq!(pair.gateway.only_peer_at(CLIENT.into()), Some(first));
@@ -76,7 +77,8 @@ fn a_peer_is_found_by_its_address_whatever_its_ike_sa_is_called_now() {
     assert!(pair.gateway.places.is_empty(), "nothing is kept of it");
 }
 
-/// The client asks for one more Child SA and does not get the answer. Returns its request and the new SPI.
+/// Makes the client request another Child SA and loses the response. Returns the request and the
+/// new SPI.
 fn ask_in_vain(pair: &mut Pair) -> (Datagram, Spi) {
     let before = the_child(pair);
     pair.client.add_child(pair.now);
@@ -89,18 +91,19 @@ fn ask_in_vain(pair: &mut Pair) -> (Datagram, Spi) {
 }
 
 #[test]
-fn an_answer_that_comes_late_leaves_no_child_sa_that_is_gone_here() {
+fn a_late_response_for_a_removed_child_sa_is_followed_by_a_delete() {
     for (seed, taken_over) in [(5, false), (6, true)] {
         let mut pair = connected(seed);
         let (request, made) = ask_in_vain(&mut pair);
-        // The client knows nothing of it and says so: another one takes its place.
+        // The client answers the rekey with CHILD_SA_NOT_FOUND, so a new Child SA replaces this
+        // one.
         pair.gateway.rekey_child(pair.now, made).unwrap();
         pair.run_ms(300);
         assert!(!pair.committed.children.contains_key(&made));
         if taken_over {
             pair.take_over();
         }
-        // The client repeats its request.
+        // The client retransmits its request.
         pair.run_ms(1_000);
         assert_agreement(&mut pair);
         assert_eq!(pair.gateway.counters().disowned, 1);
@@ -111,7 +114,7 @@ fn an_answer_that_comes_late_leaves_no_child_sa_that_is_gone_here() {
 }
 
 #[test]
-fn an_answer_that_comes_late_is_all_there_is_to_say_of_a_child_sa_that_stands() {
+fn a_late_response_for_an_existing_child_sa_is_not_followed_by_a_delete() {
     let mut pair = connected(7);
     ask_in_vain(&mut pair);
     pair.run_ms(1_000);

@@ -1,4 +1,4 @@
-//! Peers that prove themselves by EAP, and takeovers in the middle of that.
+//! Tests for EAP authentication, including failovers during a login.
 
 use std::iter;
 use std::net::Ipv4Addr;
@@ -23,7 +23,7 @@ fn gateway(offer: Offer) -> IkeConfig {
     config
 }
 
-/// Its own name for itself is an address, as Windows' is.
+/// Returns an EAP client whose IKE identity is an IP address, as with Windows.
 fn user(name: &str, passwords: &[&str]) -> ClientConfig {
     let identity = Identity::Ipv4(Ipv4Addr::new(192, 168, 1, 5));
     ClientConfig { eap: Some(Peer::new(name, passwords)), identity, ..client() }
@@ -37,7 +37,8 @@ fn alice() -> ClientConfig {
     user("alice", &["wonderland"])
 }
 
-/// Takes one step. A wait that never ends fails after ten minutes of virtual time, or as soon as nothing is due.
+/// Takes one step. A wait that never ends fails after ten minutes of virtual time, or as soon as
+/// nothing is due.
 fn step(pair: &mut Pair) {
     let before = (pair.now, pair.sent.len());
     pair.step();
@@ -63,7 +64,7 @@ fn a_user_logs_in_by_name_and_password() {
 }
 
 #[test]
-fn nothing_is_given_before_the_last_proof() {
+fn no_sa_is_established_before_the_final_eap_auth_payload() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 2);
     pair.client.connect(pair.now);
     while !pair.client.established() {
@@ -78,14 +79,15 @@ fn nothing_is_given_before_the_last_proof() {
     assert!(pair.connect_on());
 }
 
-/// How many datagrams the gateway has sent.
+/// Returns the number of datagrams that the gateway has sent.
 fn answers(pair: &Pair) -> usize {
     pair.sent.iter().filter(|(of_gateway, _)| *of_gateway).count()
 }
 
 #[test]
-fn a_successor_goes_on_in_the_middle() {
-    // IKE_SA_INIT, the name, the challenge, our proof, success, and the last AUTH: six answers.
+fn an_eap_login_survives_a_failover_after_any_response() {
+    // The six responses are IKE_SA_INIT, the identity request, the challenge, MSCHAPv2 Success,
+    // EAP-Success and the final AUTH.
     for answered in 2..=6 {
         let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 3);
         pair.client.connect(pair.now);
@@ -97,7 +99,7 @@ fn a_successor_goes_on_in_the_middle() {
 }
 
 #[test]
-fn a_successor_repeats_the_answer_that_was_committed_but_not_sent() {
+fn a_new_owner_resends_an_eap_response_that_was_committed_but_not_sent() {
     for answered in 1..=5 {
         let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 4);
         pair.client.connect(pair.now);
@@ -118,7 +120,7 @@ fn a_successor_repeats_the_answer_that_was_committed_but_not_sent() {
 }
 
 #[test]
-fn who_cannot_know_whether_the_record_is_the_last_begins_anew() {
+fn a_stale_restore_drops_unfinished_eap_logins() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 5);
     pair.client.connect(pair.now);
     run_to_answer(&mut pair, 3);
@@ -130,7 +132,7 @@ fn who_cannot_know_whether_the_record_is_the_last_begins_anew() {
 }
 
 #[test]
-fn a_password_may_be_mistyped_and_takes_its_time() {
+fn a_mistyped_password_can_be_retried_after_a_delay() {
     let mistyped = user("alice", &["wonderlan", "wonderland"]);
     let mut pair = Pair::new(gateway(Offer::Passwords), mistyped, 6);
     let begun = pair.now;
@@ -138,7 +140,7 @@ fn a_password_may_be_mistyped_and_takes_its_time() {
     assert!(pair.now.ms_since(begun) >= 2_000, "it was answered at once");
     assert_agreement(&mut pair);
 
-    // The user looks for the right one for a minute, and the gateway changes meanwhile.
+    // The user takes a minute to enter the right password, and a failover happens in the meantime.
     let mistyped = user("alice", &["wonderlan", "wonderland"]);
     let mut pair = Pair::new(gateway(Offer::Passwords), mistyped, 7);
     pair.client.connect(pair.now);
@@ -168,7 +170,7 @@ fn a_wrong_password_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_conversation_that_is_left_leaves_nothing_behind() {
+fn an_abandoned_eap_login_expires_and_its_record_is_removed() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 9);
     pair.client.connect(pair.now);
     run_to_answer(&mut pair, 3);
@@ -181,18 +183,18 @@ fn a_conversation_that_is_left_leaves_nothing_behind() {
 }
 
 #[test]
-fn the_key_of_a_connection_for_users_opens_it_to_nobody() {
+fn eap_connections_refuse_psk_clients_and_psk_connections_refuse_eap_clients() {
     let mut pair = Pair::new(gateway(Offer::Passwords), client(), 10);
     assert!(!pair.connect());
     assert_eq!(pair.client.failure(), Some(24));
-    // And who wants EAP where there is none is refused as ever.
+    // An EAP client is refused by a gateway without an EAP connection.
     let mut pair = Pair::new(config(), alice(), 11);
     assert!(!pair.connect());
     assert_eq!(pair.gateway.counters().refused(Refusal::AuthenticationMethod), 1);
 }
 
 #[test]
-fn a_user_gets_the_connection_that_bears_its_name() {
+fn an_eap_user_does_not_match_another_users_remote_id() {
     let mut config = gateway(Offer::Passwords);
     let other = Connection {
         name: "of somebody else".into(),
@@ -209,7 +211,7 @@ fn a_user_gets_the_connection_that_bears_its_name() {
     assert_eq!(pair.gateway.counters().refused(Refusal::UnknownIdentity), 1);
 }
 
-/// A server for which our own authenticator does the work.
+/// A simulated RADIUS server, backed by our own EAP authenticator.
 struct Server(Option<Authenticator>);
 
 impl Server {
@@ -234,7 +236,8 @@ impl Server {
     }
 }
 
-/// Logs in through a server. `changes` says whether the gateway changes before each of its answers.
+/// Logs in through a RADIUS server. If `changes` is set, a failover precedes each of its replies
+/// after the first.
 fn relayed(password: &str, changes: bool, msk: impl Fn(SecretBytes) -> SecretBytes) -> Pair {
     let mut pair = Pair::new(gateway(Offer::Relay), user("bob", &[password]), 14);
     let mut server = Server(None);
@@ -245,7 +248,8 @@ fn relayed(password: &str, changes: bool, msk: impl Fn(SecretBytes) -> SecretByt
             let Outcome::AskServer { ike, question, .. } = outcome else { continue };
             if changes && question.conversation.is_some() {
                 pair.take_over();
-                // Its answer comes to nobody; the peer's repetition asks the successor, and that the server.
+                // The reply to the old owner is ignored. The peer's retransmission makes the new
+                // owner query the server again.
                 pair.gateway.server_answered(pair.now, ike, Answer::Reject);
                 while pair.gateway.half_open() > 0 {
                     step(&mut pair);
@@ -268,7 +272,7 @@ fn relayed(password: &str, changes: bool, msk: impl Fn(SecretBytes) -> SecretByt
 }
 
 #[test]
-fn a_server_lets_a_user_in() {
+fn a_radius_login_succeeds_with_and_without_failovers() {
     for changes in [false, true] {
         let mut pair = relayed("builder", changes, |msk| msk);
         assert!(pair.client.established(), "{changes}: {:?}", pair.gateway.counters());
@@ -279,7 +283,7 @@ fn a_server_lets_a_user_in() {
 }
 
 #[test]
-fn who_has_another_key_than_the_server_says_is_not_let_in() {
+fn a_radius_login_with_a_mismatched_msk_is_refused() {
     let pair = relayed("builder", false, |_| SecretBytes::new(vec![1; 64]));
     assert_eq!(pair.client.failure(), Some(24));
     assert_eq!(pair.gateway.counters().refused(Refusal::AuthenticationFailed), 1);
@@ -304,7 +308,7 @@ fn a_client_gets_eap_failure_when_no_server_answers() {
     assert!(pair.committed.ike_sas.is_empty());
 }
 
-/// The first two datagrams of a client, and what the gateway answers.
+/// Runs a client's first two exchanges, and returns the changes that the gateway commits.
 fn begin(gateway: &mut Ike, number: u8) -> Vec<Change> {
     let now = holdfast_packet::Nanos::from_ms(1);
     let mut client = Client::new(alice(), [number; 32]);
@@ -324,7 +328,7 @@ fn begin(gateway: &mut Ike, number: u8) -> Vec<Change> {
 }
 
 #[test]
-fn one_network_cannot_fill_the_records() {
+fn replicated_eap_logins_are_limited_per_source_network() {
     let mut config = gateway(Offer::Passwords);
     config.half_open_cookie_threshold = 1_000;
     let mut gateway = Ike::new(config, [1; 32]);
@@ -334,7 +338,7 @@ fn one_network_cannot_fill_the_records() {
 }
 
 #[test]
-fn no_key_of_a_conversation_is_shown() {
+fn debug_output_contains_no_keys_of_an_eap_login() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 16);
     pair.client.connect(pair.now);
     run_to_answer(&mut pair, 5);
@@ -352,7 +356,7 @@ fn no_key_of_a_conversation_is_shown() {
     }
 }
 
-/// A gateway that has a connection for users with certificates beside the one for passwords.
+/// Returns a gateway with an EAP-TLS connection and a password connection.
 fn with_certificates() -> IkeConfig {
     let mut config = gateway(Offer::Passwords);
     config.connections.push(Connection {
@@ -363,13 +367,14 @@ fn with_certificates() -> IkeConfig {
     config
 }
 
-/// A user with a certificate, whose TLS ends with this key.
+/// Returns an EAP-TLS client with a fixed master session key.
 fn laptop() -> ClientConfig {
     let certificate = Some(SecretBytes::new(vec![5; 64]));
     user_with(Peer { certificate, ..Peer::new("eve", &[]) })
 }
 
-/// Plays TLS: two requests, then the name of the certificate. The gateway changes before the first or the second answer.
+/// Simulates an EAP-TLS server that sends one challenge and then accepts. A failover follows reply
+/// number `changes_before`, unless that is 0.
 fn log_in_by_tls(pair: &mut Pair, changes_before: usize) {
     pair.client.connect(pair.now);
     let mut questions = 0;
@@ -405,7 +410,7 @@ fn log_in_by_tls(pair: &mut Pair, changes_before: usize) {
 }
 
 #[test]
-fn a_certificate_opens_the_connection_for_certificates_alone() {
+fn eap_tls_and_password_logins_each_get_their_own_connection() {
     for is_first in [false, true] {
         let mut config = with_certificates();
         if is_first {
@@ -418,7 +423,7 @@ fn a_certificate_opens_the_connection_for_certificates_alone() {
         let sa = pair.gateway.sas().next().unwrap();
         let identity = Identity::Email("eve@example.org".into());
         assert_eq!((&*sa.connection, sa.identity), ("laptops", identity));
-        // And a password the other one, whichever stands first.
+        // A password selects the password connection, regardless of the order.
         let mut pair = Pair::new(config, alice(), 19);
         assert!(pair.connect(), "{:?}", pair.gateway.counters());
         assert_eq!(pair.gateway.sas().next().unwrap().connection, "road");
@@ -426,7 +431,7 @@ fn a_certificate_opens_the_connection_for_certificates_alone() {
 }
 
 #[test]
-fn tls_that_another_gateway_began_ends_with_a_refusal() {
+fn an_eap_tls_login_interrupted_by_a_failover_is_refused() {
     let mut pair = Pair::new(with_certificates(), laptop(), 20);
     log_in_by_tls(&mut pair, 1);
     assert!(pair.client.failure().is_some(), "{:?}", pair.gateway.counters());
@@ -435,7 +440,7 @@ fn tls_that_another_gateway_began_ends_with_a_refusal() {
 }
 
 #[test]
-fn who_leaves_at_the_alert_of_tls_is_a_refused_peer_as_well() {
+fn an_eap_tls_alert_is_reported_immediately_as_one_refusal() {
     let mut pair = Pair::new(with_certificates(), laptop(), 25);
     pair.client.connect(pair.now);
     let fault = CertificateFault::Expired;
@@ -449,7 +454,7 @@ fn who_leaves_at_the_alert_of_tls_is_a_refused_peer_as_well() {
                     let eap = vec![1, question.eap[1].wrapping_add(1), 0, 6, 13, 0];
                     Answer::Alert { eap, fault }
                 }
-                // It answers all the same, and is no second one.
+                // The client answers the alert, which must not count as a second refusal.
                 Some(_) => Answer::Refuse(fault),
             };
             pair.gateway.server_answered(pair.now, ike, answer);
@@ -464,8 +469,8 @@ fn who_leaves_at_the_alert_of_tls_is_a_refused_peer_as_well() {
 }
 
 #[test]
-fn only_tls_takes_the_place_of_our_own_proof() {
-    // This client checks it, and says that it would do without.
+fn the_gateway_omits_its_auth_payload_only_for_eap_tls() {
+    // This client announces EAP-only authentication, but still checks the gateway's AUTH payload.
     let without = |client| ClientConfig { eap_only: true, ..client };
     let mut pair = Pair::new(gateway(Offer::Passwords), without(alice()), 21);
     assert!(pair.connect(), "a password proves no gateway: {:?}", pair.gateway.counters());
@@ -475,19 +480,19 @@ fn only_tls_takes_the_place_of_our_own_proof() {
     pair.client.connect(pair.now);
     assert!(!pair.connect_on());
     assert_eq!(pair.client.failure(), Some(24), "there was a proof");
-    // As strongSwan does that wants a proof.
+    // strongSwan sends a certificate request if it wants the gateway's AUTH payload.
     let asking = ClientConfig { asks_for_certificate: true, ..without(laptop()) };
     let mut pair = Pair::new(tls_only, asking, 24);
     log_in_by_tls(&mut pair, 0);
     assert!(pair.client.established(), "{:?}", pair.gateway.counters());
-    // Beside a connection for passwords, every client gets the proof.
+    // If a password connection exists too, every client gets the AUTH payload.
     let mut pair = Pair::new(with_certificates(), without(laptop()), 23);
     log_in_by_tls(&mut pair, 0);
     assert!(pair.client.established(), "{:?}", pair.gateway.counters());
 }
 
 #[test]
-fn passwords_that_are_guessed_over_new_connections_have_to_wait() {
+fn password_guessing_across_logins_is_throttled_per_source() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 24);
     let connect = |pair: &mut Pair, number: u8, password: &str| {
         let begun = pair.now;
@@ -500,17 +505,17 @@ fn passwords_that_are_guessed_over_new_connections_have_to_wait() {
     let guessed = pair.gateway.counters().refused(Refusal::PasswordsGuessed);
     assert!((10..17).contains(&guessed), "{guessed}");
     assert!(!connect(&mut pair, 20, "wonderland").0, "whatever it is");
-    // She is at home meanwhile, and notices nothing.
+    // The real user at another address is not affected.
     pair.translate([203, 0, 113, 9]);
     let (is_in, ms) = connect(&mut pair, 21, "wonderland");
     assert!(is_in && ms < 1_000, "{ms} ms");
-    // A minute later she gets in from there, too.
+    // A minute later, the user can also log in from the throttled address.
     pair.translate([198, 51, 100, 10]);
     pair.run_ms(60_000);
     assert!(connect(&mut pair, 22, "wonderland").0, "{:?}", pair.gateway.counters());
 }
 
-/// Logs in through a server that grants these terms.
+/// Logs in through a RADIUS server that grants these terms.
 fn granted(terms: &Terms, seed: u64) -> (Pair, Vec<SessionNews>) {
     let mut pair = Pair::new(gateway(Offer::Relay), user("bob", &["builder"]), seed);
     let mut server = Server(None);
@@ -536,7 +541,8 @@ fn granted(terms: &Terms, seed: u64) -> (Pair, Vec<SessionNews>) {
     (pair, news)
 }
 
-/// Runs for some seconds, in which a session carries so many octets each second, and tells what became of it.
+/// Runs a session for `seconds`, with `octets` bytes of traffic per second, and returns its
+/// accounting events.
 fn run_session(pair: &mut Pair, seconds: u64, octets: u64) -> Vec<SessionChange> {
     let mut changes = Vec::new();
     let mut octets_in = 0;
@@ -556,7 +562,7 @@ fn run_session(pair: &mut Pair, seconds: u64, octets: u64) -> Vec<SessionChange>
 }
 
 #[test]
-fn the_time_of_a_session_ends_also_with_a_successor() {
+fn the_radius_session_timeout_is_enforced_after_a_failover() {
     let terms = Terms { session_timeout_s: Some(600), ..Terms::default() };
     let (mut pair, news) = granted(&terms, 25);
     assert_eq!(news[0].change, SessionChange::Began);
@@ -571,7 +577,7 @@ fn the_time_of_a_session_ends_also_with_a_successor() {
 }
 
 #[test]
-fn a_user_who_sends_nothing_for_long_is_cut_off_and_no_other() {
+fn the_radius_idle_timeout_disconnects_only_idle_users() {
     let terms = Terms { idle_timeout_s: Some(300), ..Terms::default() };
     let (mut pair, _) = granted(&terms, 26);
     let busy = run_session(&mut pair, 1_000, 1);
@@ -582,7 +588,7 @@ fn a_user_who_sends_nothing_for_long_is_cut_off_and_no_other() {
 }
 
 #[test]
-fn a_successor_goes_on_with_the_books_where_they_were() {
+fn radius_accounting_continues_after_a_failover() {
     let class = vec![b"staff".to_vec()];
     let terms = Terms { interim_s: Some(60), class: class.clone(), ..Terms::default() };
     let (mut pair, news) = granted(&terms, 27);

@@ -1,4 +1,5 @@
-//! Child SAs that end without another in their place, and those that must not end yet.
+//! Tests for Child SAs that end without a replacement, and for those that must be kept past their
+//! lifetime.
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::Refusal;
@@ -20,11 +21,11 @@ fn a_peer_that_lost_a_child_sa_gets_a_new_one() {
 }
 
 #[test]
-fn a_peer_that_puts_every_rekey_off_for_minutes_is_left() {
+fn the_ike_sa_is_closed_after_five_minutes_of_temporary_rekey_failures() {
     for of_ike in [false, true] {
         let mut pair = connected(721);
         let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
-        // It believes that it is closing the IKE SA, and does not.
+        // The client behaves as if it were closing the IKE SA, but never deletes it.
         pair.client.ike().sas.values_mut().for_each(|sa| sa.phase = Phase::Closing);
         if of_ike {
             pair.gateway.rekey_ike(pair.now, ike).unwrap();
@@ -40,7 +41,7 @@ fn a_peer_that_puts_every_rekey_off_for_minutes_is_left() {
 }
 
 #[test]
-fn what_a_peer_has_replaced_stays_until_it_has_the_answer() {
+fn a_rekeyed_child_sa_is_kept_until_the_peer_has_the_response() {
     for takes_over in [false, true] {
         let mut ours = config();
         ours.connections[0].child_lifetime_s = 60;
@@ -53,7 +54,7 @@ fn what_a_peer_has_replaced_stays_until_it_has_the_answer() {
         let request = pair.client.poll_ready().unwrap().datagrams.remove(0);
         let request = pair.as_seen_by_gateway(request);
         pair.inject(&request);
-        // The answers get lost until the old one's life is over.
+        // The responses are lost until the old SA's lifetime has ended.
         pair.commit_without_sending();
         if takes_over {
             pair.take_over();
@@ -69,7 +70,7 @@ fn what_a_peer_has_replaced_stays_until_it_has_the_answer() {
 }
 
 #[test]
-fn what_a_peer_has_replaced_and_does_not_delete_ends_with_its_life() {
+fn a_rekeyed_child_sa_that_the_peer_does_not_delete_expires() {
     let mut ours = config();
     ours.connections[0].child_lifetime_s = 60;
     let mut pair = Pair::new(ours, client(), 723);
@@ -79,7 +80,7 @@ fn what_a_peer_has_replaced_and_does_not_delete_ends_with_its_life() {
     let (now, theirs) = (pair.now, pair.client.children().next().unwrap().inbound_spi);
     pair.client.ike().rekey_child(now, theirs).unwrap();
     let rekey = pair.client.poll_ready().unwrap().datagrams.remove(0);
-    // The next thing it asks for is a sign of life: so it has the answer.
+    // The peer's next request, a liveness check, shows that it has received the response.
     let payload = pair.client.forge_request(0, 37, (0, &[])).unwrap();
     let next = crate::Datagram { payload, ..rekey };
     for request in [rekey, next] {

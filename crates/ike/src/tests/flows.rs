@@ -1,4 +1,4 @@
-//! The flows of RFC 7296 over a good network, then over a bad one.
+//! Tests for the basic exchanges of RFC 7296, on a reliable and on a lossy network.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -19,7 +19,7 @@ const CBC: IkeSuite = IkeSuite {
 };
 
 #[test]
-fn a_client_connects_and_gets_what_it_may() {
+fn a_psk_client_connects_with_the_expected_child_sa_parameters() {
     let pair = connected(1);
     let (_, child) = pair.committed.children.first_key_value().map(|(_, v)| v).unwrap();
     assert!(child.esn);
@@ -34,8 +34,9 @@ fn a_client_connects_and_gets_what_it_may() {
 }
 
 #[test]
-fn a_client_behind_a_nat_goes_on_with_the_port_we_chose() {
-    // Port 500 first, as behind a NAT in front of the gateway, or the chosen port from the start.
+fn a_client_behind_a_nat_uses_the_configured_nat_traversal_port() {
+    // The client starts either on port 500, as with a NAT in front of the gateway, or on the custom
+    // port.
     for (dialled, seed) in [(500, 20), (4501, 21)] {
         let gateway = IkeConfig { nat_traversal_port: 4501, ..config() };
         let client = ClientConfig { gateway_ports: (dialled, 4501), ..client() };
@@ -52,7 +53,7 @@ fn a_client_behind_a_nat_goes_on_with_the_port_we_chose() {
 }
 
 #[test]
-fn without_nat_esp_needs_no_udp() {
+fn esp_is_not_udp_encapsulated_without_a_nat() {
     let mut direct = client();
     direct.pretend_nat = false;
     let mut pair = Pair::new(config(), direct, 2);
@@ -62,8 +63,9 @@ fn without_nat_esp_needs_no_udp() {
 }
 
 #[test]
-fn who_notices_no_nat_and_stays_on_the_first_port_gets_esp_without_udp() {
-    // Its hash is not that of its address, as OpenIKED's, which does not know it yet.
+fn a_client_that_stays_on_port_500_gets_plain_esp_despite_nat_detection() {
+    // The client's NAT detection hash does not match its address, as with OpenIKED, which does not
+    // know its address yet.
     let unaware = ClientConfig { gateway_ports: (500, 500), ..client() };
     assert!(unaware.pretend_nat);
     let mut pair = Pair::new(config(), unaware, 22);
@@ -112,7 +114,7 @@ fn every_suite_connects_and_rekeys() {
 }
 
 #[test]
-fn a_wrong_guess_of_the_group_costs_a_round_trip() {
+fn a_wrong_ke_group_is_retried_after_invalid_ke_payload() {
     let mut guess = client();
     guess.ike_suites = vec![CBC];
     guess.ke_group = Group::Curve25519;
@@ -123,7 +125,7 @@ fn a_wrong_guess_of_the_group_costs_a_round_trip() {
 }
 
 #[test]
-fn no_common_proposal_is_said() {
+fn an_ike_proposal_mismatch_returns_no_proposal_chosen() {
     let mut ours = config();
     ours.connections[0].ike_proposals = vec!["aes256gcm16-prfsha384-ecp384".parse().unwrap()];
     let mut pair = Pair::new(ours, client(), 5);
@@ -134,7 +136,7 @@ fn no_common_proposal_is_said() {
 }
 
 #[test]
-fn the_wrong_key_establishes_nothing() {
+fn a_wrong_psk_fails_authentication_and_creates_no_sa() {
     let mut wrong = client();
     wrong.psk = SecretBytes::from(&b"another key"[..]);
     let mut pair = Pair::new(config(), wrong, 6);
@@ -146,7 +148,7 @@ fn the_wrong_key_establishes_nothing() {
 }
 
 #[test]
-fn a_peer_may_know_any_reading_of_the_key_and_is_answered_with_that_one() {
+fn a_peer_may_authenticate_with_any_interpretation_of_the_psk() {
     let reading = |psk: &[u8], reading| OtherKey { psk: psk.into(), reading };
     let mut ours = config();
     ours.connections[0].other_keys = vec![reading(b"\"quoted\"", "one"), reading(b"quoted", "two")];
@@ -160,7 +162,7 @@ fn a_peer_may_know_any_reading_of_the_key_and_is_answered_with_that_one() {
     assert_eq!((pair.gateway.poll_outcome(), pair.gateway.poll_outcome()), (Some(told), None));
 }
 
-/// Gives the connection another key; the one before stays valid beside it.
+/// Sets a new pre-shared key on the connection, and keeps the previous key valid.
 fn with_new_key(config: &mut IkeConfig, psk: &[u8]) {
     let connection = &mut config.connections[0];
     let psk = std::mem::replace(&mut connection.psk, psk.into());
@@ -168,7 +170,7 @@ fn with_new_key(config: &mut IkeConfig, psk: &[u8]) {
 }
 
 #[test]
-fn peers_change_over_to_a_new_key_one_by_one_and_it_is_told_which_one_they_have() {
+fn psk_rotation_accepts_the_previous_key_and_reports_which_key_is_used() {
     let mut ours = config();
     with_new_key(&mut ours, b"second");
     let mut pair = Pair::new(ours.clone(), client(), 17);
@@ -176,7 +178,7 @@ fn peers_change_over_to_a_new_key_one_by_one_and_it_is_told_which_one_they_have(
     let told = |reading| Outcome::KeyRead { connection: "road".to_owned(), reading };
     assert_eq!(pair.gateway.poll_outcome(), Some(told("as it was before")));
 
-    // A further key takes the first one's place, and what was told of that counts no more.
+    // A third key displaces the first key, and the keys in use are reported again.
     with_new_key(&mut ours, b"third");
     pair.gateway.set_connections(ours.connections);
     for (seed, psk, reading) in
@@ -192,7 +194,7 @@ fn peers_change_over_to_a_new_key_one_by_one_and_it_is_told_which_one_they_have(
 }
 
 #[test]
-fn an_unknown_identity_establishes_nothing() {
+fn an_unknown_identity_fails_authentication() {
     let mut ours = config();
     ours.connections[0].remote_identity = Some("other@example.org".parse().unwrap());
     let mut pair = Pair::new(ours, client(), 7);
@@ -202,7 +204,7 @@ fn an_unknown_identity_establishes_nothing() {
 }
 
 #[test]
-fn names_are_compared_without_case() {
+fn fqdn_and_email_identities_are_case_insensitive() {
     for (configured, said) in
         [("client@example.org", "Client@Example.ORG"), ("branch.example.org", "Branch.Example.org")]
     {
@@ -216,7 +218,7 @@ fn names_are_compared_without_case() {
 }
 
 #[test]
-fn a_peer_is_answered_under_the_name_it_asks_for() {
+fn the_gateway_uses_the_requested_idr_if_it_is_configured() {
     let name: Identity = "vpn.example.org".parse().unwrap();
     for (asked, answered) in
         [(None, 0), (Some("VPN.example.org"), 1), (Some("else.example.org"), 0)]
@@ -233,7 +235,7 @@ fn a_peer_is_answered_under_the_name_it_asks_for() {
 }
 
 #[test]
-fn the_connection_of_the_key_is_taken() {
+fn the_matching_psk_selects_the_connection() {
     let mut ours = config();
     let mut other = ours.connections[0].clone();
     other.name = "other".to_owned();
@@ -245,7 +247,7 @@ fn the_connection_of_the_key_is_taken() {
 }
 
 #[test]
-fn a_connection_that_forbids_the_algorithms_says_so_and_not_that_the_key_is_wrong() {
+fn a_suite_forbidden_by_the_peers_connection_returns_no_proposal_chosen() {
     let mut ours = config();
     let mut strict = ours.connections[0].clone();
     strict.name = "strict".to_owned();
@@ -262,7 +264,7 @@ fn a_connection_that_forbids_the_algorithms_says_so_and_not_that_the_key_is_wron
 }
 
 #[test]
-fn selectors_are_narrowed_and_refused() {
+fn wide_selectors_are_narrowed_and_disjoint_selectors_are_refused() {
     let mut wide = client();
     let everything = TrafficSelector::range(Ipv4Addr::UNSPECIFIED, Ipv4Addr::BROADCAST);
     wide.local_ts = vec![TrafficSelector::host(CLIENT), everything];
@@ -282,7 +284,7 @@ fn selectors_are_narrowed_and_refused() {
 }
 
 #[test]
-fn one_child_sa_has_selectors_of_both_versions_of_ip_through_rekey_and_takeover() {
+fn a_dual_stack_child_sa_keeps_its_selectors_through_failover_and_rekey() {
     let v6 = |text: &str, length| {
         let address: Ipv6Addr = text.parse().unwrap();
         TrafficSelector::any_of(AddressRange::prefix_v6(address, length))
@@ -332,7 +334,7 @@ fn esn_follows_the_policy() {
 }
 
 #[test]
-fn long_messages_travel_in_fragments() {
+fn long_ike_messages_are_fragmented() {
     let mut long = client();
     long.ballast = 4_000;
     long.fragment_size = 576;
@@ -382,7 +384,7 @@ fn half_open_sas_are_limited_and_expire() {
 }
 
 #[test]
-fn initial_contact_closes_what_was_before() {
+fn initial_contact_removes_the_peers_previous_sas() {
     let mut pair = connected(15);
     let (before, child) = (the_ike_sa(&pair), the_child(&pair));
     pair.client = Client::new(client(), [9; 32]);
@@ -393,7 +395,7 @@ fn initial_contact_closes_what_was_before() {
 }
 
 #[test]
-fn initial_contact_finds_what_was_before_in_other_letters_and_after_a_takeover() {
+fn initial_contact_ignores_identity_case_and_works_after_a_failover() {
     let mut pair = connected(18);
     let before = the_ike_sa(&pair);
     pair.take_over();
@@ -422,7 +424,7 @@ fn either_side_rekeys_a_child_sa() {
 }
 
 #[test]
-fn rekeys_can_have_a_key_exchange_of_their_own() {
+fn child_sa_rekeys_support_pfs() {
     let mut ours = config();
     ours.connections[0].esp_proposals = vec!["aes256gcm16-ecp256".parse().unwrap()];
     let mut pair = Pair::new(ours, client(), 17);
@@ -457,7 +459,7 @@ fn either_side_rekeys_the_ike_sa() {
     pair.run_ms(1_000);
     assert_ne!(the_ike_sa(&pair), second);
     assert_agreement(&mut pair);
-    // The heir works: rekey its Child SA, then close it.
+    // Check that the new IKE SA works: rekey its Child SA, then close it.
     pair.gateway.rekey_child(pair.now, child).unwrap();
     pair.run_ms(1_000);
     assert_agreement(&mut pair);
@@ -468,7 +470,7 @@ fn either_side_rekeys_the_ike_sa() {
 }
 
 #[test]
-fn a_new_ike_sa_asks_for_nothing_before_the_answer_that_makes_it() {
+fn a_rekeyed_ike_sa_sends_no_request_before_the_rekey_response() {
     let mut pair = connected(25);
     let (now, ike, child) = (pair.now, the_ike_sa(&pair), the_child(&pair));
     pair.gateway.check_liveness(now, ike).unwrap();
@@ -497,7 +499,7 @@ fn a_peer_may_have_a_child_sa_for_each_pair_of_six_subnets() {
 }
 
 #[test]
-fn either_side_deletes() {
+fn either_side_can_delete_sas() {
     let mut pair = connected(19);
     pair.gateway.delete_child(pair.now, the_child(&pair)).unwrap();
     pair.run_ms(1_000);
@@ -512,7 +514,7 @@ fn either_side_deletes() {
 }
 
 #[test]
-fn a_dead_peer_is_noticed_and_forgotten() {
+fn dpd_removes_the_sas_of_a_dead_peer() {
     let mut ours = config();
     ours.connections[0].liveness_s = Some(10);
     let mut pair = Pair::new(ours, client(), 20);
@@ -527,7 +529,7 @@ fn a_dead_peer_is_noticed_and_forgotten() {
 }
 
 #[test]
-fn lifetimes_are_kept_by_rekeying() {
+fn sas_are_rekeyed_before_their_lifetimes_end() {
     let mut ours = config();
     ours.connections[0].child_lifetime_s = 100;
     ours.connections[0].ike_lifetime_s = 350;
@@ -541,14 +543,14 @@ fn lifetimes_are_kept_by_rekeying() {
 }
 
 #[test]
-fn a_child_sa_that_is_never_renewed_ends_with_its_lifetime() {
+fn a_child_sa_that_cannot_be_rekeyed_expires() {
     for answers in [true, false] {
         let mut ours = config();
         ours.connections[0].child_lifetime_s = 100;
         let mut pair = Pair::new(ours, client(), 24);
         assert!(pair.connect());
         let old = the_child(&pair);
-        // The peer refuses every SA in its place, or is silent for less than makes it count as dead.
+        // The peer either refuses every replacement SA, or is silent for less than the DPD timeout.
         pair.client.ike().config.connections[0].local_ts = vec![TrafficSelector::host(GATEWAY)];
         pair.network.loss_percent = if answers { 0 } else { 100 };
         pair.run_ms(99_900);
@@ -557,18 +559,18 @@ fn a_child_sa_that_is_never_renewed_ends_with_its_lifetime() {
         pair.run_ms(100);
         assert!(pair.committed.children.is_empty());
         assert_eq!(pair.gateway.sas().flat_map(|sa| sa.children).count(), 0);
-        // It does not come back, and a peer that answers has heard of its end.
+        // The Child SA does not come back, and a reachable peer has deleted it too.
         pair.run_ms(10_000);
         assert!(pair.committed.children.is_empty());
         assert_eq!(pair.client.children().count(), usize::from(!answers));
-        // Nor does the IKE SA stay without one, as soon as the peer has said that it makes none.
+        // The IKE SA is closed as well, once the peer has refused a replacement Child SA.
         assert_eq!(pair.gateway.sas().count(), usize::from(!answers));
         assert_eq!(pair.client.ike().sas().count(), usize::from(!answers));
     }
 }
 
 #[test]
-fn who_is_behind_a_nat_keeps_its_mapping_alive_and_nobody_else() {
+fn only_the_side_behind_a_nat_sends_keepalives() {
     let mut ours = config();
     ours.connections[0].liveness_s = None;
     let mut pair = Pair::new(ours, client(), 23);
@@ -583,10 +585,10 @@ fn who_is_behind_a_nat_keeps_its_mapping_alive_and_nobody_else() {
 }
 
 #[test]
-fn a_peer_that_moves_is_followed() {
+fn a_request_from_a_new_nat_port_updates_the_ike_sa_and_its_child_sa() {
     let mut pair = connected(22);
     let child = the_child(&pair);
-    // The NAT gives the client another port: its next request comes from there.
+    // The NAT gives the client a new port, from which its next request arrives.
     let now = pair.now;
     let theirs = pair.client.ike().sas().next().unwrap().spi;
     pair.client.ike().check_liveness(now, theirs).unwrap();
@@ -594,7 +596,7 @@ fn a_peer_that_moves_is_followed() {
     moved.remote = std::net::SocketAddr::new(CLIENT.into(), 61_000);
     pair.inject(&moved);
     assert_eq!(pair.gateway.sas().next().unwrap().peer.port(), 61_000);
-    // Its Child SA goes on there with the same keys.
+    // The Child SA moves to the new port with the same keys.
     let answers = pair.commit_without_sending();
     assert_eq!(answers.iter().map(|answer| answer.remote.port()).collect::<Vec<_>>(), [61_000]);
     let (_, parameters) = &pair.committed.children[&child];
@@ -603,14 +605,15 @@ fn a_peer_that_moves_is_followed() {
 }
 
 #[test]
-fn everything_works_over_a_bad_network() {
+fn handshake_and_rekeys_succeed_on_a_lossy_network() {
     for seed in 100..140 {
         let mut pair = Pair::new(config(), client(), seed);
         pair.network = Network::BAD;
         assert!(pair.connect(), "seed {seed}");
         for round in 0..4 {
             let now = pair.now;
-            // Requests may be busy or their SA just gone; what counts is that both ends agree later.
+            // A request may fail because the SA is busy or gone. Both ends only have to agree in
+            // the end.
             let spi = pair.gateway.sas().next().map(|sa| sa.spi);
             let child = pair.gateway.sas().flat_map(|sa| sa.children).next();
             match (round, spi, child) {

@@ -1,4 +1,4 @@
-//! Peers that a NAT gives another address and port while they send nothing but ESP.
+//! Tests for peers whose NAT mapping changes while they send only ESP.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -12,21 +12,21 @@ fn elsewhere() -> SocketAddr {
     SocketAddr::new(Ipv4Addr::new(203, 0, 113, 9).into(), 61_000)
 }
 
-/// Where ESP goes, by the records.
+/// Returns the committed ESP destination of a Child SA.
 fn place(pair: &Pair, child: Spi) -> SocketAddr {
     let (_, parameters) = &pair.committed.children[&child];
     let Encapsulation::Udp { remote_port, .. } = parameters.encapsulation else { panic!("no UDP") };
     SocketAddr::new(parameters.remote, remote_port)
 }
 
-/// Tells the gateway that ESP of the only Child SA came from there.
+/// Reports to the gateway that ESP for the only Child SA arrived from `place`.
 fn follow(pair: &mut Pair, place: SocketAddr) -> bool {
     let (now, child) = (pair.now, the_child(pair));
     pair.gateway.follow(now, child, place)
 }
 
 #[test]
-fn ike_and_child_sas_follow_esp_also_with_a_successor() {
+fn an_esp_source_change_updates_the_sas_and_survives_a_failover() {
     let mut pair = connected(40);
     let child = the_child(&pair);
     assert!(follow(&mut pair, elsewhere()));
@@ -35,7 +35,7 @@ fn ike_and_child_sas_follow_esp_also_with_a_successor() {
     pair.take_over();
     assert_eq!(pair.gateway.sas().next().unwrap().peer, elsewhere());
     pair.translate(elsewhere().ip());
-    // What another IKE SA inherits, and what takes its place, is there too.
+    // The new address also applies after rekeys of the IKE SA and of the Child SA.
     pair.gateway.rekey_ike(pair.now, the_ike_sa(&pair)).unwrap();
     pair.run_ms(1_000);
     assert_eq!(place(&pair, child), elsewhere());
@@ -47,7 +47,7 @@ fn ike_and_child_sas_follow_esp_also_with_a_successor() {
 }
 
 #[test]
-fn a_request_from_elsewhere_takes_the_child_sas_along_whatever_it_asks_for() {
+fn an_ike_rekey_or_delete_from_a_new_address_also_updates_the_child_sas() {
     for rekeys_ike in [true, false] {
         let mut pair = connected(45);
         let (now, child) = (pair.now, the_child(&pair));
@@ -69,9 +69,9 @@ fn a_request_from_elsewhere_takes_the_child_sas_along_whatever_it_asks_for() {
     }
 }
 
-/// Its record cannot be changed while a member may not know how.
+/// A Child SA's record cannot be updated in place while an older member may not support that.
 #[test]
-fn where_not_every_member_reads_it_a_child_sa_is_rekeyed_to_get_there() {
+fn with_the_old_record_format_an_address_change_rekeys_the_child_sa() {
     let mut pair = connected(46);
     let child = the_child(&pair);
     pair.gateway.set_record_format(RecordFormat::Fourth);
@@ -87,9 +87,9 @@ fn where_not_every_member_reads_it_a_child_sa_is_rekeyed_to_get_there() {
     assert_agreement(&mut pair);
 }
 
-/// He holds a packet of the peer back and sends it on from his own address.
+/// An attacker intercepts a packet from the peer and forwards it from the attacker's own address.
 #[test]
-fn one_who_moves_a_peer_has_its_answers_until_its_next_packet() {
+fn a_spoofed_address_change_is_undone_by_the_peers_next_packet() {
     let mut pair = connected(47);
     let (child, home) = (the_child(&pair), pair.gateway.sas().next().unwrap().peer);
     assert!(follow(&mut pair, elsewhere()));
@@ -101,7 +101,7 @@ fn one_who_moves_a_peer_has_its_answers_until_its_next_packet() {
 }
 
 #[test]
-fn a_request_that_went_to_the_old_place_goes_to_the_new_one_at_once() {
+fn an_outstanding_request_is_resent_immediately_after_an_address_change() {
     let mut pair = connected(41);
     let (now, ike) = (pair.now, the_ike_sa(&pair));
     pair.network.loss_percent = 100;
@@ -116,7 +116,7 @@ fn a_request_that_went_to_the_old_place_goes_to_the_new_one_at_once() {
 }
 
 #[test]
-fn only_a_peer_behind_a_nat_is_followed_and_not_by_one_who_is_behind_another() {
+fn esp_source_changes_apply_only_if_the_peer_is_behind_a_nat_and_we_are_not() {
     let mut direct = client();
     direct.pretend_nat = false;
     let mut pair = Pair::new(config(), direct, 42);
@@ -139,7 +139,7 @@ fn only_a_peer_behind_a_nat_is_followed_and_not_by_one_who_is_behind_another() {
 }
 
 #[test]
-fn a_peer_is_followed_once_in_ten_seconds() {
+fn esp_source_changes_are_limited_to_one_in_ten_seconds() {
     let mut pair = connected(44);
     assert!(follow(&mut pair, elsewhere()));
     pair.run_ms(9_000);

@@ -1,18 +1,20 @@
-//! Rekeys by the gateway of Child SAs whose peers insist on a key exchange in a group of their own: it
-//! shows at the first rekey only, because IKE_AUTH has no group for the Child SA (RFC 7296 section 1.2).
+//! Tests for our Child SA rekeys with peers that require a specific PFS group. The requirement only
+//! shows at the first rekey, because IKE_AUTH negotiates no group for the Child SA (RFC 7296
+//! section 1.2).
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::Pair;
 use crate::{Outcome, Refusal};
 
-/// A client that IKE agreed on Curve25519 with, and whose Child SAs are to have another group.
+/// Returns a pair whose IKE SA uses Curve25519, and whose client requires `proposal` for Child SA
+/// rekeys.
 fn with_group(proposal: &str, seed: u64) -> Pair {
     let mut pair = connected(seed);
     pair.client.insist_on(proposal);
     pair
 }
 
-/// Requests the gateway sends until its Child SA is another one.
+/// Rekeys the Child SA, and returns the number of rekey requests that the gateway needed.
 fn requests_of_a_rekey(pair: &mut Pair) -> usize {
     let before = the_child(pair);
     pair.sent.clear();
@@ -20,12 +22,12 @@ fn requests_of_a_rekey(pair: &mut Pair) -> usize {
     pair.run_ms(1_000);
     assert_ne!(the_child(pair), before, "{:?}", pair.client.ike().counters());
     assert_agreement(pair);
-    // The last one deletes the old SA.
+    // The last request deletes the old SA.
     pair.sent.iter().filter(|(of_gateway, _)| *of_gateway).count() - 1
 }
 
 #[test]
-fn a_peer_is_followed_to_the_group_it_insists_on_and_a_successor_knows_it() {
+fn the_peers_pfs_group_is_learned_and_survives_a_failover() {
     for (seed, group) in
         (700..).zip(["modp2048", "ecp256", "ecp384", "x25519", "ecp521", "modp4096"])
     {
@@ -38,7 +40,7 @@ fn a_peer_is_followed_to_the_group_it_insists_on_and_a_successor_knows_it() {
 }
 
 #[test]
-fn the_groups_an_operator_names_are_the_only_ones_offered() {
+fn only_configured_pfs_groups_are_offered() {
     let mut ours = config();
     ours.connections[0].esp_proposals = vec!["aes256gcm16-ecp256-ecp384".parse().unwrap()];
     let mut pair = Pair::new(ours, client(), 710);
@@ -54,7 +56,7 @@ fn the_groups_an_operator_names_are_the_only_ones_offered() {
     assert_eq!(pair.gateway.poll_outcome(), Some(Outcome::ChildNotRekeyed(child)));
     assert_eq!(pair.gateway.poll_outcome(), Some(Outcome::NoCommonGroup(ike)));
     assert_agreement(&mut pair);
-    // Whatever the group, a new IKE SA needs none for its first Child SA.
+    // A new IKE SA needs no PFS group for its first Child SA.
     pair.gateway.reestablish(pair.now, ike).unwrap();
     pair.run_ms(1_000);
     assert_ne!(the_child(&pair), child);
@@ -62,7 +64,7 @@ fn the_groups_an_operator_names_are_the_only_ones_offered() {
 }
 
 #[test]
-fn a_peer_that_changes_its_group_is_followed_again() {
+fn a_changed_pfs_group_of_the_peer_is_learned_again() {
     let mut pair = with_group("aes256gcm16-modp2048", 711);
     requests_of_a_rekey(&mut pair);
     for group in ["ecp384", "x25519"] {
@@ -71,9 +73,10 @@ fn a_peer_that_changes_its_group_is_followed_again() {
     }
 }
 
-/// It names a group each time and takes none: asked for ever, it would keep both sides busy.
+/// The peer asks for another group each time and accepts none. Unlimited retries would keep both
+/// sides busy.
 #[test]
-fn a_peer_that_is_never_content_is_left_for_a_minute() {
+fn a_rekey_is_postponed_after_repeated_invalid_ke_payload_responses() {
     let mut pair = connected(712);
     let child = the_child(&pair);
     pair.gateway.rekey_child(pair.now, child).unwrap();

@@ -1,4 +1,5 @@
-//! Input that nobody honest sends: counted by name, and nothing else changes.
+//! Tests for malformed and malicious input, which must be counted by reason and have no other
+//! effect.
 
 use proptest::prelude::*;
 
@@ -7,11 +8,11 @@ use crate::codec::{Chain, Delete, Notify, NotifyType, PayloadType};
 use crate::testing::{Committed, Pair};
 use crate::{Datagram, Ike, Refusal};
 
-/// Exchange types as they are written.
+/// The wire values of the exchange types.
 const CREATE_CHILD_SA: u8 = 36;
 const INFORMATIONAL: u8 = 37;
 
-/// Every datagram a client sent in a session with all exchanges.
+/// Runs a session with all exchanges, and returns every datagram that the client sent.
 fn session() -> (Pair, Vec<Datagram>) {
     let mut pair = connected(40);
     pair.gateway.rekey_child(pair.now, the_child(&pair)).unwrap();
@@ -52,7 +53,7 @@ fn damaged_datagrams_change_nothing() {
     assert_agreement(&mut pair);
 }
 
-/// Everything the gateway did not act upon, and every answer it repeated.
+/// Returns the number of refused messages plus the number of retransmitted responses.
 fn accounted(pair: &Pair) -> u64 {
     let counters = pair.gateway.counters();
     let refused: u64 = counters.refusals().map(|(_, count)| count).sum();
@@ -60,7 +61,7 @@ fn accounted(pair: &Pair) -> u64 {
 }
 
 #[test]
-fn whatever_reaches_a_closed_ike_sa_is_counted() {
+fn every_message_for_a_deleted_ike_sa_is_counted() {
     let mut pair = connected(42);
     let now = pair.now;
     let theirs = pair.client.ike().sas().next().unwrap().spi;
@@ -89,7 +90,7 @@ fn replayed_sessions_change_nothing() {
 }
 
 #[test]
-fn a_higher_version_is_told_ours_once_a_second() {
+fn responses_to_a_higher_ike_major_version_are_rate_limited() {
     let mut pair = Pair::new(config(), client(), 41);
     pair.client.connect(pair.now);
     pair.step();
@@ -104,7 +105,7 @@ fn a_higher_version_is_told_ours_once_a_second() {
     assert_eq!(pair.gateway.counters().refused(Refusal::Version), 5);
 }
 
-/// A gateway with one IKE SA, and payloads that make sense there.
+/// Returns a gateway with one IKE SA, and valid rekey and delete payloads for it.
 fn target() -> (Pair, Vec<Chain>) {
     let pair = connected(42);
     let theirs = pair.client.children().next().unwrap().clone();
@@ -128,7 +129,7 @@ fn target() -> (Pair, Vec<Chain>) {
 }
 
 #[test]
-fn an_authentic_request_without_sense_closes_its_own_ike_sa_only() {
+fn a_malformed_authenticated_request_closes_its_ike_sa_with_invalid_syntax() {
     let (mut pair, _) = target();
     // A nonce payload that claims to be longer than the message.
     let nonce = (PayloadType::NONCE.0, &[0, 0, 99, 99][..]);
@@ -139,7 +140,7 @@ fn an_authentic_request_without_sense_closes_its_own_ike_sa_only() {
     assert_eq!(answer.len(), 1);
     assert_eq!(pair.gateway.counters().refused(Refusal::InvalidSyntax), 1);
     assert!(pair.committed.ike_sas.is_empty() && pair.committed.children.is_empty());
-    // The answer can be repeated.
+    // A retransmitted request gets the same response.
     pair.inject(&Datagram { local: None, local_port: 4500, remote, payload: bad });
     assert_eq!(answer, pair.commit_without_sending());
 }
@@ -156,7 +157,7 @@ fn unknown_critical_payloads_are_refused_and_harmless() {
     assert_eq!(pair.gateway.sas().count(), 1);
 }
 
-/// In a request and in an answer (RFC 6989 section 2.5).
+/// Covers both a request and a response (RFC 6989 section 2.5).
 #[test]
 fn an_illegal_public_value_ends_the_ike_sa_on_both_sides() {
     let group = holdfast_crypto::Group::Curve25519;
@@ -199,7 +200,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn random_octets_never_panic(octets in proptest::collection::vec(any::<u8>(), 0..600)) {
+    fn random_bytes_never_panic_the_ike_endpoint(octets in proptest::collection::vec(any::<u8>(), 0..600)) {
         let mut gateway = Ike::new(config(), [1; 32]);
         let remote = std::net::SocketAddr::new(super::CLIENT.into(), 500);
         let datagram = Datagram { local: None, local_port: 500, remote, payload: octets };
@@ -222,7 +223,7 @@ proptest! {
         }
         if let Some(cut) = cut {
             init.payload.truncate(cut.index(init.payload.len()) + 1);
-            // The length field follows, so that parsing goes deeper than the header.
+            // Fix the length field, so that parsing gets past the header.
             let len = u32::try_from(init.payload.len()).unwrap().to_be_bytes();
             if let Some(field) = init.payload.get_mut(24..28) {
                 field.copy_from_slice(&len);
@@ -240,10 +241,11 @@ proptest! {
         cut in any::<Option<prop::sample::Index>>(),
     ) {
         let (mut pair, chains) = target();
-        // A second IKE SA of somebody else, which must not notice.
+        // A second peer's IKE SA, which must not be affected.
         let mut other = client();
         other.identity = crate::Identity::Email("other@example.org".to_owned());
-        // With an address of its own: who is asked for his is asked whether he lives.
+        // Use a separate address, because a request for a held address triggers a probe of its
+        // holder.
         other.local_ts = vec![holdfast_ipsec::TrafficSelector::host([10, 77, 0, 99].into())];
         let other = crate::testing::Client::new(other, [3; 32]);
         let mut insider = std::mem::replace(&mut pair.client, other);

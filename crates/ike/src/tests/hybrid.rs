@@ -1,5 +1,5 @@
-//! IKE SAs with ML-KEM beside the first key exchange (RFC 9370), from their beginning over rekeys by both sides to
-//! takeovers at every moment.
+//! Tests for IKE SAs with an additional ML-KEM key exchange (RFC 9370): establishment, rekeys by
+//! both sides, and failovers at every step.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ fn assert_hybrid(pair: &mut Pair) {
     assert_eq!((suite.group, suite.additional), (Group::Curve25519, Some(Kem::MlKem768)));
 }
 
-/// Messages of exchanges of this type, each once however many fragments it has.
+/// Counts the messages of this exchange type. A fragmented message counts once.
 fn messages(pair: &Pair, exchange: ExchangeType) -> usize {
     let headers = pair.sent.iter().filter_map(|(_, it)| Header::parse(&it.payload).ok());
     let of_type = headers.map(|(header, _)| header).filter(|header| header.exchange == exchange);
@@ -42,7 +42,7 @@ fn messages(pair: &Pair, exchange: ExchangeType) -> usize {
 }
 
 #[test]
-fn both_key_exchanges_make_the_keys_and_rekeys_have_both_too() {
+fn hybrid_key_exchange_is_used_in_the_handshake_and_in_ike_rekeys() {
     let mut pair = connected(800);
     assert_eq!(messages(&pair, ExchangeType::Intermediate), 2);
     for of_gateway in [true, false, true] {
@@ -67,7 +67,7 @@ fn both_key_exchanges_make_the_keys_and_rekeys_have_both_too() {
 }
 
 #[test]
-fn fragments_and_a_bad_network_do_no_harm() {
+fn hybrid_key_exchange_works_with_fragmentation_on_a_lossy_network() {
     let network =
         Network { latency_ms: 20, jitter_ms: 30, loss_percent: 20, duplicate_percent: 20 };
     for seed in 810..830 {
@@ -86,7 +86,7 @@ fn fragments_and_a_bad_network_do_no_harm() {
 }
 
 #[test]
-fn a_tunnel_survives_takeovers_and_is_rekeyed_by_the_successor() {
+fn a_hybrid_ike_sa_survives_failovers_and_is_rekeyed_by_the_new_owner() {
     let mut pair = connected(830);
     for _ in 0..2 {
         pair.take_over();
@@ -100,7 +100,7 @@ fn a_tunnel_survives_takeovers_and_is_rekeyed_by_the_successor() {
 }
 
 #[test]
-fn a_successor_completes_the_rekey_that_its_predecessor_was_halfway_through() {
+fn a_new_owner_completes_our_half_finished_hybrid_ike_rekey() {
     let mut pair = connected(831);
     let ike = the_ike_sa(&pair);
     pair.gateway.rekey_ike(pair.now, ike).unwrap();
@@ -115,7 +115,7 @@ fn a_successor_completes_the_rekey_that_its_predecessor_was_halfway_through() {
 }
 
 #[test]
-fn a_peer_halfway_through_its_rekey_begins_anew_with_a_successor() {
+fn a_peer_restarts_its_half_finished_hybrid_ike_rekey_after_a_failover() {
     let mut pair = connected(832);
     let (ike, theirs) = (the_ike_sa(&pair), pair.client.ike().sas().next().unwrap().spi);
     pair.client.ike().rekey_ike(pair.now, theirs).unwrap();
@@ -132,7 +132,7 @@ fn a_peer_halfway_through_its_rekey_begins_anew_with_a_successor() {
 }
 
 #[test]
-fn a_takeover_between_the_key_exchanges_makes_the_peer_begin_anew() {
+fn a_failover_during_a_hybrid_handshake_requires_a_new_handshake() {
     let mut pair = Pair::new(config(), hybrid_client(), 833);
     pair.client.connect(pair.now);
     while messages(&pair, ExchangeType::Intermediate) < 2 {
@@ -147,7 +147,7 @@ fn a_takeover_between_the_key_exchanges_makes_the_peer_begin_anew() {
 }
 
 #[test]
-fn who_is_to_have_both_gets_nothing_with_one() {
+fn hybrid_only_and_classical_only_ike_proposals_do_not_match() {
     let mut ours = config();
     ours.connections[0].ike_proposals = vec![HYBRID.parse().unwrap()];
     let mut pair = Pair::new(ours.clone(), client(), 834);
@@ -155,7 +155,7 @@ fn who_is_to_have_both_gets_nothing_with_one() {
     assert_eq!(pair.gateway.counters().refused(Refusal::NoProposal), 1);
     let mut pair = Pair::new(ours.clone(), hybrid_client(), 835);
     assert!(pair.connect());
-    // Nor who is to have one, if it wants both.
+    // Conversely, a classical-only gateway refuses a hybrid-only client.
     ours.connections[0].ike_proposals = vec!["aes256gcm16-prfsha384-curve25519".parse().unwrap()];
     let mut pair = Pair::new(ours, hybrid_client(), 836);
     assert!(!pair.connect());

@@ -1,5 +1,5 @@
-//! Child SAs whose rekeys have ML-KEM beside the first key exchange (RFC 9370 section 2.2.4), by both sides and over
-//! takeovers at every step.
+//! Tests for Child SA rekeys with an additional ML-KEM key exchange (RFC 9370 section 2.2.4), by
+//! both sides and with failovers at every step.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use crate::{IkeConfig, Refusal};
 
 const HYBRID: &str = "aes256gcm16-curve25519-ke1_mlkem768";
 
-/// The client has no other rekeys, whoever begins them.
+/// Returns a pair whose client accepts only hybrid Child SA rekeys, regardless of which side
+/// initiates.
 fn connected(ours: IkeConfig, seed: u64) -> Pair {
     let mut pair = Pair::new(ours, client(), seed);
     assert!(pair.connect(), "seed {seed}: {:?}", pair.gateway.counters());
@@ -40,7 +41,7 @@ fn assert_hybrid(pair: &mut Pair) {
     assert_eq!(additional.next(), Some(Some(Kem::MlKem768)));
 }
 
-/// Messages of the additional exchange, each once however many fragments it has.
+/// Counts the IKE_FOLLOWUP_KE messages. A fragmented message counts once.
 fn follow_ups(pair: &Pair) -> usize {
     let headers = pair.sent.iter().filter_map(|(_, it)| Header::parse(&it.payload).ok());
     let headers = headers.map(|(it, _)| it).filter(|it| it.exchange == ExchangeType::FollowUpKe);
@@ -48,7 +49,7 @@ fn follow_ups(pair: &Pair) -> usize {
 }
 
 #[test]
-fn both_sides_rekey_with_both_key_exchanges() {
+fn either_side_rekeys_a_child_sa_with_a_hybrid_key_exchange() {
     let mut pair = connected(config(), 1_500);
     for by_gateway in [true, false, true, false] {
         let child = the_child(&pair);
@@ -62,11 +63,11 @@ fn both_sides_rekey_with_both_key_exchanges() {
 }
 
 #[test]
-fn a_takeover_at_any_step_of_a_rekey_does_no_harm() {
+fn a_hybrid_child_sa_rekey_survives_a_failover_at_any_step() {
     for by_gateway in [true, false] {
         for steps in 1..16 {
             let mut pair = connected(config(), 1_510 + steps);
-            // The gateway knows from then on what the client wants.
+            // The first rekey teaches the gateway which key exchanges the client requires.
             rekey(&mut pair, true);
             pair.run_ms(1_000);
             let child = the_child(&pair);
@@ -84,7 +85,7 @@ fn a_takeover_at_any_step_of_a_rekey_does_no_harm() {
 }
 
 #[test]
-fn a_successor_completes_what_its_predecessor_was_halfway_through() {
+fn a_new_owner_completes_our_half_finished_hybrid_child_sa_rekey() {
     let mut pair = connected(config(), 1_530);
     let (ike, child) = (super::the_ike_sa(&pair), the_child(&pair));
     rekey(&mut pair, true);
@@ -99,7 +100,7 @@ fn a_successor_completes_what_its_predecessor_was_halfway_through() {
 }
 
 #[test]
-fn both_sides_at_one_time_end_with_one() {
+fn simultaneous_hybrid_child_sa_rekeys_leave_one_child_sa() {
     for (seed, apart_ms) in (1_540..).zip(0..40) {
         let mut pair = connected(config(), seed);
         rekey(&mut pair, true);
@@ -107,7 +108,7 @@ fn both_sides_at_one_time_end_with_one() {
         let child = the_child(&pair);
         rekey(&mut pair, true);
         pair.run_ms(apart_ms);
-        // It may have the new one by now.
+        // The client may already have the new Child SA.
         let theirs = pair.client.ike().sas().next().unwrap().children[0];
         let now = pair.now;
         drop(pair.client.ike().rekey_child(now, theirs));
@@ -118,9 +119,9 @@ fn both_sides_at_one_time_end_with_one() {
     }
 }
 
-/// It asks for what it was promised, and must not hear that this is gone.
+/// A duplicate CREATE_CHILD_SA request must not discard the state for the follow-up key exchange.
 #[test]
-fn a_request_that_comes_twice_spoils_nothing() {
+fn a_duplicate_request_does_not_break_a_hybrid_child_sa_rekey() {
     let mut pair = connected(config(), 1_640);
     rekey(&mut pair, true);
     pair.run_ms(1_000);
@@ -141,7 +142,7 @@ fn a_request_that_comes_twice_spoils_nothing() {
 }
 
 #[test]
-fn a_bad_network_only_makes_it_slower() {
+fn a_hybrid_child_sa_rekey_succeeds_on_a_lossy_network() {
     for seed in 1_590..1_620 {
         let ours = IkeConfig { fragment_size: 576, ..config() };
         let mut pair = connected(ours, seed);
@@ -160,7 +161,7 @@ fn a_bad_network_only_makes_it_slower() {
 }
 
 #[test]
-fn who_is_to_have_both_gets_no_child_sa_with_one() {
+fn a_hybrid_only_esp_proposal_refuses_a_classical_rekey() {
     let mut ours = config();
     ours.connections[0].esp_proposals = vec![HYBRID.parse().unwrap()];
     let mut pair = Pair::new(ours, client(), 1_630);

@@ -1,4 +1,5 @@
-//! A new owner begins IKE SAs in place of those it took over.
+//! Tests for reestablishment, in which a new owner initiates IKE SAs to replace those that it took
+//! over.
 
 use holdfast_crypto::Group;
 use holdfast_ipsec::{Selectors, TrafficSelector};
@@ -11,7 +12,8 @@ fn outcomes(pair: &mut Pair) -> Vec<Outcome> {
     std::iter::from_fn(|| pair.gateway.poll_outcome()).collect()
 }
 
-/// The new IKE SA stands, begun by the gateway, and the old one is gone at both ends.
+/// Asserts that the gateway has initiated a new IKE SA, and that the old IKE SA is gone at both
+/// ends.
 fn assert_reestablished(pair: &mut Pair, old: IkeSpi) {
     let new = the_ike_sa(pair);
     assert_ne!(new, old);
@@ -25,7 +27,7 @@ fn assert_reestablished(pair: &mut Pair, old: IkeSpi) {
 }
 
 #[test]
-fn a_successor_begins_a_new_ike_sa_and_deletes_the_old_one_at_the_peer() {
+fn reestablishment_creates_a_new_ike_sa_and_deletes_the_old_one_at_the_peer() {
     let mut pair = connected(60);
     let (old, sent) = (the_ike_sa(&pair), pair.sent.len());
     pair.take_over();
@@ -35,7 +37,7 @@ fn a_successor_begins_a_new_ike_sa_and_deletes_the_old_one_at_the_peer() {
     assert!(pair.sent[sent].0, "the gateway speaks first");
     assert_eq!(pair.sent[sent].1.payload[18], 34, "IKE_SA_INIT");
     assert_reestablished(&mut pair, old);
-    // Both may go on from here.
+    // Both sides can rekey on the new IKE SA.
     let child = the_child(&pair);
     pair.gateway.rekey_child(pair.now, child).unwrap();
     pair.run_ms(1_000);
@@ -46,7 +48,7 @@ fn a_successor_begins_a_new_ike_sa_and_deletes_the_old_one_at_the_peer() {
 }
 
 #[test]
-fn a_cookie_and_another_group_are_detours() {
+fn reestablishment_retries_after_cookie_and_invalid_ke_payload() {
     let mut pair = connected(61);
     let old = the_ike_sa(&pair);
     let peer = pair.client.ike();
@@ -64,7 +66,7 @@ fn a_cookie_and_another_group_are_detours() {
 }
 
 #[test]
-fn a_lossy_way_only_makes_it_slower() {
+fn reestablishment_succeeds_on_a_lossy_network() {
     for seed in 900..930 {
         let mut pair = connected(seed);
         let old = the_ike_sa(&pair);
@@ -79,11 +81,11 @@ fn a_lossy_way_only_makes_it_slower() {
 }
 
 #[test]
-fn a_further_successor_repeats_the_identical_request_and_carries_on() {
+fn reestablishment_resends_the_identical_ike_auth_request_after_a_failover() {
     let mut pair = connected(62);
     let old = the_ike_sa(&pair);
     pair.gateway.reestablish(pair.now, old).unwrap();
-    // Up to the moment our IKE_AUTH request is committed, and dead before it is sent.
+    // Run until our IKE_AUTH request is committed, then crash before it is sent.
     let sent = pair.sent.len();
     let lost = loop {
         pair.step();
@@ -104,13 +106,13 @@ fn a_further_successor_repeats_the_identical_request_and_carries_on() {
 }
 
 #[test]
-fn takeovers_at_every_moment_end_with_one_ike_sa() {
+fn failovers_at_any_step_of_reestablishment_leave_an_established_ike_sa() {
     for seed in 930..960 {
         let mut pair = connected(seed);
         pair.network = Network { loss_percent: 10, ..Network::BAD };
         for round in 0..5 {
             let old = pair.gateway.sas().map(|sa| sa.spi).next().unwrap();
-            // Busy is fine.
+            // `IkeError::Busy` is acceptable here.
             drop(pair.gateway.reestablish(pair.now, old));
             pair.run_events((seed * 7 + round) % 13);
             pair.take_over();
@@ -125,7 +127,7 @@ fn takeovers_at_every_moment_end_with_one_ike_sa() {
 }
 
 #[test]
-fn a_peer_out_of_reach_is_given_up_and_the_old_ike_sa_stays() {
+fn reestablishment_to_an_unreachable_peer_times_out_and_keeps_the_old_ike_sa() {
     let mut pair = connected(63);
     let old = the_ike_sa(&pair);
     pair.network.loss_percent = 100;
@@ -138,14 +140,14 @@ fn a_peer_out_of_reach_is_given_up_and_the_old_ike_sa_stays() {
 }
 
 #[test]
-fn a_peer_that_does_not_prove_itself_or_refuses_us_leaves_nothing_behind() {
+fn failed_authentication_during_reestablishment_leaves_only_the_old_ike_sa() {
     for refuse in [true, false] {
         let mut pair = connected(64);
         let old = the_ike_sa(&pair);
         if refuse {
             pair.client.ike().config.connections[0].psk = b"another key"[..].into();
         } else {
-            // It knows the key and says it is somebody else.
+            // The peer has the right key, but a different identity.
             pair.client.ike().config.local_identity = crate::Identity::Fqdn("else".into());
         }
         pair.gateway.reestablish(pair.now, old).unwrap();
@@ -158,14 +160,15 @@ fn a_peer_that_does_not_prove_itself_or_refuses_us_leaves_nothing_behind() {
     }
 }
 
-/// What is under way in the place of its old IKE SA would take the new one from it.
+/// The gateway's pending reestablishment must not displace the IKE SA that the peer has just
+/// created.
 #[test]
-fn a_peer_that_comes_back_by_itself_keeps_what_it_made() {
+fn a_peer_that_reconnects_during_reestablishment_keeps_its_new_ike_sa() {
     for seed in 70..90 {
         let mut pair = connected(seed);
         let old = the_ike_sa(&pair);
         pair.gateway.reestablish(pair.now, old).unwrap();
-        // Our IKE_AUTH is lost, and repeated after the peer has connected.
+        // Our IKE_AUTH request is lost, and is retransmitted after the peer has connected.
         pair.run_ms(15);
         pair.network.loss_percent = 100;
         pair.run_ms(15);
@@ -182,7 +185,7 @@ fn a_peer_that_comes_back_by_itself_keeps_what_it_made() {
 }
 
 #[test]
-fn a_peer_that_knows_another_reading_of_the_key_is_asked_again_with_that_one() {
+fn reestablishment_retries_with_other_interpretations_of_the_psk() {
     let mut ours = config();
     ours.connections[0].psk = b"0x6162"[..].into();
     ours.connections[0].other_keys = vec![
@@ -205,7 +208,7 @@ fn a_peer_that_knows_another_reading_of_the_key_is_asked_again_with_that_one() {
 }
 
 #[test]
-fn a_peer_that_refuses_the_child_sa_keeps_the_old_one() {
+fn reestablishment_keeps_the_old_ike_sa_if_the_child_sa_is_refused() {
     let mut pair = connected(65);
     let old = the_ike_sa(&pair);
     let elsewhere = TrafficSelector::host([10, 1, 1, 1].into());
@@ -219,7 +222,7 @@ fn a_peer_that_refuses_the_child_sa_keeps_the_old_one() {
 }
 
 #[test]
-fn without_the_old_keys_initial_contact_says_that_the_old_one_is_gone() {
+fn reestablishment_without_the_old_keys_removes_the_old_sa_by_initial_contact() {
     let mut pair = connected(66);
     let old = the_ike_sa(&pair);
     let (_, child) = pair.committed.children.values().next().unwrap().clone();
@@ -233,7 +236,7 @@ fn without_the_old_keys_initial_contact_says_that_the_old_one_is_gone() {
         selectors: Selectors { local: child.selectors.local, remote: child.selectors.remote },
         replaces: Some(old),
     };
-    // The successor cannot read the record.
+    // Simulate a new owner that cannot read the record.
     let records = std::mem::take(&mut pair.committed.ike_sas);
     pair.take_over();
     pair.committed.ike_sas = records;
@@ -245,7 +248,7 @@ fn without_the_old_keys_initial_contact_says_that_the_old_one_is_gone() {
 }
 
 #[test]
-fn what_cannot_be_begun_is_refused_by_name() {
+fn reestablishment_fails_if_the_connection_is_not_configured() {
     let mut pair = connected(67);
     let old = the_ike_sa(&pair);
     let mut no_connection = config();
@@ -256,7 +259,7 @@ fn what_cannot_be_begun_is_refused_by_name() {
 }
 
 #[test]
-fn an_ike_sa_that_is_rekeyed_meanwhile_is_replaced_all_the_same() {
+fn reestablishment_replaces_an_ike_sa_that_is_rekeyed_concurrently() {
     for delay_ms in 0..12 {
         let mut pair = connected(640 + delay_ms);
         let old = the_ike_sa(&pair);
@@ -264,7 +267,7 @@ fn an_ike_sa_that_is_rekeyed_meanwhile_is_replaced_all_the_same() {
         pair.client.ike().rekey_ike(pair.now, theirs).unwrap();
         pair.run_ms(delay_ms);
         if pair.gateway.reestablish(pair.now, old).is_err() {
-            // It was rekeyed first.
+            // The rekey won the race.
             continue;
         }
         pair.run_ms(60_000);

@@ -1,4 +1,4 @@
-//! Peers that come over IPv6.
+//! Tests for peers that connect over IPv6.
 
 use std::net::Ipv6Addr;
 
@@ -28,7 +28,7 @@ fn connected(client: ClientConfig, seed: u64) -> Pair {
 }
 
 #[test]
-fn its_child_sa_is_between_the_addresses_of_ipv6() {
+fn an_ipv6_peer_gets_a_child_sa_with_ipv6_endpoints() {
     for pretend_nat in [false, true] {
         let pair = connected(ClientConfig { pretend_nat, ..over_ipv6() }, 600);
         let (_, child) = &pair.committed.children[&the_child(&pair)];
@@ -39,7 +39,7 @@ fn its_child_sa_is_between_the_addresses_of_ipv6() {
 }
 
 #[test]
-fn a_successor_carries_it_on() {
+fn an_ike_sa_over_ipv6_survives_a_failover() {
     let mut pair = connected(over_ipv6(), 601);
     let peer = pair.gateway.sas().next().expect("an IKE SA").peer;
     pair.take_over();
@@ -57,16 +57,16 @@ fn a_successor_carries_it_on() {
     assert_agreement(&mut pair);
 }
 
-/// Fragments of IKE messages leave room for the longer header.
+/// IKE fragments must leave room for the longer IPv6 header.
 #[test]
-fn long_messages_are_no_longer_than_every_link_takes() {
+fn ike_fragments_fit_the_ipv6_minimum_mtu() {
     let pair = connected(ClientConfig { ballast: 6_000, ..over_ipv6() }, 602);
     let longest = pair.sent.iter().map(|(_, datagram)| datagram.payload.len()).max();
     assert_eq!(longest, Some(1280 - 40 - 8 - 4));
 }
 
 #[test]
-fn two_addresses_talk_in_transport_mode() {
+fn transport_mode_is_negotiated_over_ipv6() {
     let only =
         |address: Ipv6Addr| vec![TrafficSelector::any_of(AddressRange::only(address.into()))];
     let mut gateway = dual_stack();
@@ -83,7 +83,7 @@ fn two_addresses_talk_in_transport_mode() {
 }
 
 #[test]
-fn an_address_is_a_name_too() {
+fn an_ipv6_address_can_be_an_ike_identity() {
     let name: Identity = "2001:db8::10".parse().expect("infallible");
     assert_eq!(name, Identity::Ipv6(CLIENT));
     assert_eq!(Identity::parse(&name.emit()), Ok(name.clone()));

@@ -1,4 +1,4 @@
-//! Public-key work that runs elsewhere, and everything that can happen before its result arrives.
+//! Tests for offloaded public-key jobs, and for events that occur before a job's result arrives.
 
 use super::{assert_agreement, client, config};
 use crate::testing::certificates::{
@@ -7,7 +7,8 @@ use crate::testing::certificates::{
 use crate::testing::{ClientConfig, Pair};
 use crate::{Identity, Job, LocalAuth, Outcome, Refusal, RemoteAuth};
 
-/// Returns a pair that needs four jobs: two key exchanges, the client's certificate, and the gateway's signature.
+/// Returns a pair that needs four jobs: two key exchanges, the client's certificate, and the
+/// gateway's signature.
 fn pair() -> Pair {
     let mut pair = unconnected_pair("aes256gcm16-prfsha256-curve25519-ke1_mlkem768");
     pair.client.connect(pair.now);
@@ -98,7 +99,7 @@ fn a_result_that_arrives_after_its_sa_is_gone_changes_nothing() {
 }
 
 #[test]
-fn a_verdict_does_not_count_after_the_connection_has_changed_its_ca() {
+fn a_certificate_is_verified_again_after_the_connections_ca_changes() {
     for done in [2, 3] {
         let mut pair = pair();
         run_jobs(&mut pair, done);
@@ -114,7 +115,7 @@ fn a_verdict_does_not_count_after_the_connection_has_changed_its_ca() {
 }
 
 #[test]
-fn a_verdict_does_not_count_for_a_different_request() {
+fn a_certificate_verification_result_is_not_reused_for_a_different_request() {
     let mut pair = pair();
     run_jobs(&mut pair, 3);
     let signature = next_job(&mut pair).run();
@@ -129,7 +130,8 @@ fn a_verdict_does_not_count_for_a_different_request() {
     assert_eq!(pair.gateway.counters().refused(Refusal::CertificateIdentity), 1);
 }
 
-/// Returns a pair whose gateway initiates, with three jobs: the key exchange, its signature, and the peer's certificate.
+/// Returns a pair whose gateway initiates, with three jobs: the key exchange, its signature, and
+/// the peer's certificate.
 fn initiating_pair() -> Pair {
     let mut pair = unconnected_pair("aes256gcm16-prfsha256-curve25519");
     pair.gateway.dial(pair.now, "road", super::CLIENT.into()).unwrap();
@@ -160,7 +162,7 @@ fn an_initiator_offloads_the_work_that_responses_cause_and_survives_discarded_re
 }
 
 #[test]
-fn an_initiator_ignores_the_verdict_on_a_response_that_it_has_dropped() {
+fn an_initiator_ignores_the_job_result_for_a_dropped_response() {
     let mut pair = initiating_pair();
     run_jobs(&mut pair, 2);
     let stale = next_job(&mut pair).run();

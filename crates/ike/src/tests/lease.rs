@@ -1,4 +1,4 @@
-//! Peers that get their inner addresses from a pool.
+//! Tests for peers that get their inner addresses from a pool.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,7 +10,7 @@ use super::{GATEWAY, assert_agreement, client, config, the_child, the_ike_sa};
 use crate::testing::{Client, ClientConfig, Pair};
 use crate::{AddressPool, Connection, IkeConfig, IkeSaSummary, Refusal};
 
-/// CFG_REQUEST for any address of IPv4 and for the DNS server.
+/// A CFG_REQUEST for any IPv4 address and a DNS server.
 const ANY_V4: [u8; 12] = [1, 0, 0, 0, 0, 1, 0, 0, 0, 3, 0, 0];
 const PHONE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 20);
 const TABLET: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 30);
@@ -33,7 +33,7 @@ pub(super) fn leasing(pool: AddressPool) -> IkeConfig {
     config
 }
 
-/// As phones do: everything goes into the tunnel.
+/// Returns a client that requests a pool address and a full tunnel, as phones do.
 pub(super) fn device(address: Ipv4Addr) -> ClientConfig {
     let everything = vec![TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)];
     ClientConfig {
@@ -52,20 +52,20 @@ fn connected(pool: AddressPool, device: ClientConfig, seed: u64) -> Pair {
     pair
 }
 
-/// Somebody comes; whoever was there before says nothing any more.
+/// Replaces the client with a new device. The previous client goes silent.
 fn come_with(pair: &mut Pair, device: ClientConfig) {
     pair.translate(device.address);
     pair.client = Client::new(device, [7; 32]);
 }
 
-/// The addresses that are leased, by where their peers are.
+/// Returns the leases as pairs of outer address and leased address.
 fn leases(pair: &Pair) -> Vec<(IpAddr, IpAddr)> {
     let of = |sa: IkeSaSummary| sa.lease.into_iter().map(move |address| (sa.peer.ip(), address));
     let leases: BTreeSet<_> = pair.gateway.sas().flat_map(of).collect();
     leases.into_iter().collect()
 }
 
-/// The addresses that the Child SAs of the gateway have at their peers' ends.
+/// Returns the remote selectors of all the gateway's Child SAs.
 fn protected(pair: &Pair) -> Vec<TrafficSelector> {
     let children = pair.committed.children.values();
     children.flat_map(|(_, child)| child.selectors.remote.clone()).collect()
@@ -96,10 +96,10 @@ fn a_lease_outlives_rekeys_and_takeovers_and_ends_with_its_ike_sa() {
 }
 
 #[test]
-fn who_comes_again_gets_the_same_address() {
+fn a_reconnecting_peer_gets_the_same_pool_address() {
     let mut pair = connected(pool(), device(PHONE), 1002);
     let [(_, address)] = leases(&pair)[..] else { panic!("{:?}", leases(&pair)) };
-    // The device lost its network without a word, and comes from another one.
+    // The device lost its network without deleting its SA, and reconnects from another network.
     come_with(&mut pair, device(TABLET));
     assert!(pair.connect());
     pair.run_ms(200);
@@ -113,7 +113,7 @@ fn devices_of_one_user_have_an_address_each() {
     come_with(&mut pair, device(TABLET));
     pair.client.connect(pair.now);
     for _ in 0..10 {
-        // The phone sends all the time.
+        // The phone keeps sending traffic.
         pair.gateway.alive(pair.now, child);
         pair.run_ms(20);
     }
@@ -125,7 +125,7 @@ fn devices_of_one_user_have_an_address_each() {
 }
 
 #[test]
-fn who_makes_a_new_ike_sa_before_it_breaks_the_old_one_keeps_its_address() {
+fn make_before_break_reauthentication_keeps_the_pool_address() {
     let once_more = ClientConfig { initial_contact: false, ..device(PHONE) };
     let mut pair = connected(pool(), once_more.clone(), 1004);
     let (before, child) = (leases(&pair), the_child(&pair));
@@ -141,7 +141,7 @@ fn who_makes_a_new_ike_sa_before_it_breaks_the_old_one_keeps_its_address() {
 }
 
 #[test]
-fn an_address_can_be_wished_for_or_belong_to_somebody() {
+fn a_requested_pool_address_is_granted_unless_a_fixed_address_overrides_it() {
     let wished: IpAddr = [10, 9, 0, 42].into();
     let mut asking = device(PHONE);
     asking.configuration = vec![1, 0, 0, 0, 0, 1, 0, 4, 10, 9, 0, 42];
@@ -157,7 +157,7 @@ fn an_address_can_be_wished_for_or_belong_to_somebody() {
 }
 
 #[test]
-fn without_an_address_there_is_no_child_sa() {
+fn a_peer_without_a_pool_address_gets_no_child_sa() {
     let one = AddressPool { ranges: vec![AddressRange::only([10, 9, 0, 1].into())], ..pool() };
     let mut full = connected(one, device(PHONE), 1008);
     let mut other = device(TABLET);
@@ -176,9 +176,9 @@ fn without_an_address_there_is_no_child_sa() {
     assert_eq!(pair.client.children().count(), 0);
 }
 
-/// Somebody with addresses of their own has one that is in the pool.
+/// A peer of a connection without a pool holds an address inside the pool's range.
 #[test]
-fn an_address_that_another_connection_has_given_away_is_not_leased() {
+fn an_address_held_by_a_peer_of_another_connection_is_not_leased() {
     let mut config = leasing(AddressPool {
         ranges: vec![AddressRange::V4([10, 9, 0, 1].into(), [10, 9, 0, 2].into())],
         ..pool()

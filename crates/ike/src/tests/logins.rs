@@ -1,4 +1,5 @@
-//! Logins at a gateway with several kinds of EAP connections, and the rows that failed logins leave.
+//! Tests for logins at a gateway with several kinds of EAP connections, and for the rows that
+//! failed logins add to `holdfast refusals`.
 
 use std::iter;
 use std::net::Ipv4Addr;
@@ -30,7 +31,8 @@ const ORDERS: [[&str; 3]; 6] = [
     ["radius", "eap-tls", "eap"],
 ];
 
-/// Returns a gateway with one connection of each kind, named after the kind. Its only local user is alice.
+/// Returns a gateway with one connection of each kind, named after the kind. Its only local user is
+/// alice.
 fn gateway(kinds: &[&str]) -> IkeConfig {
     let mut config = config();
     let model = config.connections.remove(0);
@@ -64,16 +66,16 @@ pub(super) fn laptop() -> Peer {
     Peer { certificate: Some(SecretBytes::new(vec![5; 64])), ..Peer::new("eve", &[]) }
 }
 
-/// The behaviour of the RADIUS server, at which every password is "builder".
+/// The behavior of the RADIUS server, on which every user's password is "builder".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Directory {
     ProposesMschapv2,
     ProposesTls,
     RejectsEveryName,
     IsSilent,
-    /// The member never reports what became of the question.
+    /// The caller never reports the result of the RADIUS query.
     IsLost,
-    /// The server holds its Access-Accept back for this many milliseconds.
+    /// The server delays its Access-Accept by this many milliseconds.
     Confirms(u64),
 }
 
@@ -109,7 +111,8 @@ impl Scene {
         }
     }
 
-    /// Runs the login to its end, and returns the user's name and whether the RADIUS server accepted it.
+    /// Runs the login to its end, and returns the user's name and whether the RADIUS server
+    /// accepted it.
     pub(super) fn log_in(&mut self, limit_ms: u64) -> Option<(String, bool)> {
         self.run(limit_ms, |pair| pair.client.established() || pair.client.failure().is_some());
         let sa = self.pair.gateway.sas.values().next()?;
@@ -165,7 +168,8 @@ impl Scene {
         })
     }
 
-    /// Lets every timer expire, and returns the name and the reason of each row for `holdfast refusals`.
+    /// Lets every timer expire, and returns the name and the reason of each row for
+    /// `holdfast refusals`.
     fn rows(&mut self) -> Vec<(String, Refusal)> {
         self.pair.run_ms(400_000);
         assert_eq!(self.pair.gateway.half_open(), 0);
@@ -192,7 +196,7 @@ fn responses(pair: &Pair, exchange: ExchangeType) -> usize {
 }
 
 #[test]
-fn local_users_radius_users_and_certificates_log_in_whatever_the_order_of_the_connections() {
+fn local_radius_and_eap_tls_users_log_in_regardless_of_connection_order() {
     for order in ORDERS {
         for directory in [Directory::ProposesMschapv2, Directory::ProposesTls] {
             for (peer, name, is_by_server) in [
@@ -234,7 +238,7 @@ fn eap_tls_works_while_the_radius_server_is_down_or_rejects_the_name() {
 }
 
 #[test]
-fn a_local_name_is_not_relayed_for_another_method() {
+fn a_local_user_name_is_not_relayed_to_radius_for_another_eap_method() {
     for kinds in [&["eap"][..], &["eap", "radius"], &["radius", "eap"]] {
         let peer = Peer { identity: "Alice".into(), ..laptop() };
         let mut scene = Scene::new(gateway(kinds), device(peer), Directory::ProposesTls);
@@ -244,7 +248,7 @@ fn a_local_name_is_not_relayed_for_another_method() {
 }
 
 #[test]
-fn without_a_radius_connection_only_other_methods_are_relayed() {
+fn without_a_radius_connection_only_non_password_methods_are_relayed() {
     let mut scene = Scene::new(gateway(&["eap"]), device(bob()), Directory::ProposesMschapv2);
     assert_eq!((scene.log_in(3_000), scene.relayed.len()), (None, 0));
     let mut scene = Scene::new(gateway(&["eap"]), device(laptop()), Directory::ProposesTls);
@@ -261,7 +265,7 @@ fn below_level_15_the_first_connection_decides_where_passwords_are_checked() {
 }
 
 #[test]
-fn a_successor_continues_a_routed_login_after_any_response() {
+fn a_new_owner_continues_a_local_or_radius_login_after_any_response() {
     let anonymous = Peer { identity: String::new(), ..alice() };
     for (peer, name, is_by_server) in [(anonymous, "alice", false), (bob(), "bob", true)] {
         for response in 1..=4 {
@@ -275,7 +279,7 @@ fn a_successor_continues_a_routed_login_after_any_response() {
 }
 
 #[test]
-fn a_password_client_that_offers_eap_only_authentication_gets_our_proof() {
+fn a_password_client_that_offers_eap_only_authentication_gets_our_auth_payload() {
     for kinds in [["eap", "eap-tls"], ["eap-tls", "eap"]] {
         let iphone = ClientConfig { eap_only: true, ..device(alice()) };
         let mut scene = Scene::new(gateway(&kinds), iphone, Directory::IsSilent);
@@ -284,7 +288,7 @@ fn a_password_client_that_offers_eap_only_authentication_gets_our_proof() {
 }
 
 #[test]
-fn the_gateway_shows_its_certificate_unless_the_client_names_a_connection_with_a_key() {
+fn the_gateway_uses_its_certificate_unless_the_clients_id_selects_a_psk_connection() {
     for is_reversed in [false, true] {
         let mut config = gateway(&["eap", "eap", "eap"]);
         config.credentials = vec![credential(GATEWAY).unwrap()];
@@ -333,11 +337,12 @@ fn a_login_waits_a_minute_for_a_second_factor() {
 }
 
 #[test]
-fn no_request_is_taken_while_an_answer_is_withheld() {
+fn no_request_is_processed_during_the_delay_after_a_wrong_password() {
     let guesser = device(Peer::new("alice", &["wrong", "wonderland"]));
     let mut scene = Scene::new(gateway(&["eap"]), guesser, Directory::IsSilent);
     scene.run(1_000, |pair| !pair.gateway.withheld.is_empty());
-    // A guesser does not need the answer to send its next request. The test client does.
+    // An attacker can send the next request without the response. The test client needs it, so hand
+    // it over early.
     let rounds = scene.pair.gateway.half_open.get(scene.spi()).unwrap().rounds.as_ref().unwrap();
     let (_, last) = scene.pair.sent.iter().rfind(|(of_gateway, _)| *of_gateway).unwrap();
     let early = crate::Datagram { payload: rounds.answer[0].clone(), ..last.clone() };
@@ -349,7 +354,7 @@ fn no_request_is_taken_while_an_answer_is_withheld() {
 }
 
 #[test]
-fn a_client_that_leaves_gets_its_answer_and_leaves_one_row() {
+fn an_abandoned_login_is_acknowledged_and_reported_once() {
     use Farewell::{AuthenticationFailed as Rejects, Delete, Silence};
     use Refusal::{AuthenticationFailed, GatewayUntrusted, HalfOpenTimeout, LoginAbandoned};
     let wrong = |name| Peer::new(name, &["wrong"]);
@@ -385,7 +390,7 @@ fn a_client_that_leaves_gets_its_answer_and_leaves_one_row() {
 }
 
 #[test]
-fn a_login_that_the_gateway_refuses_leaves_one_row() {
+fn a_refused_login_is_reported_once() {
     use Directory::{IsSilent, ProposesMschapv2, RejectsEveryName};
     use Refusal::{AuthenticationFailed, NoServerAnswer};
     let all = &ORDERS[0][..];
@@ -418,7 +423,7 @@ fn a_refusal_in_the_last_round_names_the_user() {
 }
 
 #[test]
-fn a_client_that_rejects_our_proof_after_a_complete_ike_auth_leaves_one_row() {
+fn a_client_that_rejects_our_auth_payload_after_ike_auth_is_reported_once() {
     let leaves_after = Some((1, Farewell::AuthenticationFailed));
     let client = ClientConfig { leaves_after, ..client() };
     let mut scene = Scene::new(config(), client, Directory::IsSilent);
@@ -427,7 +432,7 @@ fn a_client_that_rejects_our_proof_after_a_complete_ike_auth_leaves_one_row() {
 }
 
 #[test]
-fn a_login_that_is_cut_short_leaves_one_row() {
+fn an_evicted_or_interrupted_login_is_reported_once() {
     let evict = |scene: &mut Scene| {
         // The table is full, and a second client returns a cookie.
         let mut other = Client::new(client(), [7; 32]);
@@ -447,7 +452,7 @@ fn a_login_that_is_cut_short_leaves_one_row() {
     let events: [(Event<'_>, _, _); 4] = [
         (&evict, RecordFormat::Newest, Some(Refusal::HalfOpenEvicted)),
         (&restore_behind, RecordFormat::Newest, Some(Refusal::LoginInterrupted)),
-        // No successor can continue a login that is not replicated.
+        // A new owner cannot continue a login that is not replicated.
         (&lose_ownership, RecordFormat::Sixth, Some(Refusal::LoginInterrupted)),
         (&lose_ownership, RecordFormat::Newest, None),
     ];
@@ -465,7 +470,7 @@ fn a_login_that_is_cut_short_leaves_one_row() {
 }
 
 #[test]
-fn a_login_that_ends_while_it_waits_for_an_address_leaves_one_row() {
+fn a_login_that_expires_while_waiting_for_an_address_is_reported_once() {
     for (config, client, name) in
         [(gateway(&["eap"]), device(alice()), "alice"), (config(), client(), "client@example.org")]
     {
@@ -494,7 +499,7 @@ fn a_login_that_ends_while_it_waits_for_an_address_leaves_one_row() {
 }
 
 #[test]
-fn a_client_that_never_sends_ike_auth_leaves_a_row_without_a_name() {
+fn a_client_that_never_sends_ike_auth_is_reported_without_an_identity() {
     let mut scene = Scene::new(config(), client(), Directory::IsSilent);
     scene.run(1_000, |pair| responses(pair, ExchangeType::IkeSaInit) == 1);
     scene.pair.network.loss_percent = 100;

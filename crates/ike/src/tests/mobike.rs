@@ -1,4 +1,4 @@
-//! Peers that tell when they change their address.
+//! Tests for MOBIKE, with which peers announce their address changes.
 
 use std::net::Ipv4Addr;
 
@@ -16,13 +16,13 @@ fn roaming(seed: u64) -> Pair {
     pair
 }
 
-/// Where the cluster sends what is for the Child SA.
+/// Returns the committed ESP destination address of a Child SA.
 fn place(pair: &Pair, child: Spi) -> std::net::IpAddr {
     pair.committed.children[&child].1.remote
 }
 
 #[test]
-fn only_what_it_says_moves_a_peer_that_tells_its_address() {
+fn a_mobike_peer_is_moved_only_by_update_sa_addresses() {
     let mut pair = roaming(1101);
     let child = the_child(&pair);
     pair.translate(ELSEWHERE);
@@ -39,7 +39,7 @@ fn only_what_it_says_moves_a_peer_that_tells_its_address() {
 }
 
 #[test]
-fn it_goes_on_telling_after_a_takeover_and_a_rekey() {
+fn mobike_stays_enabled_after_a_failover_and_an_ike_rekey() {
     let mut pair = roaming(1102);
     pair.take_over();
     let ike = super::the_ike_sa(&pair);
@@ -58,7 +58,7 @@ fn it_goes_on_telling_after_a_takeover_and_a_rekey() {
 
 /// RFC 4555 section 3.9.
 #[test]
-fn who_wants_no_nat_gets_no_ike_sa_through_one() {
+fn no_nats_allowed_refuses_an_ike_sa_through_a_nat() {
     let theirs = ClientConfig { forbids_nat: true, pretend_nat: false, ..client() };
     for (translated, seed) in [(false, 1104), (true, 1105)] {
         let mut pair = Pair::new(config(), theirs.clone(), seed);
@@ -73,9 +73,10 @@ fn who_wants_no_nat_gets_no_ike_sa_through_one() {
     }
 }
 
-/// Somebody may have us flood a third party: the new place is asked, and a silent one ends the IKE SA.
+/// A peer could redirect our traffic to flood a third party. The new address is therefore probed,
+/// and the IKE SA is closed if there is no response.
 #[test]
-fn whoever_does_not_answer_at_the_new_place_is_given_up() {
+fn a_failed_mobike_return_routability_check_closes_the_ike_sa() {
     let mut pair = roaming(1103);
     pair.translate(ELSEWHERE);
     pair.client.tell_address(pair.now);

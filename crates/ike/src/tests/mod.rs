@@ -1,4 +1,4 @@
-//! Both ends in virtual time.
+//! Tests that run a gateway and its peers in virtual time.
 
 mod access;
 mod addresses;
@@ -77,7 +77,7 @@ fn connected(seed: u64) -> Pair {
     pair
 }
 
-/// The only IKE SA of the gateway that is in use.
+/// Returns the gateway's only established IKE SA.
 fn the_ike_sa(pair: &Pair) -> IkeSpi {
     let mut in_use = pair.gateway.sas().filter(|sa| sa.state == "established");
     let spi = in_use.next().expect("an IKE SA").spi;
@@ -85,14 +85,15 @@ fn the_ike_sa(pair: &Pair) -> IkeSpi {
     spi
 }
 
-/// The only Child SA of the gateway.
+/// Returns the gateway's only Child SA.
 fn the_child(pair: &Pair) -> Spi {
     let children: Vec<_> = pair.gateway.sas().flat_map(|sa| sa.children).collect();
     assert_eq!(children.len(), 1, "{children:?}");
     children[0]
 }
 
-/// Both ends have the same SAs with the same keys, and the gateway has committed what it has.
+/// Asserts that both ends have the same SAs and keys, and that the gateway has committed all its
+/// SAs.
 fn assert_agreement(pair: &mut Pair) {
     let of_client: Vec<_> = pair.client.children().cloned().collect();
     let committed = &pair.committed.children;

@@ -1,4 +1,4 @@
-//! Several Child SAs for the same traffic (RFC 9611): who gets them, how many, and on which workers.
+//! Tests for the limits and the worker placement of per-CPU Child SAs (RFC 9611).
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::testing::Pair;
 
 const WORKERS: u32 = 4;
 
-/// A client that wants an SA for each of its processors, and a gateway with four workers.
+/// Connects a client that requests per-CPU Child SAs to a gateway with four workers.
 fn connected(allowed: bool, seed: u64) -> Pair {
     let (mut config, mut client) = (config(), client());
     config.workers = WORKERS;
@@ -39,7 +39,7 @@ fn workers_of(spis: &[Spi]) -> BTreeSet<u32> {
 }
 
 #[test]
-fn each_worker_gets_one_of_them() {
+fn per_cpu_child_sas_are_spread_over_all_workers() {
     for seed in 90..100 {
         let mut pair = connected(true, seed);
         (1..WORKERS).for_each(|_| add_child(&mut pair));
@@ -48,7 +48,7 @@ fn each_worker_gets_one_of_them() {
 }
 
 #[test]
-fn there_is_an_end_which_is_not_the_end_of_all_child_sas() {
+fn per_cpu_child_sas_are_limited_to_two_per_worker() {
     let mut pair = connected(true, 100);
     (0..12).for_each(|_| add_child(&mut pair));
     assert_eq!(children(&pair).len(), 2 * WORKERS as usize);
@@ -56,7 +56,7 @@ fn there_is_an_end_which_is_not_the_end_of_all_child_sas() {
 }
 
 #[test]
-fn without_leave_there_is_one() {
+fn per_cpu_child_sas_are_refused_unless_the_connection_allows_them() {
     let mut pair = connected(false, 101);
     add_child(&mut pair);
     assert_eq!(children(&pair).len(), 1);
@@ -64,7 +64,7 @@ fn without_leave_there_is_one() {
 }
 
 #[test]
-fn a_rekeyed_one_stays_on_its_worker_whoever_rekeys_it() {
+fn per_cpu_child_sas_stay_on_their_workers_when_either_side_rekeys() {
     let mut pair = connected(true, 102);
     (1..WORKERS).for_each(|_| add_child(&mut pair));
     for spi in children(&pair) {

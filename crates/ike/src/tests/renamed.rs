@@ -1,4 +1,4 @@
-//! Connections that a successor knows under another name, or not at all.
+//! Tests for connections that are renamed or missing in a new owner's configuration.
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::{IkeConfig, OtherKey, RecordFormat};
@@ -9,7 +9,7 @@ fn renamed() -> IkeConfig {
     ours
 }
 
-/// Both sides rekey all there is; whether the gateway has another Child SA then.
+/// Runs rekeys from both sides, and returns whether the gateway's Child SA was replaced.
 fn rekeys(pair: &mut crate::testing::Pair) -> bool {
     let (ike, child) = (the_ike_sa(pair), the_child(pair));
     pair.gateway.rekey_child(pair.now, child).unwrap();
@@ -24,7 +24,7 @@ fn rekeys(pair: &mut crate::testing::Pair) -> bool {
 }
 
 #[test]
-fn a_tunnel_goes_on_whose_connection_has_another_name() {
+fn a_tunnel_survives_the_renaming_of_its_connection() {
     let mut pair = connected(730);
     pair.take_over_with(renamed());
     assert!(rekeys(&mut pair));
@@ -34,7 +34,7 @@ fn a_tunnel_goes_on_whose_connection_has_another_name() {
 }
 
 #[test]
-fn records_without_the_mark_of_the_key_go_by_an_identity_that_is_named() {
+fn records_without_a_key_fingerprint_follow_a_rename_only_by_exact_remote_id() {
     for named in [true, false] {
         let mut pair = connected(731);
         pair.gateway.set_record_format(RecordFormat::Fourth);
@@ -48,7 +48,7 @@ fn records_without_the_mark_of_the_key_go_by_an_identity_that_is_named() {
 }
 
 #[test]
-fn a_tunnel_goes_on_whose_connection_has_another_name_and_a_new_key_beside_its_own() {
+fn a_tunnel_survives_a_connection_rename_combined_with_a_psk_rotation() {
     let mut pair = connected(735);
     let mut ours = renamed();
     let psk = std::mem::replace(&mut ours.connections[0].psk, b"a new key"[..].into());
@@ -57,9 +57,10 @@ fn a_tunnel_goes_on_whose_connection_has_another_name_and_a_new_key_beside_its_o
     assert!(rekeys(&mut pair));
 }
 
-/// Who takes a connection away means its peers, whatever others there are.
+/// Removing a connection is meant to remove its peers, so an unrelated connection must not adopt
+/// them.
 #[test]
-fn a_connection_with_another_key_or_for_less_takes_nobody_over() {
+fn a_connection_with_another_psk_identity_or_subnet_does_not_adopt_a_tunnel() {
     let mut other_key = renamed();
     other_key.connections[0].psk = b"another key"[..].into();
     let mut other_peer = renamed();
@@ -75,7 +76,7 @@ fn a_connection_with_another_key_or_for_less_takes_nobody_over() {
 }
 
 #[test]
-fn what_a_peer_made_for_a_connection_that_is_gone_meanwhile_is_deleted_there() {
+fn a_new_child_sa_is_deleted_if_its_connection_was_removed_during_the_rekey() {
     let mut pair = connected(733);
     let child = the_child(&pair);
     pair.gateway.rekey_child(pair.now, child).unwrap();
@@ -87,7 +88,7 @@ fn what_a_peer_made_for_a_connection_that_is_gone_meanwhile_is_deleted_there() {
 }
 
 #[test]
-fn a_tunnel_without_a_connection_ends_with_its_life_at_the_peer_too() {
+fn a_tunnel_without_a_connection_is_deleted_at_both_ends_when_it_expires() {
     let mut ours = config();
     ours.connections[0].child_lifetime_s = 100;
     let mut pair = crate::testing::Pair::new(ours.clone(), client(), 734);

@@ -1,4 +1,5 @@
-//! What the RFCs require and no flow of everyday shows. `tests/compliance/` says of each requirement where it is shown.
+//! Tests for RFC requirements that ordinary exchanges do not exercise. `tests/compliance/` maps
+//! each requirement to its test.
 
 use holdfast_crypto::AeadAlgorithm;
 use holdfast_ipsec::{AddressRange, TrafficSelector};
@@ -19,19 +20,20 @@ const CREATE_CHILD_SA: u8 = 36;
 const INFORMATIONAL: u8 = 37;
 const NONCE: [u8; 32] = [7; 32];
 
-/// A message that the client has made, as it arrives.
+/// Wraps a message from the client in a datagram as the gateway receives it.
 fn arriving(pair: &Pair, payload: Vec<u8>) -> Datagram {
     let remote = pair.gateway.sas().next().unwrap().peer;
     Datagram { local: None, local_port: PORT_NAT_TRAVERSAL, remote, payload }
 }
 
-/// The header of a message, and its payloads or the one that has them encrypted.
+/// Parses the header and the outer payloads of a message, without decrypting it.
 fn parse(message: &[u8]) -> (Header, Contents<'_>) {
     let (header, first) = Header::parse(message).unwrap();
     (header, Contents::parse(PayloadType(first), message, HEADER_LEN).unwrap())
 }
 
-/// What the gateway sends encrypted on an IKE SA that the client has: its payloads, and the type of the first.
+/// Decrypts a message from the gateway with the client's keys. Returns the first payload's type and
+/// the plaintext.
 fn open(pair: &mut Pair, message: &[u8]) -> (PayloadType, Vec<u8>) {
     let (header, outer) = parse(message);
     let encrypted: Encrypted<'_> = outer.encrypted.unwrap();
@@ -39,14 +41,14 @@ fn open(pair: &mut Pair, message: &[u8]) -> (PayloadType, Vec<u8>) {
     (encrypted.first, keys.open(message, &encrypted).unwrap().content)
 }
 
-/// The notifications among that.
+/// Decrypts a message from the gateway and returns its notifications.
 fn told(pair: &mut Pair, message: &[u8]) -> Vec<(NotifyType, Vec<u8>)> {
     let (first, content) = open(pair, message);
     let contents = Contents::parse(first, &content, 0).unwrap();
     contents.notifies.iter().map(|notify| (notify.kind, notify.data.to_vec())).collect()
 }
 
-/// The types of payloads in their order, each once where it comes several times in a row.
+/// Returns the payload types in order, with consecutive duplicates removed.
 fn order(first: u8, mut octets: &[u8]) -> Vec<u8> {
     let (mut kinds, mut kind) = (Vec::new(), first);
     while kind != 0 {
@@ -112,7 +114,7 @@ fn payloads_are_sent_in_the_order_of_the_rfc() {
 
 /// RFC 7296 section 2.19.
 #[test]
-fn the_configuration_stands_before_the_child_sa() {
+fn the_configuration_payload_precedes_the_sa_payload() {
     let mut ours = config();
     let ranges = vec![AddressRange::V4([10, 9, 0, 1].into(), [10, 9, 0, 9].into())];
     let pool = AddressPool { ranges, ..AddressPool::default() };
@@ -130,7 +132,7 @@ fn the_configuration_stands_before_the_child_sa() {
 
 /// RFC 7296 sections 2.4, 2.21.4 and 3.1.
 #[test]
-fn what_nothing_protects_changes_nothing_and_is_not_answered() {
+fn unprotected_informational_messages_are_ignored() {
     let mut pair = connected(1202);
     let sa = pair.gateway.sas().next().unwrap();
     let before = pair.committed.ike_sas.clone();
@@ -155,7 +157,7 @@ fn what_nothing_protects_changes_nothing_and_is_not_answered() {
 
 /// RFC 7296 sections 2.2 and 3.1.
 #[test]
-fn a_first_message_has_one_spi_and_number_zero() {
+fn ike_sa_init_requires_only_the_initiator_spi_and_message_id_zero() {
     let mut pair = Pair::new(config(), client(), 1203);
     pair.client.connect(pair.now);
     pair.step();
@@ -174,14 +176,14 @@ fn a_first_message_has_one_spi_and_number_zero() {
     let answer = pair.commit_without_sending().remove(0).payload;
     let (_, contents) = parse(&answer);
     let of_client = parse(&init.payload).1;
-    // Half as long as the key of the longest PRF (section 2.10).
+    // The nonce is half as long as the key of the longest PRF (RFC 7296 section 2.10).
     assert_eq!(contents.nonce().unwrap().len(), 32);
     assert_ne!(contents.nonce(), of_client.nonce());
 }
 
 /// RFC 7296 section 2.6.
 #[test]
-fn a_cookie_of_somebody_else_is_answered_with_another_one() {
+fn a_cookie_from_another_address_is_answered_with_a_new_cookie() {
     let ours = IkeConfig { half_open_cookie_threshold: 0, ..config() };
     let mut pair = Pair::new(ours, client(), 1205);
     assert!(pair.connect());
@@ -200,7 +202,7 @@ fn a_cookie_of_somebody_else_is_answered_with_another_one() {
 
 /// RFC 7296 section 2.2.
 #[test]
-fn an_ike_sa_is_closed_before_its_message_ids_end() {
+fn an_ike_sa_is_closed_before_its_message_ids_wrap() {
     for of_client in [false, true] {
         let mut pair = connected(1206);
         let near = u32::MAX - 1_001;
@@ -225,8 +227,8 @@ fn an_ike_sa_is_closed_before_its_message_ids_end() {
     }
 }
 
-/// Whether the gateway takes an answer to the rekey of its Child SA: with this cipher, where it has offered
-/// AES-GCM with 256 bits, and with one more payload.
+/// Returns whether the gateway accepts a Child SA rekey response with this cipher and one extra
+/// payload. The gateway offered AES-256-GCM.
 fn takes(cipher: AeadAlgorithm, (kind, flags, body): (PayloadType, u8, Vec<u8>)) -> bool {
     let mut pair = connected(1207);
     let old = the_child(&pair);
@@ -257,14 +259,14 @@ const UNKNOWN: PayloadType = PayloadType(200);
 
 /// RFC 7296 section 2.5.
 #[test]
-fn an_answer_with_an_unknown_critical_payload_counts_for_nothing() {
+fn a_response_with_an_unknown_critical_payload_is_rejected() {
     assert!(takes(AES, (UNKNOWN, 0, vec![1])));
     assert!(!takes(AES, (UNKNOWN, 0x80, vec![1])));
 }
 
 /// RFC 7296 section 3.10.1.
 #[test]
-fn an_unknown_error_in_an_answer_is_a_refusal_and_an_unknown_status_nothing() {
+fn an_unknown_error_notify_fails_a_request_and_an_unknown_status_is_ignored() {
     let notify = |kind| Notify::new(NotifyType(kind), &[]).emit();
     assert!(takes(AES, (PayloadType::NOTIFY, 0, notify(40_000))));
     assert!(!takes(AES, (PayloadType::NOTIFY, 0, notify(9_999))));
@@ -304,13 +306,13 @@ fn an_unknown_error_in_ike_auth_means_that_there_is_no_child_sa() {
 
 /// RFC 7296 section 3.3.6.
 #[test]
-fn an_answer_that_was_not_on_offer_is_not_taken() {
+fn a_response_with_a_cipher_that_was_not_offered_is_rejected() {
     assert!(!takes(AeadAlgorithm::Aes128Gcm16, (UNKNOWN, 0, vec![1])));
 }
 
 /// RFC 7296 section 2.4.
 #[test]
-fn an_unanswered_request_is_repeated_ever_more_rarely() {
+fn retransmissions_back_off_exponentially() {
     let schedule = RetransmitSchedule::default();
     let waits: Vec<u64> = (0..).map_while(|attempt| schedule.wait_ms(attempt)).collect();
     let longest = u64::from(schedule.longest_ms);
@@ -320,7 +322,7 @@ fn an_unanswered_request_is_repeated_ever_more_rarely() {
 
 /// RFC 7296 section 2.23.
 #[test]
-fn behind_a_nat_what_we_begin_goes_on_at_port_4500() {
+fn the_initiator_switches_to_port_4500_after_detecting_a_nat() {
     for (place, port) in [(CLIENT, PORT_IKE), ([203, 0, 113, 9].into(), PORT_NAT_TRAVERSAL)] {
         let mut pair = Pair::new(config(), client(), 1209);
         pair.translate(place);
@@ -335,7 +337,7 @@ fn behind_a_nat_what_we_begin_goes_on_at_port_4500() {
 
 /// RFC 7383 section 2.4.
 #[test]
-fn who_cannot_put_fragments_together_gets_whole_messages() {
+fn messages_are_not_fragmented_for_a_peer_without_fragmentation_support() {
     for fragmentation in [false, true] {
         let ours = IkeConfig { fragment_size: 160, ..config() };
         let mut pair = Pair::new(ours, ClientConfig { fragmentation, ..client() }, 1212);
@@ -349,7 +351,7 @@ fn who_cannot_put_fragments_together_gets_whole_messages() {
 
 /// RFC 7383 section 2.6.1.
 #[test]
-fn one_repetition_in_fragments_has_one_answer() {
+fn a_retransmitted_fragmented_request_gets_exactly_one_response() {
     let theirs = ClientConfig { fragment_size: 160, ..client() };
     let mut pair = Pair::new(config(), theirs, 1213);
     assert!(pair.connect());
@@ -372,7 +374,7 @@ fn one_repetition_in_fragments_has_one_answer() {
 
 /// RFC 4555 sections 3.7 to 3.9.
 #[test]
-fn a_peer_hears_its_cookie_where_it_is_seen_and_that_a_nat_is_there() {
+fn mobike_responses_echo_cookie2_and_report_nat_detection() {
     let mut pair = Pair::new(config(), ClientConfig { mobike: true, ..client() }, 1208);
     assert!(pair.connect());
     pair.run_ms(100);

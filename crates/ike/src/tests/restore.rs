@@ -1,13 +1,14 @@
-//! Another instance continues where the first was (law: commit before send).
+//! Tests that a new owner resumes exactly where the previous owner stopped, which relies on
+//! committing before sending.
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Network, Pair};
 use crate::{Datagram, Ike, IkeError, IkeSpi};
 
 #[test]
-fn a_successor_repeats_the_identical_response() {
-    // The gateway dies after the commit of IKE_AUTH and of every later exchange, before anything is
-    // sent. The client repeats its request and gets the very octets that were lost.
+fn a_new_owner_resends_the_identical_ike_auth_response() {
+    // The gateway crashes after committing IKE_AUTH and before sending the response. The client
+    // retransmits its request and gets exactly the bytes that were lost.
     let mut pair = Pair::new(config(), client(), 30);
     pair.client.connect(pair.now);
     while !matches!(pair.sent.last(), Some((false, d)) if d.local_port == 4500) {
@@ -25,7 +26,7 @@ fn a_successor_repeats_the_identical_response() {
 }
 
 #[test]
-fn a_successor_answers_a_rekey_again() {
+fn a_new_owner_resends_the_identical_rekey_response() {
     let mut pair = connected(31);
     let now = pair.now;
     let theirs = pair.client.children().next().unwrap().inbound_spi;
@@ -42,7 +43,7 @@ fn a_successor_answers_a_rekey_again() {
 }
 
 #[test]
-fn a_successor_sends_the_outstanding_request_again_and_understands_the_answer() {
+fn a_new_owner_retransmits_the_outstanding_request_and_processes_the_response() {
     for (seed, ike) in [(32, false), (33, true)] {
         let mut pair = connected(seed);
         let (sa, child) = (the_ike_sa(&pair), the_child(&pair));
@@ -63,8 +64,8 @@ fn a_successor_sends_the_outstanding_request_again_and_understands_the_answer() 
 }
 
 #[test]
-fn takeovers_at_every_moment_lose_nothing() {
-    // A takeover after every number of events of a busy exchange, over a network that loses.
+fn failovers_at_any_step_of_a_rekey_lose_no_sa() {
+    // Fail over after a varying number of events during rekeys, on a lossy network.
     for seed in 700..740 {
         let mut pair = connected(seed);
         pair.network = Network { loss_percent: 20, ..Network::BAD };
@@ -72,7 +73,7 @@ fn takeovers_at_every_moment_lose_nothing() {
             let now = pair.now;
             let sa = pair.gateway.sas().next().map(|sa| sa.spi).unwrap();
             let child = pair.gateway.sas().flat_map(|sa| sa.children).next().unwrap();
-            // Busy is fine.
+            // `IkeError::Busy` is acceptable here.
             if round % 2 == 0 {
                 drop(pair.gateway.rekey_child(now, child));
             } else {
@@ -93,7 +94,7 @@ fn takeovers_at_every_moment_lose_nothing() {
 }
 
 #[test]
-fn export_restores_to_the_same_export() {
+fn an_ike_sa_record_round_trips_through_restore() {
     let mut pair = connected(34);
     pair.gateway.rekey_ike(pair.now, the_ike_sa(&pair)).unwrap();
     pair.commit_without_sending();
@@ -108,7 +109,7 @@ fn export_restores_to_the_same_export() {
 }
 
 #[test]
-fn damaged_records_are_named_and_do_no_harm() {
+fn truncated_and_unknown_format_records_are_reported_and_not_restored() {
     let pair = connected(35);
     let (spi, state) = pair.committed.ike_sas.first_key_value().unwrap();
     let whole = state.as_bytes();
@@ -129,9 +130,9 @@ fn damaged_records_are_named_and_do_no_harm() {
 }
 
 #[test]
-fn ivs_go_on_after_a_takeover() {
-    // GCM's IV follows Encrypted's header at octets 32 to 40; no two messages of one direction of one
-    // IKE SA may share it, takeovers or not.
+fn gcm_ivs_are_not_reused_after_a_failover() {
+    // The GCM IV follows the Encrypted payload's header, at bytes 32 to 40. It must never repeat in
+    // one direction of an IKE SA, even across failovers.
     let mut pair = connected(36);
     for _ in 0..5 {
         pair.gateway.check_liveness(pair.now, the_ike_sa(&pair)).unwrap();
@@ -148,7 +149,7 @@ fn ivs_go_on_after_a_takeover() {
 }
 
 #[test]
-fn nothing_printable_contains_key_material() {
+fn debug_output_contains_no_ike_key_material() {
     let mut pair = connected(37);
     pair.gateway.rekey_ike(pair.now, the_ike_sa(&pair)).unwrap();
     let text = format!("{:?}", pair.gateway);
@@ -164,7 +165,7 @@ fn nothing_printable_contains_key_material() {
 }
 
 #[test]
-fn what_is_forgotten_is_unknown_at_once_and_wiped_by_whoever_has_the_time() {
+fn clear_removes_sas_immediately_and_returns_them_for_deferred_dropping() {
     let mut pair = connected(33);
     assert_eq!(pair.gateway.sas().count(), 1);
     let forgotten = pair.gateway.clear();

@@ -1,4 +1,4 @@
-//! Counters brought in step after a failover (RFC 6311), both ends.
+//! Tests for counter synchronization after a failover (RFC 6311), in both roles.
 
 use super::{assert_agreement, client, config, the_child, the_ike_sa};
 use crate::testing::{Network, Pair};
@@ -24,7 +24,7 @@ fn counted_on(pair: &mut Pair) -> Vec<u64> {
         .collect()
 }
 
-/// Rekeys begun by either end go through: both agree on the Message IDs.
+/// Asserts that rekeys from either end succeed, which shows that both agree on the Message IDs.
 fn assert_both_may_ask(pair: &mut Pair) {
     let child = the_child(pair);
     pair.gateway.rekey_child(pair.now, child).unwrap();
@@ -39,7 +39,7 @@ fn assert_both_may_ask(pair: &mut Pair) {
 }
 
 #[test]
-fn only_what_both_assert_is_negotiated() {
+fn sync_support_is_negotiated_only_if_both_sides_announce_it() {
     for policy in TakeoverPolicy::ALL {
         for asserted in [SyncSupport::NONE, SyncSupport::BOTH] {
             let mut ours = config();
@@ -57,7 +57,7 @@ fn only_what_both_assert_is_negotiated() {
 }
 
 #[test]
-fn a_successor_has_the_peer_count_on_with_message_id_zero() {
+fn sync_uses_message_id_zero_and_advances_the_peers_sequence_numbers() {
     let mut pair = pair(41, SyncSupport::BOTH);
     pair.take_over();
     let (sa, sent) = (the_ike_sa(&pair), pair.sent.len());
@@ -72,7 +72,7 @@ fn a_successor_has_the_peer_count_on_with_message_id_zero() {
 }
 
 #[test]
-fn a_lost_answer_is_asked_for_anew_and_a_replay_is_not_answered() {
+fn an_unanswered_sync_is_retried_with_a_new_request_and_replays_are_dropped() {
     let mut pair = pair(42, SyncSupport::BOTH);
     let sa = the_ike_sa(&pair);
     pair.gateway.synchronise(pair.now, sa, 7).unwrap();
@@ -97,7 +97,7 @@ fn a_lost_answer_is_asked_for_anew_and_a_replay_is_not_answered() {
 }
 
 #[test]
-fn a_late_answer_to_an_earlier_request_is_dropped() {
+fn a_late_response_to_an_earlier_sync_request_is_dropped() {
     let mut pair = pair(43, SyncSupport::BOTH);
     pair.network = Network { latency_ms: 400, ..Network::GOOD };
     let sa = the_ike_sa(&pair);
@@ -110,7 +110,7 @@ fn a_late_answer_to_an_earlier_request_is_dropped() {
 }
 
 #[test]
-fn a_second_failover_does_not_repeat_the_request() {
+fn repeated_failovers_never_send_the_same_sync_request_twice() {
     for seed in 44..54 {
         let mut pair = pair(seed, SyncSupport::BOTH);
         let sa = the_ike_sa(&pair);
@@ -134,7 +134,7 @@ fn a_second_failover_does_not_repeat_the_request() {
 }
 
 #[test]
-fn a_request_of_the_peer_under_way_is_made_anew() {
+fn the_peer_reissues_its_outstanding_request_after_a_sync() {
     let mut pair = pair(55, SyncSupport::BOTH);
     let (now, sa) = (pair.now, the_ike_sa(&pair));
     let theirs = pair.client.children().next().unwrap().inbound_spi;
@@ -147,7 +147,7 @@ fn a_request_of_the_peer_under_way_is_made_anew() {
     assert_both_may_ask(&mut pair);
 }
 
-/// The client asks for a rekey; what the gateway makes of it is committed and the answer lost.
+/// Makes the client request a rekey. The gateway commits the result, but its response is lost.
 fn rekey_without_answer(pair: &mut Pair) -> holdfast_ipsec::Spi {
     let theirs = pair.client.children().next().unwrap().inbound_spi;
     let now = pair.now;
@@ -160,10 +160,10 @@ fn rekey_without_answer(pair: &mut Pair) -> holdfast_ipsec::Spi {
     theirs
 }
 
-/// Synchronised Message IDs would have the peer give up its request, and leave a Child SA here that it
-/// does not know.
+/// A Message ID synchronization would make the peer abandon its request, and leave us with a Child
+/// SA that the peer does not know.
 #[test]
-fn a_peer_that_waits_for_an_sa_is_answered_and_its_message_ids_left_alone() {
+fn message_ids_are_not_synced_while_the_peer_may_await_a_rekey_response() {
     for support in [SyncSupport::BOTH, SyncSupport { message_id: true, replay_counter: false }] {
         let mut pair = pair(59, support);
         let (sa, sent) = (the_ike_sa(&pair), pair.sent.len());
@@ -183,7 +183,7 @@ fn a_peer_that_waits_for_an_sa_is_answered_and_its_message_ids_left_alone() {
 }
 
 #[test]
-fn nothing_is_made_for_a_peer_that_is_about_to_give_up() {
+fn a_rekey_request_that_crosses_a_sync_gets_temporary_failure() {
     for seed in 60..70 {
         let mut pair = pair(seed, SyncSupport::BOTH);
         pair.take_over();
@@ -191,7 +191,7 @@ fn nothing_is_made_for_a_peer_that_is_about_to_give_up() {
         pair.gateway.synchronise(now, sa, 7).unwrap();
         pair.collect();
         pair.run_ms(seed % 10);
-        // The request crosses the synchronisation.
+        // The peer's request crosses the synchronization request.
         let theirs = pair.client.children().next().unwrap().inbound_spi;
         let now = pair.now;
         pair.client.ike().rekey_child(now, theirs).unwrap();
@@ -203,7 +203,8 @@ fn nothing_is_made_for_a_peer_that_is_about_to_give_up() {
     }
 }
 
-/// The peer gives up the request it waits for and asks anew, as it does when it is synchronised.
+/// Makes the peer abandon its outstanding request and send a new one, as it does after a
+/// synchronization.
 fn give_up(pair: &mut Pair) {
     let now = pair.now;
     let client = pair.client.ike();
@@ -216,7 +217,7 @@ fn give_up(pair: &mut Pair) {
 }
 
 #[test]
-fn what_the_peer_gave_up_is_withdrawn_when_it_asks_again() {
+fn the_child_sa_of_an_abandoned_rekey_is_removed_when_the_peer_rekeys_again() {
     for seed in 70..80 {
         let mut pair = pair(seed, SyncSupport::BOTH);
         let theirs = rekey_without_answer(&mut pair);
@@ -232,7 +233,8 @@ fn what_the_peer_gave_up_is_withdrawn_when_it_asks_again() {
     }
 }
 
-/// What the gateway asks for with Message ID zero is committed and lost. Returns it as the client sees it.
+/// Commits a synchronization request without sending it. Returns the datagrams as the client would
+/// receive them.
 fn synchronise_unheard(pair: &mut Pair) -> Vec<crate::Datagram> {
     let sa = the_ike_sa(pair);
     pair.gateway.synchronise(pair.now, sa, 7).unwrap();
@@ -243,10 +245,10 @@ fn synchronise_unheard(pair: &mut Pair) -> Vec<crate::Datagram> {
     unheard.collect()
 }
 
-/// The Message IDs of synchronisations that were not answered are spent, and the peer knows nothing of
-/// it: a successor that wants nothing of its own brings it in step all the same.
+/// Unanswered synchronizations use up Message IDs without the peer's knowledge. A new owner must
+/// therefore synchronize again, even if its caller does not ask for that.
 #[test]
-fn a_successor_begins_an_unanswered_synchronisation_anew() {
+fn a_new_owner_restarts_an_unanswered_sync() {
     for takeovers in 1..4 {
         let mut pair = pair(81, SyncSupport::BOTH);
         for _ in 0..takeovers {
@@ -259,11 +261,11 @@ fn a_successor_begins_an_unanswered_synchronisation_anew() {
     }
 }
 
-/// Somebody who heard them sends the unanswered synchronisations of earlier owners to a peer that closes
-/// its Child SA. Each has it give up that request and ask anew under another Message ID, and of what
-/// it says only the first arrives.
+/// An attacker delivers the unanswered synchronization requests of earlier owners to a peer that is
+/// deleting its Child SA. Each makes the peer abandon its request and resend it with a new Message
+/// ID. Only the peer's first request arrives.
 #[test]
-fn synchronisations_of_predecessors_that_arrive_late_leave_message_ids_in_step() {
+fn late_sync_requests_of_previous_owners_leave_message_ids_consistent() {
     for arrive in 1..4 {
         let mut pair = pair(82, SyncSupport::BOTH);
         let mut late = Vec::new();
@@ -292,7 +294,7 @@ fn synchronisations_of_predecessors_that_arrive_late_leave_message_ids_in_step()
 }
 
 #[test]
-fn a_synchronisation_of_the_successor_takes_the_place_of_its_predecessors() {
+fn a_new_owners_sync_replaces_the_unanswered_sync_of_the_previous_owner() {
     let mut pair = pair(83, SyncSupport::BOTH);
     synchronise_unheard(&mut pair);
     pair.take_over();
@@ -309,7 +311,7 @@ fn a_synchronisation_of_the_successor_takes_the_place_of_its_predecessors() {
 }
 
 #[test]
-fn numbers_alone_are_an_ordinary_request() {
+fn replay_counter_sync_without_message_id_sync_is_an_ordinary_request() {
     let mut pair = pair(56, SyncSupport { message_id: false, replay_counter: true });
     let sa = the_ike_sa(&pair);
     pair.gateway.synchronise(pair.now, sa, 9).unwrap();
@@ -321,7 +323,7 @@ fn numbers_alone_are_an_ordinary_request() {
 }
 
 #[test]
-fn message_ids_alone_are_synchronised_and_the_caller_told_to_renew() {
+fn without_replay_counter_support_message_ids_sync_and_cannot_sync_is_returned() {
     let mut pair = pair(57, SyncSupport { message_id: true, replay_counter: false });
     let sa = the_ike_sa(&pair);
     assert_eq!(pair.gateway.synchronise(pair.now, sa, 9), Err(IkeError::CannotSync(sa)));
@@ -333,7 +335,7 @@ fn message_ids_alone_are_synchronised_and_the_caller_told_to_renew() {
 }
 
 #[test]
-fn a_peer_without_the_extension_is_not_asked() {
+fn no_sync_request_is_sent_to_a_peer_without_rfc_6311_support() {
     let mut pair = pair(58, SyncSupport::NONE);
     let (sa, sent) = (the_ike_sa(&pair), pair.sent.len());
     assert_eq!(pair.gateway.synchronise(pair.now, sa, 9), Err(IkeError::CannotSync(sa)));

@@ -1,4 +1,4 @@
-//! Transport mode: who gets it, what it protects, and what a NAT changes.
+//! Tests for transport mode: negotiation, selectors and NAT traversal.
 
 use std::net::Ipv4Addr;
 
@@ -8,7 +8,7 @@ use super::{CLIENT, GATEWAY, assert_agreement, client, config, the_child, the_ik
 use crate::testing::{Client, ClientConfig, Pair};
 use crate::{IkeConfig, Outcome, RecordFormat, Refusal};
 
-/// What hosts behind the NAT call themselves, and its address.
+/// The private address of a host behind the NAT, and the NAT's public address.
 const PRIVATE: Ipv4Addr = Ipv4Addr::new(10, 9, 8, 7);
 const NAT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 5);
 
@@ -36,7 +36,7 @@ fn behind_nat(remote_ts: &[(Ipv4Addr, u8)], seed: u64) -> Pair {
     pair
 }
 
-/// The only Child SA as the gateway committed it, and as its peer has it.
+/// Returns the only Child SA as the gateway committed it, and as the peer has it.
 fn both_ends(pair: &Pair) -> (ChildSaParameters, ChildSaParameters) {
     let ours = pair.committed.children[&the_child(pair)].1.clone();
     let mut theirs = pair.client.children().filter(|c| c.inbound_spi == ours.outbound_spi);
@@ -56,7 +56,7 @@ fn assert_between_hosts(pair: &mut Pair) {
 }
 
 #[test]
-fn a_host_that_asks_gets_transport_mode_and_keeps_it() {
+fn transport_mode_is_negotiated_and_survives_rekeys_and_failovers() {
     let mut pair = Pair::new(allowing(&[(Ipv4Addr::UNSPECIFIED, 0)]), host(CLIENT), 80);
     assert!(pair.connect());
     pair.run_ms(100);
@@ -82,7 +82,7 @@ fn a_host_that_asks_gets_transport_mode_and_keeps_it() {
 }
 
 #[test]
-fn selectors_are_cut_to_the_two_hosts() {
+fn transport_mode_selectors_are_narrowed_to_the_two_hosts() {
     let mut wide = host(CLIENT);
     wide.local_ts = vec![TrafficSelector::prefix(CLIENT, 24)];
     wide.remote_ts = vec![TrafficSelector::prefix(GATEWAY, 8)];
@@ -95,7 +95,7 @@ fn selectors_are_cut_to_the_two_hosts() {
 }
 
 #[test]
-fn who_does_not_ask_or_may_not_gets_a_tunnel() {
+fn tunnel_mode_is_used_unless_transport_mode_is_requested_and_allowed() {
     for (allowed, asked) in [(false, true), (true, false)] {
         let mut ours = allowing(&[(CLIENT, 24)]);
         ours.connections[0].transport = allowed;
@@ -112,7 +112,7 @@ fn who_does_not_ask_or_may_not_gets_a_tunnel() {
 
 /// RFC 7296 section 2.23.1.
 #[test]
-fn behind_a_nat_each_end_has_the_addresses_it_sees() {
+fn transport_mode_through_a_nat_substitutes_the_observed_addresses() {
     let mut pair = behind_nat(&[(NAT, 32)], 83);
     assert!(pair.connect());
     pair.run_ms(100);
@@ -137,7 +137,7 @@ fn behind_a_nat_each_end_has_the_addresses_it_sees() {
 }
 
 #[test]
-fn a_successor_that_negotiates_anew_asks_for_transport_mode() {
+fn reestablishment_keeps_transport_mode() {
     for address in [CLIENT, PRIVATE] {
         let mut pair = if address == PRIVATE {
             behind_nat(&[(NAT, 32)], 84)
@@ -159,9 +159,9 @@ fn a_successor_that_negotiates_anew_asks_for_transport_mode() {
     }
 }
 
-/// RFC 3948 section 5.2: answers could not be told apart.
+/// Replies to the two hosts could not be told apart (RFC 3948 section 5.2).
 #[test]
-fn a_second_host_behind_a_nat_gets_a_tunnel_or_nothing() {
+fn a_second_host_behind_the_same_nat_does_not_get_transport_mode() {
     for (tunnel, seed) in [(true, 85), (false, 86)] {
         let inside = if tunnel { PRIVATE } else { CLIENT };
         let mut pair = behind_nat(&[(NAT, 32), (inside, 24)], seed);
@@ -176,7 +176,7 @@ fn a_second_host_behind_a_nat_gets_a_tunnel_or_nothing() {
         assert_eq!(modes, if tunnel { vec![Mode::Tunnel] } else { vec![] });
         let refused = pair.gateway.counters().refused(Refusal::SelectorsUnacceptable);
         assert_eq!(refused, u64::from(!tunnel));
-        // The first one may come again, without having said goodbye.
+        // The first host may reconnect without deleting its old SA.
         pair.client = Client::new(host(PRIVATE), [8; 32]);
         assert!(pair.connect());
         pair.run_ms(100);
@@ -185,7 +185,7 @@ fn a_second_host_behind_a_nat_gets_a_tunnel_or_nothing() {
 }
 
 #[test]
-fn records_are_in_the_newer_format_only_where_they_need_it() {
+fn the_record_version_depends_on_the_cluster_format_and_on_transport_mode() {
     use RecordFormat::{Fourth, Newest, Sixth};
     for (known, transport, version) in
         [(Fourth, false, 2), (Fourth, true, 4), (Sixth, false, 5), (Newest, false, 7)]

@@ -1,4 +1,4 @@
-//! Clients that discard our IKE_AUTH response without a notification.
+//! Tests for clients that discard our IKE_AUTH response without sending a notification.
 
 use holdfast_eap::testing::Peer;
 use holdfast_eap::{Offer, PasswordHash};
@@ -10,7 +10,8 @@ use crate::probe::{Inquiry, Presence};
 use crate::testing::ClientConfig;
 use crate::{IkeConfig, Refusal, RefusedPeer, RemoteAuth};
 
-/// Logs a client in, runs `meanwhile`, and lets the client vanish. Returns the rows after DPD has removed its IKE SA.
+/// Logs a client in, runs `meanwhile`, and lets the client vanish. Returns the `GatewayUntrusted`
+/// refusals after DPD has removed its IKE SA.
 fn rows_after_dpd(meanwhile: impl FnOnce(&mut Crowd)) -> Vec<RefusedPeer> {
     rows_of(config(), client(), meanwhile)
 }
@@ -33,7 +34,7 @@ fn rows_of(
 }
 
 #[test]
-fn a_client_that_is_never_heard_after_ike_auth_leaves_a_row() {
+fn a_client_that_is_silent_after_ike_auth_is_reported_as_distrusting_the_gateway() {
     let rows = rows_after_dpd(|_| {});
     let [row] = &rows[..] else { panic!("{rows:?}") };
     assert_eq!(row.identity, Some(client().identity));
@@ -42,12 +43,12 @@ fn a_client_that_is_never_heard_after_ike_auth_leaves_a_row() {
 }
 
 #[test]
-fn a_client_that_answered_dpd_once_leaves_no_row() {
+fn no_refusal_is_reported_for_a_client_that_answered_dpd_once() {
     assert_eq!(rows_after_dpd(|crowd| crowd.run_ms(31_000)), []);
 }
 
 #[test]
-fn a_client_that_sent_esp_leaves_no_row() {
+fn no_refusal_is_reported_for_a_client_that_sent_esp() {
     let rows = rows_after_dpd(|crowd| {
         let child = crowd.gateway.sas().next().unwrap().children[0];
         crowd.gateway.alive_since(crowd.now, child, Nanos::ZERO);
@@ -56,7 +57,7 @@ fn a_client_that_sent_esp_leaves_no_row() {
 }
 
 #[test]
-fn a_client_whose_esp_is_older_than_an_open_probe_leaves_no_row() {
+fn no_refusal_is_reported_for_a_client_whose_esp_predates_a_pending_probe() {
     let rows = rows_after_dpd(|crowd| {
         let (spi, child) = crowd.gateway.sas().map(|sa| (sa.spi, sa.children[0])).next().unwrap();
         let mut inquiry = Inquiry::brief(crowd.now, crowd.now);
@@ -67,7 +68,7 @@ fn a_client_whose_esp_is_older_than_an_open_probe_leaves_no_row() {
 }
 
 #[test]
-fn an_eap_client_leaves_no_row_because_it_has_accepted_the_gateway() {
+fn no_refusal_is_reported_for_an_eap_client_that_goes_silent_after_login() {
     let mut config = config();
     config.connections[0].remote_auth = RemoteAuth::Eap(Offer::Passwords);
     config.users = [("alice".to_owned(), PasswordHash::of("wonderland"))].into();

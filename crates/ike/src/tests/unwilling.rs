@@ -1,4 +1,4 @@
-//! Clients that let nobody rekey their SAs but themselves.
+//! Tests for clients that refuse or ignore the gateway's rekeys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::{AddressPool, IkeConfig, Outcome, RetransmitSchedule};
 
 const NO_PROPOSAL_CHOSEN: u16 = 14;
 const NO_ADDITIONAL_SAS: u16 = 35;
-/// Of Windows' own, when it is behind a NAT.
+/// The private error notification that Windows sends when it is behind a NAT.
 const OF_WINDOWS: u16 = 12345;
 
 const WAYS: [Stubborn; 4] = [
@@ -42,13 +42,13 @@ fn gateway() -> IkeConfig {
 }
 
 fn connected(stubborn: Stubborn, seed: u64) -> Pair {
-    // CFG_REQUEST for any address of IPv4.
+    // A CFG_REQUEST for any IPv4 address.
     let laptop = ClientConfig { configuration: vec![1, 0, 0, 0, 0, 1, 0, 0], ..client() };
     let laptop = ClientConfig { local_ts: gateway().connections[0].remote_ts.clone(), ..laptop };
     let mut pair = Pair::new(gateway(), laptop, seed);
     assert!(pair.connect(), "{:?}", pair.gateway.counters());
     let of_client = &mut pair.client.ike().config.connections[0];
-    // It would rekey by itself much later than this looks.
+    // Disable the client's own rekeys, which would happen long after the period under test.
     (of_client.child_lifetime_s, of_client.ike_lifetime_s) = (0, 0);
     for sa in pair.client.ike().sas.values_mut() {
         (sa.rekey_at, sa.expire_at) = (None, None);
@@ -58,20 +58,20 @@ fn connected(stubborn: Stubborn, seed: u64) -> Pair {
     pair
 }
 
-/// Lets time pass in which the client is heard: by its packets, or by asking itself whether the gateway lives.
+/// Runs for `s` seconds, during which the client sends a liveness check every 10 seconds.
 fn pass(pair: &mut Pair, s: u32) {
     for second in 0..s {
         pair.run_ms(1_000);
         if second % 10 == 0 {
             let theirs = pair.client.ike().sas().next().expect("an IKE SA").spi;
-            // One that asks something already is heard as well.
+            // If this fails, the client has an outstanding request, which is also a sign of life.
             let now = pair.now;
             drop(pair.client.ike().check_liveness(now, theirs));
         }
     }
 }
 
-/// Requests of ours for new SAs, each once however often it was repeated.
+/// Counts the gateway's CREATE_CHILD_SA requests, excluding retransmissions.
 fn rekeys_begun(pair: &Pair) -> usize {
     let ours = pair.sent.iter().filter(|(of_gateway, _)| *of_gateway);
     let headers = ours.filter_map(|(_, it)| Header::parse(&it.payload).ok()).map(|(it, _)| it);
@@ -80,7 +80,7 @@ fn rekeys_begun(pair: &Pair) -> usize {
 }
 
 #[test]
-fn the_sas_of_who_refuses_rekeys_outlive_their_time_and_the_client_replaces_them() {
+fn sas_of_a_client_that_refuses_rekeys_are_kept_until_the_client_rekeys_them() {
     for (stubborn, seed) in WAYS.into_iter().zip(1_400..) {
         let mut pair = connected(stubborn, seed);
         let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
@@ -103,7 +103,7 @@ fn the_sas_of_who_refuses_rekeys_outlive_their_time_and_the_client_replaces_them
 }
 
 #[test]
-fn a_successor_that_renews_is_told_to_leave_it() {
+fn a_rekey_that_a_client_refuses_after_a_failover_reports_left_to_peer() {
     for (stubborn, seed) in WAYS.into_iter().zip(1_410..) {
         let mut pair = connected(stubborn, seed);
         let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
@@ -119,9 +119,9 @@ fn a_successor_that_renews_is_told_to_leave_it() {
     }
 }
 
-/// Who neither answers nor says anything is gone.
+/// A client that neither answers nor sends anything is dead.
 #[test]
-fn a_client_that_is_gone_is_not_taken_for_a_stubborn_one() {
+fn a_dead_client_is_removed_and_not_treated_as_refusing_rekeys() {
     let mut pair = connected(Stubborn::IsSilent, 1_420);
     let child: Spi = the_child(&pair);
     pair.gateway.rekey_child(pair.now, child).unwrap();

@@ -1,10 +1,11 @@
-//! Which version of IP is in a tunnelled packet (RFC 4303 section 2.6).
+//! Determines the IP version of a tunnelled packet from its Next Header field (RFC 4303 section
+//! 2.6).
 
 use super::InboundSa;
 use crate::esp::{ICV_LEN, NEXT_HEADER_IPV6};
 
 impl InboundSa {
-    /// Whether an ESP packet that was opened and found authentic tunnels IPv6.
+    /// Returns whether a decrypted, authentic ESP packet tunnels IPv6.
     #[must_use]
     #[inline]
     pub fn carries_v6(&self, esp: &[u8]) -> bool {
@@ -14,8 +15,8 @@ impl InboundSa {
         names_v6(esp, self.layout().icv_len)
     }
 
-    /// Whether an opened ESP packet tunnels IPv6, for an SA that has an AEAD and is not in transport mode, as nearly
-    /// all are.
+    /// Returns whether a decrypted ESP packet tunnels IPv6, for the common case of an AEAD SA in
+    /// tunnel mode.
     #[must_use]
     #[inline]
     pub fn aead_carries_v6(esp: &[u8]) -> bool {
@@ -51,7 +52,7 @@ mod tests {
         frame::udp_packet_v6(CLIENT, 40_000, SERVICE, 80, &vec![7; len])
     }
 
-    /// With selectors of both versions of IP.
+    /// Returns parameters with both IPv4 and IPv6 selectors.
     fn both(algorithm: AeadAlgorithm) -> ChildSaParameters {
         let host = |address| TrafficSelector::any_of(AddressRange::V6(address, address));
         let mut parameters = parameters(algorithm, true);
@@ -61,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn one_sa_carries_both_versions_of_ip_whatever_its_algorithm() {
+    fn one_sa_carries_ipv4_and_ipv6_with_every_algorithm() {
         for algorithm in AeadAlgorithm::every() {
             let parameters = both(algorithm);
             let mut sender = OutboundSa::new(&parameters, SequenceRange::new(1, 1_000));
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_selectors_do_not_allow_is_wiped() {
+    fn selector_or_ip_version_mismatch_is_rejected_and_zeroed() {
         let mut tunnel = Tunnel::new(true);
         let refused = |tunnel: &mut Tunnel, sequence, payload, next_header| {
             let mut esp = tunnel.craft(sequence, &with_trailer(payload, next_header));
@@ -100,7 +101,7 @@ mod tests {
     }
     proptest! {
         #[test]
-        fn a_usual_packet_is_judged_like_any_other(
+        fn ipv6_fast_path_agrees_with_the_general_path(
             numbers in prop::collection::vec(1..200_u64, 1..40), floor in 0..50_u64, len in 0..20_usize,
             at in 0..70_usize, octet: u8, change: bool, last_hop: bool,
         ) {
@@ -141,7 +142,7 @@ mod tests {
                 (sa.packets(), sa.bytes(), sa.replay_edge(), sa.highest_authenticated())
             };
             prop_assert_eq!(state(&receivers[0]), state(&receivers[1]));
-            // Nothing about the others is unusual.
+            // Every accepted packet that was not modified must take the fast path.
             prop_assert!(change || last_hop || usual_ones == receivers[1].packets());
         }
     }

@@ -1,5 +1,5 @@
-//! Packets under a cipher and a separate integrity algorithm (RFC 4303 section 3.4.4.1): like the others, but for the
-//! layout, and with jobs of their own.
+//! Inbound processing for SAs with a cipher and a separate integrity algorithm (RFC 4303 section
+//! 3.4.4.1). It differs from AEAD processing in the packet layout and the type of crypto job.
 
 use holdfast_crypto::{AeadAlgorithm, ComposedPacket};
 use holdfast_packet::IpFlow;
@@ -9,8 +9,8 @@ use crate::esp::{Aad, Layout, NUMBERS_LEN, implicit_half};
 use crate::{ComposedShape, DropReason};
 
 impl InboundSa {
-    /// Whether integrity has an algorithm of its own here, beside the cipher. [`Opening::composed`] gives the jobs for
-    /// the packets of such an SA, [`Opening::job`] those for all others.
+    /// Returns whether the SA uses a cipher and a separate integrity algorithm instead of an AEAD.
+    /// If so, create its jobs with [`Opening::composed`] instead of [`Opening::job`].
     #[must_use]
     #[inline]
     pub const fn has_separate_integrity(&self) -> bool {
@@ -21,11 +21,12 @@ impl InboundSa {
         self.key.composed().map_or(Layout::AEAD, |key| Layout::of(key.composition()))
     }
 
-    /// Judges a received packet of an SA with separate integrity as far as that goes without decrypting it, and changes
-    /// nothing; see [`prepare`](Self::prepare). `shape` is the SA's, looked up once for all its packets.
+    /// Works like [`prepare`](Self::prepare) for an SA with a separate integrity algorithm. `shape`
+    /// is the SA's packet layout, which the caller looks up once for all packets.
     ///
     /// # Errors
-    /// [`DropReason::EspMalformed`], [`DropReason::UnknownSpi`], [`DropReason::Replayed`], [`DropReason::TooOld`].
+    /// Returns [`DropReason::EspMalformed`], [`DropReason::UnknownSpi`], [`DropReason::Replayed`]
+    /// or [`DropReason::TooOld`].
     #[inline]
     pub fn prepare_separate(
         &self,
@@ -39,12 +40,15 @@ impl InboundSa {
         Ok(Opening(Aad::new(self.spi, sequence, self.width)))
     }
 
-    /// Judges a packet whose job has run, whatever the SA's algorithm; `authentic` is the job's `ok`. Moves the replay window, strips padding and checks the
-    /// selectors.
+    /// Completes the processing of a packet after its job has run, for any algorithm. `authentic`
+    /// is the job's `ok` field.
+    ///
+    /// Updates the replay window, strips padding and checks the traffic selectors.
     ///
     /// # Errors
-    /// A [`DropReason`], [`DropReason::NextHeader`] when the packet inside is of the other version of IP; everything
-    /// behind SPI and sequence number has then been zeroed.
+    /// Returns a [`DropReason`] if the packet is rejected, such as [`DropReason::NextHeader`] if
+    /// the inner packet does not have the IP version of `F`. Everything after the SPI and sequence
+    /// number is then zeroed.
     pub fn finish_any<F: IpFlow>(
         &mut self,
         opening: Opening,
@@ -64,7 +68,7 @@ impl InboundSa {
         judged
     }
 
-    /// The algorithm of the SA.
+    /// Returns the SA's algorithm.
     #[must_use]
     pub const fn algorithm(&self) -> AeadAlgorithm {
         self.key.algorithm()
@@ -72,9 +76,9 @@ impl InboundSa {
 }
 
 impl Opening {
-    /// What a cipher and a separate integrity algorithm have to do
-    /// ([`AeadBurst::open_composed`](holdfast_crypto::AeadBurst::open_composed)). `esp` is the whole ESP packet that `sa`
-    /// prepared; `None` for an SA that has no such algorithms.
+    /// Returns the job for [`AeadBurst::open_composed`](holdfast_crypto::AeadBurst::open_composed)
+    /// that verifies and decrypts the packet. `esp` is the complete ESP packet that `sa` prepared.
+    /// Returns `None` if `sa` has no separate integrity algorithm.
     #[must_use]
     #[inline]
     pub fn composed<'a>(&self, sa: &'a InboundSa, esp: &'a mut [u8]) -> Option<ComposedPacket<'a>> {
@@ -99,7 +103,8 @@ mod tests {
     use crate::testing::{inner, parameters};
     use crate::{OpenedUsual, OutboundSa, SequenceRange, Shape};
 
-    /// What one look, and the closer one where that says nothing, make of an authentic packet; and whether it was one.
+    /// Opens an authentic packet on the fast path, falling back to the general path. Returns the
+    /// result and whether the fast path was used.
     fn judged(receiver: &mut InboundSa, esp: &mut [u8]) -> (Result<Opened, DropReason>, bool) {
         let opening = match receiver.prepare_separate(ComposedShape::of(receiver), esp) {
             Ok(opening) => opening,
@@ -122,13 +127,13 @@ mod tests {
     }
 
     #[test]
-    fn a_usual_packet_is_judged_like_any_other() {
+    fn separate_integrity_fast_path_agrees_with_the_general_path() {
         for composition in Composition::all() {
             let parameters = parameters(AeadAlgorithm::Composed(composition), true);
             let mut sender = OutboundSa::new(&parameters, SequenceRange::new(1, 10_000));
             let mut receivers = [0, 1].map(|_| InboundSa::new(&parameters, 0, 10_000));
             let mut usual_ones = 0;
-            // Every padding, as it should be and with one of the last octets changed.
+            // Try every padding length, both intact and with one of the last bytes corrupted.
             for (len, changed) in (28..60).flat_map(|len| (0..20).map(move |at| (len, at))) {
                 let mut buf = HeapBuf::from_frame(&inner(len));
                 let sealing = sender.begin::<FlowKey, _>(&mut buf).expect("numbers are granted");
@@ -145,7 +150,7 @@ mod tests {
                 assert!(changed > 0 || expected.is_ok());
                 usual_ones += usize::from(changed == 0 && is_usual);
             }
-            // But for the longest padding, nothing about them is unusual.
+            // Intact packets take the fast path, except those with the longest padding.
             assert!(usual_ones >= 30, "{composition:?}: {usual_ones}");
             let [one, other] =
                 receivers.each_ref().map(|sa| (sa.packets(), sa.bytes(), sa.replay_edge()));

@@ -1,4 +1,4 @@
-//! What arrives: windows, floors, horizons, forgeries and every malformation.
+//! Tests for inbound ESP: the replay window, floor and horizon, and forged and malformed packets.
 
 use std::net::Ipv4Addr;
 
@@ -10,7 +10,8 @@ use super::*;
 use crate::testing::{CLIENT, SERVICE, Tunnel, inner, parameters, with_trailer};
 use crate::{OutboundSa, SaKey, SequenceRange, TrafficSelector};
 
-/// Opens a packet that must be refused, and sees that nothing of the inner packet is left of it.
+/// Opens a packet that must be rejected, checks that no plaintext remains, and returns the drop
+/// reason.
 fn refused(mut esp: Vec<u8>, receiver: &mut InboundSa) -> DropReason {
     let before = esp.clone();
     let reason = receiver.open(&mut esp).expect_err("the packet is to be refused");
@@ -27,7 +28,7 @@ fn accepted(mut esp: Vec<u8>, receiver: &mut InboundSa) -> u64 {
 }
 
 #[test]
-fn what_was_sealed_opens() {
+fn seal_and_open_round_trip_for_every_algorithm() {
     for algorithm in AeadAlgorithm::every() {
         for esn in [false, true] {
             let parameters = parameters(algorithm, esn);
@@ -46,9 +47,9 @@ fn what_was_sealed_opens() {
     }
 }
 
-/// RFC 7634, appendix A.
+/// The test vector from RFC 7634, appendix A.
 #[test]
-fn the_packet_of_rfc_7634_opens() {
+fn rfc_7634_chacha20_poly1305_test_vector_decrypts() {
     let mut esp = hex::decode(concat!(
         "0102030400000005101112131415161724039428b97f417e3c13753a4f05087b67c352e6a7fab1b982d4",
         "66ef407ae5c614ee8099d52844eb61aa95dfab4c02f72aa71e7c4c4f64c9befe2facc638e8f3cbec163f",
@@ -67,9 +68,10 @@ fn the_packet_of_rfc_7634_opens() {
     assert_eq!(opened.flow.src, Ipv4Addr::new(198, 51, 100, 5));
 }
 
-/// RFC 4303 section 3.4.3 and 2.2.1, whatever the algorithm: copies, changed bits and another high half.
+/// Checks RFC 4303 sections 3.4.3 and 2.2.1 for every combination of cipher and integrity
+/// algorithm.
 #[test]
-fn a_composition_refuses_copies_changed_bits_and_the_wrong_high_half() {
+fn separate_integrity_rejects_replays_bit_flips_and_wrong_esn_high_bits() {
     for composition in holdfast_crypto::Composition::all() {
         let parameters = parameters(AeadAlgorithm::Composed(composition), true);
         let next = (7 << 32) + 5;
@@ -95,7 +97,7 @@ fn a_composition_refuses_copies_changed_bits_and_the_wrong_high_half() {
 }
 
 #[test]
-fn copies_in_one_burst_pass_once() {
+fn duplicates_within_a_burst_are_accepted_only_once() {
     let mut tunnel = Tunnel::new(false);
     let packet = tunnel.packet();
     let mut copies = vec![packet; 32];
@@ -123,7 +125,7 @@ fn copies_in_one_burst_pass_once() {
 }
 
 #[test]
-fn a_replay_is_told_from_a_number_left_behind() {
+fn replayed_and_too_old_packets_have_different_drop_reasons() {
     for esn in [false, true] {
         let mut tunnel = Tunnel::new(esn);
         let packets: Vec<Vec<u8>> = (0..100).map(|_| tunnel.packet()).collect();
@@ -138,7 +140,7 @@ fn a_replay_is_told_from_a_number_left_behind() {
 }
 
 #[test]
-fn a_forgery_moves_nothing() {
+fn forged_packet_does_not_advance_the_replay_window() {
     let mut tunnel = Tunnel::new(false);
     accepted(tunnel.numbered(10), &mut tunnel.receiver);
     let mut forged = tunnel.numbered(1000);
@@ -150,10 +152,10 @@ fn a_forgery_moves_nothing() {
 }
 
 #[test]
-fn each_flipped_bit_is_a_forgery_and_leaves_zeroes() {
+fn any_flipped_bit_is_rejected_and_leaves_no_plaintext() {
     let mut tunnel = Tunnel::new(true);
     let packet = tunnel.packet();
-    // The SPI finds the SA; every other octet is covered by the ICV or the window.
+    // The SPI selects the SA. Every other byte is covered by the ICV or the replay window.
     for bit in 32..packet.len() * 8 {
         let mut forged = packet.clone();
         forged[bit / 8] ^= 1 << (bit % 8);
@@ -167,7 +169,7 @@ fn each_flipped_bit_is_a_forgery_and_leaves_zeroes() {
 }
 
 #[test]
-fn an_unknown_length_or_spi_is_refused_before_any_decryption() {
+fn invalid_length_or_unknown_spi_is_rejected_before_decryption() {
     let mut tunnel = Tunnel::new(false);
     let packet = tunnel.packet();
     for len in 0..36 {
@@ -182,7 +184,7 @@ fn an_unknown_length_or_spi_is_refused_before_any_decryption() {
 }
 
 #[test]
-fn authentic_nonsense_is_refused_and_wiped_but_its_number_is_spent() {
+fn authentic_malformed_packet_is_rejected_but_consumes_its_sequence_number() {
     let good = with_trailer(inner(100), 4);
     let with = |index: usize, octet: u8| {
         let mut plain = with_trailer(inner(101), 4);
@@ -218,12 +220,12 @@ fn authentic_nonsense_is_refused_and_wiped_but_its_number_is_spent() {
 }
 
 #[test]
-fn padding_that_hides_the_length_is_stripped() {
+fn tfc_padding_and_long_esp_padding_are_stripped() {
     let mut tunnel = Tunnel::new(false);
     let mut padded = inner(100);
     padded.extend([0xEE; 1111]);
     accepted(tunnel.craft(1, &with_trailer(padded, 4)), &mut tunnel.receiver);
-    // Padding proper may be longer than it needs to be.
+    // ESP padding may also be longer than necessary.
     let mut plain = inner(100);
     plain.extend(1..=254);
     plain.extend([254, 4]);
@@ -231,11 +233,12 @@ fn padding_that_hides_the_length_is_stripped() {
 }
 
 #[test]
-fn numbers_up_to_the_floor_are_ambiguous_when_authentic() {
+fn authentic_packets_at_or_below_the_floor_are_dropped_as_ambiguous() {
     for esn in [false, true] {
         let tunnel = Tunnel::new(esn);
         let mut receiver = InboundSa::new(&tunnel.parameters, 100_000, 100_200);
-        // However far below the floor: the peer may have been this far when the predecessor died.
+        // This holds at any distance below the floor, because the peer may have been at that number
+        // when the previous owner failed.
         for sequence in [100_000, 99_990, 99_000, 50_000, 1] {
             let packet = tunnel.numbered(sequence);
             assert_eq!(refused(packet.clone(), &mut receiver), DropReason::Ambiguous, "{sequence}");
@@ -253,7 +256,7 @@ fn numbers_up_to_the_floor_are_ambiguous_when_authentic() {
 }
 
 #[test]
-fn after_a_takeover_extended_numbers_are_found_across_a_wrap() {
+fn esn_is_inferred_across_a_32_bit_wrap_after_failover() {
     let wrap = 1 << 32;
     let tunnel = Tunnel::new(true);
     let mut receiver = InboundSa::new(&tunnel.parameters, wrap + 500, wrap + 1000);
@@ -266,7 +269,7 @@ fn after_a_takeover_extended_numbers_are_found_across_a_wrap() {
 }
 
 #[test]
-fn what_a_peer_sent_and_did_not_arrive_is_known_until_it_does() {
+fn missing_counter_tracks_lost_and_reordered_packets() {
     let tunnel = Tunnel::new(false);
     let mut receiver = InboundSa::new(&tunnel.parameters, 100, 100_000);
     let mut missing_after = |number| {
@@ -280,7 +283,7 @@ fn what_a_peer_sent_and_did_not_arrive_is_known_until_it_does() {
 }
 
 #[test]
-fn what_arrives_late_over_a_takeover_hides_nothing_that_is_missing_since() {
+fn late_packets_from_before_a_failover_do_not_reduce_the_missing_counter() {
     let tunnel = Tunnel::new(false);
     let edge = ReplayEdge { right_edge: 9, unseen: vec![(5, 6), (8, 8)] };
     let mut receiver = InboundSa::resume(&tunnel.parameters, 0, &edge, 100);
@@ -295,7 +298,7 @@ fn what_arrives_late_over_a_takeover_hides_nothing_that_is_missing_since() {
 }
 
 #[test]
-fn numbers_above_the_horizon_wait_for_it() {
+fn packets_above_the_horizon_are_dropped_until_it_is_extended() {
     for esn in [false, true] {
         let tunnel = Tunnel::new(esn);
         let mut receiver = InboundSa::new(&tunnel.parameters, 0, 128);
@@ -316,7 +319,7 @@ fn numbers_above_the_horizon_wait_for_it() {
 }
 
 #[test]
-fn a_packet_prepared_before_the_edge_moved_is_judged_where_it_is_now() {
+fn finish_rechecks_the_replay_window_after_it_has_advanced() {
     let mut tunnel = Tunnel::new(false);
     let mut early = tunnel.numbered(1);
     let opening = tunnel.receiver.prepare(&early).expect("acceptable yet");
@@ -329,21 +332,22 @@ fn a_packet_prepared_before_the_edge_moved_is_judged_where_it_is_now() {
 }
 
 #[test]
-fn number_zero_is_no_number() {
+fn sequence_number_zero_is_rejected() {
     for esn in [false, true] {
         let mut tunnel = Tunnel::new(esn);
         assert_eq!(refused(tunnel.numbered(0), &mut tunnel.receiver), DropReason::Replayed);
     }
 }
 
-/// One step of the attacker's or the network's: deliver a packet the peer has sent, again or first.
+/// Generates the order in which an attacker or the network delivers sequence numbers, with
+/// duplicates.
 fn deliveries() -> impl Strategy<Value = Vec<u64>> {
     prop::collection::vec(prop_oneof![1..400_u64, 150..260_u64], 1..200)
 }
 
 proptest! {
     #[test]
-    fn no_number_is_delivered_twice_over_a_takeover(
+    fn no_sequence_number_is_delivered_twice_across_a_failover(
         before in deliveries(), after in deliveries(), horizon in 1..300_u64, esn: bool,
     ) {
         let tunnel = Tunnel::new(esn);
@@ -355,7 +359,7 @@ proptest! {
         };
         let mut first = InboundSa::new(&tunnel.parameters, 0, horizon);
         let mut delivered = deliver(&mut first, before);
-        // The successor knows nothing but the horizon that was committed.
+        // The new owner only knows the committed horizon.
         let mut second = InboundSa::new(&tunnel.parameters, horizon, horizon + 128);
         delivered.extend(deliver(&mut second, after));
 
@@ -367,7 +371,7 @@ proptest! {
     }
 
     #[test]
-    fn a_usual_packet_is_judged_like_any_other(
+    fn ipv4_fast_path_agrees_with_the_general_path(
         numbers in prop::collection::vec(1..200_u64, 1..40), floor in 0..50_u64, esn: bool,
         len in 40..60_usize, at in 0..70_usize, octet: u8, change: bool, last_hop: bool,
     ) {
@@ -409,12 +413,12 @@ proptest! {
             (sa.packets(), sa.bytes(), sa.replay_edge(), sa.highest_authenticated())
         };
         prop_assert_eq!(state(&receivers[0]), state(&receivers[1]));
-        // Nothing about the others is unusual.
+        // Every accepted packet that was not modified must take the fast path.
         prop_assert!(change || last_hop || usual_ones == receivers[1].packets());
     }
 
     #[test]
-    fn no_bytes_panic(
+    fn arbitrary_input_is_rejected_without_panicking(
         mut esp in prop::collection::vec(any::<u8>(), 0..200), esn: bool, floor: u64, horizon: u64,
         with_spi: bool,
     ) {
@@ -427,7 +431,7 @@ proptest! {
     }
 
     #[test]
-    fn no_authentic_bytes_panic(
+    fn arbitrary_authentic_plaintext_is_rejected_without_panicking(
         mut plain in prop::collection::vec(any::<u8>(), 1..60), next: bool,
     ) {
         let mut tunnel = Tunnel::new(false);
@@ -441,7 +445,7 @@ proptest! {
 }
 
 #[test]
-fn an_sa_that_is_started_again_is_as_a_new_one_with_these_numbers() {
+fn restarted_sa_behaves_like_a_new_sa() {
     let parameters = parameters(AeadAlgorithm::Aes256Gcm16, true);
     let mut sender = OutboundSa::new(&parameters, SequenceRange::new(1, 1_000));
     let mut receiver = InboundSa::new(&parameters, 0, 5);

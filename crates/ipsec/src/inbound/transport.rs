@@ -1,35 +1,39 @@
-//! Packets of an SA in transport mode: the header of the ESP packet is that of the packet (RFC 4303
-//! section 3.1.1), and a NAT may have changed addresses that its checksum covers.
+//! Inbound processing in transport mode. The ESP packet's IP header becomes the header of the
+//! decrypted packet (RFC 4303 section 3.1.1), and TCP and UDP checksums are corrected for addresses
+//! changed by NAT.
 
 use holdfast_packet::{FlowKeyV6, IpFlow, PacketBuf, checksum, ipv4, ipv6};
 
 use super::{InboundSa, Opened, Opening, split_trailer};
 use crate::{DropReason, Mode};
 
-/// Where the checksum is in the header of TCP and of UDP.
+/// The offsets of the checksum field in TCP and UDP headers.
 const TCP_CHECKSUM_AT: usize = 16;
 const UDP_CHECKSUM_AT: usize = 6;
 
 impl InboundSa {
-    /// Whether the SA is in transport mode. Its packets go through
-    /// [`finish_transport`](Self::finish_transport); [`finish`](Self::finish) takes only tunnelled ones.
+    /// Returns whether the SA is in transport mode. If so, use
+    /// [`finish_transport`](Self::finish_transport), because [`finish`](Self::finish) only handles
+    /// tunnel mode.
     #[must_use]
     #[inline]
     pub const fn is_transport(&self) -> bool {
         self.mode.is_transport()
     }
 
-    /// What of a packet the SA protects.
+    /// Returns the mode: tunnel or transport.
     #[must_use]
     pub const fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// Judges a packet of an SA in transport mode whose job has run, and makes the ESP packet in `buf` the packet that
-    /// the peer protected. `outer` is the header it came behind.
+    /// Completes the processing of a transport mode packet after its job has run, and replaces the
+    /// ESP packet in `buf` with the peer's original IP packet. `outer` is the IP header that the
+    /// ESP packet arrived with.
     ///
     /// # Errors
-    /// A [`DropReason`], also [`DropReason::NoRoom`] for the header; everything in `buf` has then been zeroed.
+    /// Returns a [`DropReason`] if the packet is rejected, including [`DropReason::NoRoom`] if
+    /// there is no room for the header. All of `buf` is then zeroed.
     pub fn finish_transport<F: IpFlow, B: PacketBuf>(
         &mut self,
         opening: Opening,
@@ -45,10 +49,11 @@ impl InboundSa {
         judged
     }
 
-    /// All three steps for a single packet of an SA in transport mode between two IPv4 addresses.
+    /// Checks, decrypts and decapsulates a single IPv4 transport mode packet.
     ///
     /// # Errors
-    /// A [`DropReason`]; if the packet was decrypted, everything in `buf` has then been zeroed.
+    /// Returns a [`DropReason`] if the packet is rejected. If the packet was decrypted, all of
+    /// `buf` is zeroed.
     pub fn open_transport<B: PacketBuf>(
         &mut self,
         buf: &mut B,
@@ -58,10 +63,11 @@ impl InboundSa {
         self.finish_transport(opening, authentic, buf, outer)
     }
 
-    /// All three steps for a single packet of an SA in transport mode between two IPv6 addresses.
+    /// Checks, decrypts and decapsulates a single IPv6 transport mode packet.
     ///
     /// # Errors
-    /// A [`DropReason`]; if the packet was decrypted, everything in `buf` has then been zeroed.
+    /// Returns a [`DropReason`] if the packet is rejected. If the packet was decrypted, all of
+    /// `buf` is zeroed.
     pub fn open_transport_v6<B: PacketBuf>(
         &mut self,
         buf: &mut B,
@@ -71,7 +77,7 @@ impl InboundSa {
         self.finish_transport(opening, authentic, buf, outer)
     }
 
-    /// Puts the header in front of the payload, where ESP's was.
+    /// Replaces the ESP header with the IP header, checks the selectors and corrects the checksum.
     fn restore<F: IpFlow, B: PacketBuf>(
         &mut self,
         opening: &Opening,
@@ -93,7 +99,7 @@ impl InboundSa {
         Ok(Opened { inner, flow, sequence: opening.sequence() })
     }
 
-    /// Cuts an opened ESP packet to its payload, and gives the protocol of that.
+    /// Trims a decrypted ESP packet to its payload and returns the payload's protocol.
     fn uncover<B: PacketBuf>(&self, buf: &mut B) -> Result<u8, DropReason> {
         let layout = self.layout();
         let parts = layout.split(buf.bytes_mut()).ok_or(DropReason::EspMalformed)?;
@@ -111,7 +117,8 @@ impl InboundSa {
     }
 }
 
-/// Makes the checksum of TCP or UDP that of the addresses the packet has here (RFC 3948 section 3.1.2).
+/// Corrects a TCP or UDP checksum for the addresses that the packet has after NAT (RFC 3948 section
+/// 3.1.2).
 fn correct(payload: &mut [u8], protocol: u8, change: u16) {
     let at = match protocol {
         ipv4::PROTOCOL_TCP => TCP_CHECKSUM_AT,
@@ -124,7 +131,7 @@ fn correct(payload: &mut [u8], protocol: u8, change: u16) {
     let old = u16::from_be_bytes(*field);
     let is_udp = protocol == ipv4::PROTOCOL_UDP;
     if is_udp && old == 0 {
-        // The sender has computed none (RFC 768).
+        // The sender did not compute a checksum (RFC 768).
         return;
     }
     let new = match checksum::update(old, u16::MAX, change) {

@@ -1,4 +1,4 @@
-//! Packets as nearly all are, judged at one look.
+//! The inbound fast path, which validates common packets after decryption.
 
 use std::fmt::Debug;
 
@@ -13,8 +13,8 @@ use crate::esp::{
 };
 use crate::{AddressRange, Spi};
 
-/// The shortest trailers of IPv4 packets, by their padding octets (RFC 4303 section 2.4): which of a
-/// packet's last eight octets they are, and what they must be.
+/// A mask and the expected value for the last eight decrypted bytes of a packet that carries IPv4,
+/// indexed by padding length. Covers only minimal padding (RFC 4303 section 2.4).
 const TRAILERS: [(u64, u64); ALIGNMENT] = [
     (0xffff, 0x0004),
     (0xff_ffff, 0x01_0104),
@@ -22,39 +22,40 @@ const TRAILERS: [(u64, u64); ALIGNMENT] = [
     (0xff_ffff_ffff, 0x01_0203_0304),
 ];
 
-/// Octets of the shortest ESP packet with an IPv4 header and ports in it.
+/// The length of the shortest ESP packet that contains an IPv4 header and ports, in bytes.
 const USUAL_LEN_MIN: usize = ESP_HEADER_LEN + ipv4::HEADER_LEN + 4 + ICV_LEN;
 
-/// How the packets of an SA are laid out, for those who take the inner one out of many. What stands here is that of algorithms
-/// that are one transform.
+/// The layout of an SA's packets, for code that decapsulates packets in batches. The default
+/// methods describe AEAD algorithms.
 pub trait Shape: Copy + Debug {
-    /// Whether integrity has an algorithm of its own.
+    /// Whether the SA has a separate integrity algorithm.
     const IS_COMPOSED: bool = false;
-    /// Whether a packet's header is the one in front of ESP.
+    /// Whether the SA is in transport mode.
     const IS_TRANSPORT: bool = false;
-    /// That of an SA's packets.
+    /// Returns the layout of the packets of `sa`.
     fn of(sa: &InboundSa) -> Self;
 
-    /// Octets in front of the inner packet.
+    /// Returns the offset of the inner packet, in bytes.
     #[inline(always)]
     fn header_len(self) -> usize {
         ESP_HEADER_LEN
     }
 
-    /// What was encrypted of an ESP packet.
+    /// Returns the encrypted part of an ESP packet.
     #[inline(always)]
     fn encrypted(self, esp: &[u8]) -> Option<&[u8]> {
         encrypted(esp)
     }
 
-    /// Octets in front of the shortest trailer of a packet that `NEXT_HEADER` names.
+    /// Returns the length of the decrypted `data` without padding and trailer. Returns `None`
+    /// unless the padding is short and valid and the Next Header field equals `NEXT_HEADER`.
     #[inline(always)]
     fn payload_len<const NEXT_HEADER: u8>(data: &[u8]) -> Option<usize> {
         payload_len::<NEXT_HEADER>(data)
     }
 }
 
-/// The shape of all algorithms that are one transform.
+/// The packet layout of AEAD algorithms in tunnel mode.
 #[derive(Clone, Copy, Debug)]
 pub struct AeadShape;
 
@@ -66,12 +67,12 @@ impl Shape for AeadShape {
 
     #[inline(always)]
     fn encrypted(self, esp: &[u8]) -> Option<&[u8]> {
-        // One look at the length, which the next steps need not take again.
+        // This single length check makes the bounds checks in later steps unnecessary.
         if esp.len() < USUAL_LEN_MIN { None } else { encrypted(esp) }
     }
 }
 
-/// The same in transport mode.
+/// The packet layout of AEAD algorithms in transport mode.
 #[derive(Clone, Copy, Debug)]
 pub struct TransportShape;
 
@@ -84,7 +85,7 @@ impl Shape for TransportShape {
     }
 }
 
-/// The shape of a cipher's packets that has a separate integrity algorithm.
+/// The packet layout of a cipher with a separate integrity algorithm.
 #[derive(Clone, Copy, Debug)]
 pub struct ComposedShape(pub(super) Layout);
 
@@ -108,7 +109,7 @@ impl Shape for ComposedShape {
 
     #[inline]
     fn payload_len<const NEXT_HEADER: u8>(data: &[u8]) -> Option<usize> {
-        // Up to fourteen octets of padding are looked at together with what is behind them.
+        // Check up to 14 bytes of padding and the trailer in one comparison.
         let last = u128::from_le_bytes(*data.last_chunk()?);
         let padding = usize::from((last >> 112) as u8);
         let (mask, trailer) = *LONG_TRAILERS.get(padding)?;
@@ -118,24 +119,25 @@ impl Shape for ComposedShape {
     }
 }
 
-/// An inner packet that was accepted at one look. It begins where what was encrypted does, behind
-/// [`Shape::header_len`] octets.
+/// An inner packet accepted on the fast path. It begins at offset [`Shape::header_len`] in the ESP
+/// packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenedUsual<F = PackedFlow> {
-    /// Its octets.
+    /// The length of the inner packet, in bytes.
     pub len: usize,
-    /// What connection it belongs to.
+    /// The inner packet's flow key.
     pub flow: F,
-    /// Whether that is the one which was allowed already.
+    /// Whether the flow equals the `allowed` flow that the caller passed in.
     pub is_alike: bool,
 }
 
-/// Packets of one SA in a row that are as nearly all are. What they change of it is written once for all of them,
-/// when this goes.
+/// The fast-path state for consecutive packets of one SA. Updates to the SA's counters and replay
+/// window are batched and written when this value is dropped.
 #[derive(Debug)]
 pub struct UsualRun<'a, S: Shape = AeadShape> {
     sa: &'a mut InboundSa,
-    /// All numbers below this one, from the window's right edge on, were accepted.
+    /// The next expected sequence number. All numbers between the window's right edge and this
+    /// number have been accepted.
     next: u64,
     packets: u64,
     bytes: u64,
@@ -143,7 +145,7 @@ pub struct UsualRun<'a, S: Shape = AeadShape> {
 }
 
 impl InboundSa {
-    /// To finish packets in a row at one look each.
+    /// Starts fast-path processing of consecutive packets of this SA.
     #[inline]
     pub fn usual_run<S: Shape>(&mut self) -> UsualRun<'_, S> {
         UsualRun {
@@ -155,8 +157,11 @@ impl InboundSa {
         }
     }
 
-    /// Whether a flow is one that the selectors take; from the networks behind the peer, if it is of none that
-    /// `is_others` names. Apart from the packets that follow in the same flow, which need none of its registers.
+    /// Returns whether a flow matches the selectors. For a tunnel to remote networks, `is_others`
+    /// must also report that no other peer owns the source address.
+    ///
+    /// This function is not inlined, so that it does not take registers from the path for further
+    /// packets of the same flow.
     #[inline(never)]
     fn takes<F: IpFlow>(
         &self,
@@ -176,22 +181,27 @@ impl InboundSa {
 }
 
 impl<S: Shape> UsualRun<'_, S> {
-    /// Octets in front of the inner packets.
+    /// Returns the offset of the inner packets, in bytes.
     #[inline(always)]
     #[must_use]
     pub fn header_len(&self) -> usize {
         self.shape.header_len()
     }
 
-    /// Does what [`InboundSa::finish`] does for an authentic packet, when it is as nearly all are: new,
-    /// no more padding than needed, and in it a whole TCP or UDP packet without options whose checksum adds
-    /// up and that may take another hop.
+    /// Finishes an authentic packet on the fast path, like [`InboundSa::finish`].
     ///
-    /// `allowed` is the flow of the last packet that this SA accepted so, if there was one: its selectors need no
-    /// second look. `is_others` tells of a flow from one of the [networks](InboundSa::networks) whether somebody
-    /// else has its source; it gets the name of the SA and the addresses that this one has around it.
+    /// The packet qualifies if it has a new sequence number and minimal padding, and carries an
+    /// unfragmented IPv4 TCP or UDP packet with no options, a correct header checksum and a TTL
+    /// above 1.
     ///
-    /// `None` says nothing, and nothing has changed then: `InboundSa::finish` judges the packet.
+    /// `allowed` is the flow of the last packet that this SA accepted on the fast path, if any.
+    /// Packets of that flow skip the selector check. For a flow from one of the SA's [remote
+    /// networks](InboundSa::networks), `is_others` must return whether another peer owns the source
+    /// address. It receives the SPI, the flow and the SA's narrowest address range that contains
+    /// the source.
+    ///
+    /// Returns `None` and changes nothing if the packet does not qualify. The caller must then use
+    /// `InboundSa::finish`.
     #[inline]
     pub fn finish(
         &mut self,
@@ -215,11 +225,16 @@ impl<S: Shape> UsualRun<'_, S> {
         Some(OpenedUsual { len: usize::from(inner.len), flow, is_alike })
     }
 
-    /// Does what [`InboundSa::finish_transport`] does for an authentic packet, when it is as nearly all are: new, no
-    /// more padding than needed, and a TCP or UDP packet behind a header without options, `outer`, that may take another
-    /// hop. Gives the header of the packet, too, with that hop taken; it belongs in front of what was encrypted.
+    /// Finishes an authentic transport mode packet on the fast path, like
+    /// [`InboundSa::finish_transport`].
     ///
-    /// `None` says nothing, and nothing has changed then. For `allowed` and `is_others` see [`finish`](Self::finish).
+    /// The packet qualifies if it has a new sequence number and minimal padding, carries TCP or
+    /// UDP, and its IPv4 header `outer` has no options and a TTL above 1. Also returns the restored
+    /// header with the TTL decremented, which the caller must write in front of the decrypted
+    /// payload.
+    ///
+    /// Returns `None` and changes nothing if the packet does not qualify. For `allowed` and
+    /// `is_others`, see [`finish`](Self::finish).
     #[inline]
     pub fn finish_transport(
         &mut self,
@@ -243,16 +258,20 @@ impl<S: Shape> UsualRun<'_, S> {
         if !is_taken && !self.sa.takes::<FlowKey>(&flow, is_others) {
             return None;
         }
-        // Both were part of a packet's length.
+        // This cannot overflow: both lengths were part of one packet's total length.
         let len = payload_len + ipv4::HEADER_LEN as u16;
         self.accept(opening, len)?;
         Some((OpenedUsual { len: usize::from(len), flow, is_alike }, header))
     }
 
-    /// Does what [`InboundSa::finish_any`] does for an authentic packet that tunnels IPv6, when it is as nearly
-    /// all are: new, no more padding than needed, and in it a whole TCP or UDP packet without extension headers that
-    /// may take another hop. `None` says nothing, and nothing has changed then. For `allowed` and `is_others` see
-    /// [`finish`](Self::finish).
+    /// Finishes an authentic packet that carries IPv6 on the fast path, like
+    /// [`InboundSa::finish_any`].
+    ///
+    /// The packet qualifies if it has a new sequence number and minimal padding, and carries an
+    /// unfragmented TCP or UDP packet with no extension headers and a hop limit above 1.
+    ///
+    /// Returns `None` and changes nothing if the packet does not qualify. For `allowed` and
+    /// `is_others`, see [`finish`](Self::finish).
     #[inline]
     pub fn finish_v6(
         &mut self,
@@ -276,7 +295,8 @@ impl<S: Shape> UsualRun<'_, S> {
         Some(OpenedUsual { len: usize::from(len), flow, is_alike })
     }
 
-    /// Counts an authentic packet with an inner one of `len` octets, if it is new.
+    /// Records an authentic packet whose inner packet has `len` bytes. Returns `None` unless the
+    /// sequence number is new and within the horizon.
     #[inline]
     fn accept(&mut self, opening: &Opening, len: u16) -> Option<()> {
         let sequence = opening.sequence();
@@ -311,16 +331,17 @@ impl<S: Shape> Drop for UsualRun<'_, S> {
     }
 }
 
-/// Octets in front of the shortest trailer of a packet that `NEXT_HEADER` names.
+/// Returns the length of `data` without padding and trailer. Returns `None` unless the padding is
+/// minimal and valid and the Next Header field equals `NEXT_HEADER`.
 #[inline]
 fn payload_len<const NEXT_HEADER: u8>(data: &[u8]) -> Option<usize> {
     payload_len_before(data, NEXT_HEADER)
 }
 
-/// The same for a payload that is known only now.
+/// Works like `payload_len` for a Next Header value that is only known at run time.
 #[inline(always)]
 fn payload_len_before(data: &[u8], next_header: u8) -> Option<usize> {
-    // So that the trailer is the one of IPv4.
+    // The XOR maps `next_header` to the IPv4 value, so that the IPv4 trailer table applies.
     let last = u64::from_be_bytes(*data.last_chunk()?) ^ u64::from(next_header ^ NEXT_HEADER_IPV4);
     let padding = usize::from((last >> 8) as u8);
     let (mask, trailer) = *TRAILERS.get(padding)?;

@@ -1,5 +1,5 @@
-//! Packets under a cipher and a separate integrity algorithm (RFC 4303 section 3.3.2.1): like the others, but for the
-//! layout, and with jobs of their own.
+//! Outbound processing for SAs with a cipher and a separate integrity algorithm (RFC 4303 section
+//! 3.3.2.1). It differs from AEAD processing in the packet layout and the type of crypto job.
 
 use holdfast_crypto::{ComposedKey, ComposedPacket};
 use holdfast_packet::PacketBuf;
@@ -9,15 +9,15 @@ use crate::esp::{Aad, LONG_TRAILERS, Layout, NUMBERS_LEN, TRAILER_LEN, implicit_
 use crate::{DropReason, SequenceRange, Spi, Width};
 
 impl OutboundSa {
-    /// Whether integrity has an algorithm of its own here, beside the cipher. [`Sealing::composed`] gives the jobs for
-    /// the packets of such an SA, [`Sealing::job`] those for all others.
+    /// Returns whether the SA uses a cipher and a separate integrity algorithm instead of an AEAD.
+    /// If so, create its jobs with [`Sealing::composed`] instead of [`Sealing::job`].
     #[must_use]
     #[inline]
     pub const fn has_separate_integrity(&self) -> bool {
         self.key.composed().is_some()
     }
 
-    /// The longest inner packet whose ESP packet has at most so many octets.
+    /// Returns the length of the longest inner packet whose ESP packet fits in `esp_len_max` bytes.
     #[must_use]
     pub fn inner_len_max(&self, esp_len_max: usize) -> usize {
         let layout = self.key.composed().map_or(Layout::AEAD, |key| Layout::of(key.composition()));
@@ -25,8 +25,8 @@ impl OutboundSa {
         (encrypted / layout.alignment * layout.alignment).saturating_sub(TRAILER_LEN)
     }
 
-    /// Makes an ESP packet, still in clear, of the payload in `buf`, which `next_header` names, and takes a sequence
-    /// number; see [`begin`](Self::begin).
+    /// Assigns a sequence number and frames the payload in `buf`, of protocol `next_header`, as an
+    /// unencrypted ESP packet. See [`begin`](Self::begin).
     pub(super) fn begin_separate<B: PacketBuf>(
         &mut self,
         buf: &mut B,
@@ -45,7 +45,8 @@ impl OutboundSa {
         Ok(Sealing(Aad::new(self.spi, sequence.ok_or(DropReason::NoRoom)?, self.width)))
     }
 
-    /// What makes its packets, if the SA has separate integrity.
+    /// Returns the packet builder for an SA with a separate integrity algorithm, or `None` for an
+    /// AEAD SA.
     #[must_use]
     #[inline]
     pub fn composer(&self) -> Option<Composer<'_>> {
@@ -59,7 +60,8 @@ impl OutboundSa {
     }
 }
 
-/// What all packets of an SA with separate integrity have in common, looked up once.
+/// A builder for the ESP packets of an SA with a separate integrity algorithm. It holds the values
+/// that all packets share, so that they are looked up only once.
 #[derive(Clone, Copy, Debug)]
 pub struct Composer<'a> {
     key: &'a ComposedKey,
@@ -69,13 +71,15 @@ pub struct Composer<'a> {
 }
 
 impl<'a> Composer<'a> {
-    /// Octets of padding behind an inner packet. Boundaries are powers of two.
+    /// Returns the padding length for an inner packet, in bytes. The alignment is always a power of
+    /// two.
     #[inline]
     const fn padding_len(&self, inner_len: usize) -> usize {
         (inner_len + TRAILER_LEN).wrapping_neg() & (self.layout.alignment - 1)
     }
 
-    /// Octets in front of an inner packet of `inner_len` octets, and those of the whole ESP packet.
+    /// Returns the header length (including the IV) and the total length of the ESP packet for an
+    /// inner packet of `inner_len` bytes.
     #[must_use]
     #[inline]
     pub const fn lens(&self, inner_len: usize) -> (usize, usize) {
@@ -83,8 +87,8 @@ impl<'a> Composer<'a> {
         (header_len, header_len + inner_len + self.padding_len(inner_len) + TRAILER_LEN + icv_len)
     }
 
-    /// Does what [`OutboundSa::enclose`] does, with the lengths that [`lens`](Self::lens) gives, and tells the packet's
-    /// number. `next_header` names the inner packet.
+    /// Works like [`OutboundSa::enclose`], but with the lengths from [`lens`](Self::lens).
+    /// `next_header` is the protocol of the inner packet. Returns the packet's sequence number.
     #[inline]
     pub fn enclose(
         &self,
@@ -100,7 +104,7 @@ impl<'a> Composer<'a> {
         let (front, rest) =
             esp.get_mut(..len - self.layout.icv_len)?.split_first_chunk_mut::<NUMBERS_LEN>()?;
         let sequence = numbers.take()?;
-        // The lower half is what travels.
+        // Only the low 32 bits of the sequence number are transmitted.
         *front = (u64::from(self.spi.get()) << 32 | sequence & u64::from(u32::MAX)).to_be_bytes();
         if let (Some(end), Some((mask, trailer))) =
             (rest.last_chunk_mut(), LONG_TRAILERS.get(padding))
@@ -108,7 +112,7 @@ impl<'a> Composer<'a> {
             let inner = u128::from_le_bytes(*end) & !mask;
             *end = (inner | trailer | u128::from(next_header) << 120).to_le_bytes();
         } else {
-            // RFC 4303 section 2.4: padding counts 1, 2, 3.
+            // The padding bytes are 1, 2, 3 and so on (RFC 4303 section 2.4).
             let trailer = (1..=padding as u8).chain([padding as u8, next_header]);
             for (octet, value) in rest.iter_mut().rev().zip(trailer.rev()) {
                 *octet = value;
@@ -117,8 +121,9 @@ impl<'a> Composer<'a> {
         Some(sequence)
     }
 
-    /// What a cipher and a separate integrity algorithm have to do
-    /// ([`AeadBurst::seal_composed`](holdfast_crypto::AeadBurst::seal_composed)) to the whole ESP packet of this number.
+    /// Returns the job for [`AeadBurst::seal_composed`](holdfast_crypto::AeadBurst::seal_composed)
+    /// that encrypts and authenticates `esp`, the complete ESP packet with sequence number
+    /// `number`.
     #[must_use]
     #[inline]
     pub fn job(&self, number: u64, esp: &'a mut [u8]) -> ComposedPacket<'a> {
@@ -128,8 +133,8 @@ impl<'a> Composer<'a> {
 }
 
 impl Sealing {
-    /// The [job](Composer::job) for the whole ESP packet `esp` that `sa` began to seal; `None` for an SA without separate
-    /// integrity.
+    /// Returns the [job](Composer::job) for the complete ESP packet `esp` that `sa` framed, or
+    /// `None` if `sa` has no separate integrity algorithm.
     #[must_use]
     #[inline]
     pub fn composed<'a>(

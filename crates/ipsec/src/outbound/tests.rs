@@ -1,4 +1,4 @@
-//! What leaves: layout, numbers, ranges.
+//! Tests for outbound ESP: packet layout, sequence numbers and granted ranges.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ fn sa(esn: bool, range: SequenceRange) -> OutboundSa {
     OutboundSa::new(&parameters(AeadAlgorithm::Aes128Gcm16, esn), range)
 }
 
-/// Every number the SA gives out until it refuses, and why it does.
+/// Seals packets until the SA fails. Returns the sequence numbers used and the final error.
 fn drain(sa: &mut OutboundSa) -> (Vec<u64>, DropReason) {
     let mut numbers = Vec::new();
     loop {
@@ -26,7 +26,7 @@ fn drain(sa: &mut OutboundSa) -> (Vec<u64>, DropReason) {
 }
 
 #[test]
-fn a_packet_is_laid_out_as_the_rfcs_say() {
+fn esp_packet_layout_nonce_and_aad_follow_the_rfcs() {
     for (&algorithm, esn) in AeadAlgorithm::ALL.iter().flat_map(|a| [(a, false), (a, true)]) {
         let parameters = parameters(algorithm, esn);
         let number = 0x0000_0001_0203_0405 & if esn { u64::MAX } else { 0xFFFF_FFFF };
@@ -41,7 +41,8 @@ fn a_packet_is_laid_out_as_the_rfcs_say() {
         let (spi, low) = (0x1000_u32.to_be_bytes(), 0x0203_0405_u32.to_be_bytes());
         assert_eq!(header, [&spi[..], &low, &number.to_be_bytes()].concat());
 
-        // RFC 4106 section 4: salt and IV; section 5: SPI and the whole number.
+        // The nonce is salt and IV (RFC 4106 section 4). The AAD is the SPI and the full sequence
+        // number (section 5).
         let nonce: [u8; 12] =
             [salt, &number.to_be_bytes()].concat().try_into().expect("4 and 8 octets");
         let whole = number.to_be_bytes();
@@ -50,13 +51,13 @@ fn a_packet_is_laid_out_as_the_rfcs_say() {
         let key = AeadKey::new(algorithm, key).expect("the length fits");
         key.open_one(&nonce, &aad, &mut plain, icv.try_into().expect("16 octets"))
             .expect("authentic under the hand-made nonce and AAD");
-        // 49 octets, one of padding, pad length and next header.
+        // 49 payload bytes, one padding byte, Pad Length and Next Header.
         assert_eq!(plain, [&inner(49)[..], &[1, 1, 4]].concat());
     }
 }
 
 #[test]
-fn a_composition_pads_to_its_boundary_and_no_further() {
+fn separate_integrity_uses_minimal_padding_for_its_alignment() {
     for composition in holdfast_crypto::Composition::all() {
         let parameters = parameters(AeadAlgorithm::Composed(composition), true);
         let mut sa = OutboundSa::new(&parameters, SequenceRange::new(1, 1000));
@@ -73,7 +74,7 @@ fn a_composition_pads_to_its_boundary_and_no_further() {
 }
 
 #[test]
-fn padding_is_as_short_as_can_be() {
+fn aead_padding_is_minimal() {
     for len in 28..100 {
         let mut buf = HeapBuf::from_frame(&inner(len));
         sa(true, SequenceRange::new(1, 2)).seal(&mut buf).expect("a number is granted");
@@ -85,7 +86,7 @@ fn padding_is_as_short_as_can_be() {
 }
 
 #[test]
-fn a_run_of_packets_is_sealed_in_one_go() {
+fn batch_sealing_matches_sealing_one_by_one() {
     let mut sa = sa(false, SequenceRange::new(1, 100));
     let mut bufs: Vec<HeapBuf> = (28..60).map(|len| HeapBuf::from_frame(&inner(len))).collect();
     let sealings: Vec<Sealing> =
@@ -108,7 +109,7 @@ fn a_run_of_packets_is_sealed_in_one_go() {
 }
 
 #[test]
-fn a_buffer_without_room_costs_no_number() {
+fn too_small_buffer_consumes_no_sequence_number() {
     let mut sa = sa(false, SequenceRange::new(1, 3));
     for (headroom, tailroom) in [(15, 100), (100, 17), (0, 0)] {
         let mut buf = HeapBuf::with_room(&inner(30), headroom, tailroom);
@@ -119,7 +120,7 @@ fn a_buffer_without_room_costs_no_number() {
 }
 
 #[test]
-fn numbers_of_a_run_that_are_given_back_are_used_once() {
+fn returned_sequence_numbers_are_used_at_most_once() {
     let mut sa = sa(true, SequenceRange::new(1, 10));
     assert_eq!(sa.take_numbers(10, 0), None);
     let mut run = sa.take_numbers(5, 100).expect("there are nine");
@@ -139,7 +140,7 @@ fn numbers_of_a_run_that_are_given_back_are_used_once() {
 }
 
 #[test]
-fn a_range_is_never_overrun() {
+fn sealing_stops_at_the_end_of_the_granted_range() {
     let mut sa = sa(true, SequenceRange::new(10, 13));
     assert_eq!(drain(&mut sa), (vec![10, 11, 12], DropReason::RangeExhausted));
     sa.grant(SequenceRange::new(13, 15));
@@ -147,7 +148,7 @@ fn a_range_is_never_overrun() {
 }
 
 #[test]
-fn thirty_two_bits_stop_at_their_last_number() {
+fn sequence_numbers_do_not_wrap_without_esn() {
     let last = u64::from(u32::MAX);
     let mut sa = sa(false, SequenceRange::new(last - 1, last + 1000));
     assert_eq!(drain(&mut sa), (vec![last - 1, last], DropReason::SequenceEnd));
@@ -157,14 +158,14 @@ fn thirty_two_bits_stop_at_their_last_number() {
 }
 
 #[test]
-fn extended_numbers_go_on_past_thirty_two_bits() {
+fn esn_sequence_numbers_continue_past_32_bits() {
     let mut sa = sa(true, SequenceRange::new((1 << 32) - 1, (1 << 32) + 2));
     let (numbers, _) = drain(&mut sa);
     assert_eq!(numbers, [(1 << 32) - 1, 1 << 32, (1 << 32) + 1]);
 }
 
 #[test]
-fn a_gap_is_jumped_and_nothing_below_it_comes_back() {
+fn grant_after_a_gap_discards_all_lower_sequence_numbers() {
     let mut sa = sa(true, SequenceRange::new(1, 5));
     sa.grant(SequenceRange::new(100, 102));
     sa.grant(SequenceRange::new(5, 90));
@@ -173,7 +174,7 @@ fn a_gap_is_jumped_and_nothing_below_it_comes_back() {
 
 proptest! {
     #[test]
-    fn no_number_is_used_twice_or_without_a_grant(
+    fn no_sequence_number_is_used_twice_or_without_a_grant(
         first in (0..50_u64, 0..50_u64),
         steps in prop::collection::vec(
             prop_oneof![

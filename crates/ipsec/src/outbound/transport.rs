@@ -1,4 +1,4 @@
-//! Packets of an SA in transport mode: what is behind the header is protected, and the header stays in
+//! Outbound processing in transport mode, where ESP protects the payload and the IP header stays in
 //! front (RFC 4303 section 3.1.1).
 
 use holdfast_packet::{FlowKey, FlowKeyV6, IpFlow, PacketBuf};
@@ -7,21 +7,23 @@ use super::{OutboundSa, Sealing};
 use crate::{DropReason, Mode};
 
 impl OutboundSa {
-    /// Whether the SA is in transport mode. Its packets go through [`begin`](Self::begin) or
-    /// [`seal_transport`](Self::seal_transport); the other methods would tunnel them.
+    /// Returns whether the SA is in transport mode. If so, use [`begin`](Self::begin) or
+    /// [`seal_transport`](Self::seal_transport); the tunnel mode methods would encapsulate the
+    /// whole packet.
     #[must_use]
     #[inline]
     pub const fn is_transport(&self) -> bool {
         self.mode.is_transport()
     }
 
-    /// What of a packet the SA protects.
+    /// Returns the mode: tunnel or transport.
     #[must_use]
     pub const fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// Makes an ESP packet of what is behind the header of the packet in `buf`; see [`begin`](Self::begin).
+    /// Removes the IP header from the packet in `buf` and frames the payload as an ESP packet. See
+    /// [`begin`](Self::begin).
     pub(super) fn begin_transport<F: IpFlow, B: PacketBuf>(
         &mut self,
         buf: &mut B,
@@ -39,25 +41,27 @@ impl OutboundSa {
         if begun.is_ok() {
             self.bytes += F::HEADER_LEN as u64;
         } else {
-            // It was there a moment ago.
+            // This cannot fail: it restores the header that was just removed.
             let _ = buf.prepend(F::HEADER_LEN);
         }
         begun
     }
 
-    /// Makes a sealed ESP packet of what is behind the header of the IPv4 packet in `buf`; returns its number.
+    /// Replaces the IPv4 packet in `buf` with an encrypted ESP packet that contains its payload.
+    /// Returns the sequence number.
     ///
     /// # Errors
-    /// As [`begin`](Self::begin).
+    /// Returns the same errors as [`begin`](Self::begin).
     pub fn seal_transport<B: PacketBuf>(&mut self, buf: &mut B) -> Result<u64, DropReason> {
         let sealing = self.begin_transport::<FlowKey, B>(buf)?;
         self.seal_begun(&sealing, buf)
     }
 
-    /// Makes a sealed ESP packet of what is behind the header of the IPv6 packet in `buf`; returns its number.
+    /// Replaces the IPv6 packet in `buf` with an encrypted ESP packet that contains its payload.
+    /// Returns the sequence number.
     ///
     /// # Errors
-    /// As [`begin`](Self::begin).
+    /// Returns the same errors as [`begin`](Self::begin).
     pub fn seal_transport_v6<B: PacketBuf>(&mut self, buf: &mut B) -> Result<u64, DropReason> {
         let sealing = self.begin_transport::<FlowKeyV6, B>(buf)?;
         self.seal_begun(&sealing, buf)

@@ -1,37 +1,40 @@
-//! A replay window on its way from one owner to the next: what was accepted, exactly.
+//! A compact form of the replay window, for transfer from one owner to the next.
 //!
 //! ```text
 //!   numbers   ... 90 91 92 93 94 95 96 97 98 99 100      right edge 100
 //!   accepted      x  x  .  .  x  x  x  .  x  x  x        unseen 92..=93, 97..=97
 //! ```
 //!
-//! After a day of traffic in order there is nothing unseen, so the edge alone says it all: a few
-//! octets, whatever the size of the window.
+//! If all traffic arrived in order, there are no unseen numbers. The right edge alone then
+//! describes the window in a few bytes, whatever the window size.
 
 use super::{BLOCK_BITS, ReplayWindow};
 
-/// Runs of unseen numbers carried along: a burst lost or reordered each. With more, the oldest ones
-/// count as seen: safe, and at worst a packet that is very late is refused.
+/// The maximum number of runs of unseen sequence numbers that are transferred. Each run is one lost
+/// or reordered burst. If there are more, the oldest runs count as seen. This is safe: at worst, a
+/// very late packet is rejected.
 pub const UNSEEN_RUNS_MAX: usize = 32;
 
-/// Which numbers an owner had accepted when it stopped: all up to the right edge, but for some.
+/// The sequence numbers that an owner had accepted when it stopped: all numbers up to the right
+/// edge, except for the `unseen` runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplayEdge {
-    /// The highest number accepted, or the highest one nobody may accept any more.
+    /// The highest sequence number that was accepted or that must be treated as accepted.
     pub right_edge: u64,
-    /// Runs of numbers (first, last) left of it that were not accepted and may still be: ascending,
-    /// apart from each other, at most [`UNSEEN_RUNS_MAX`].
+    /// The inclusive runs `(first, last)` below the right edge that have not been accepted and are
+    /// still acceptable. The runs are ascending and not adjacent, and there are at most
+    /// [`UNSEEN_RUNS_MAX`].
     pub unseen: Vec<(u64, u64)>,
 }
 
 impl ReplayEdge {
-    /// Every number up to `right_edge` counts as seen.
+    /// Creates a state in which every number up to `right_edge` counts as seen.
     #[must_use]
     pub const fn at(right_edge: u64) -> Self {
         Self { right_edge, unseen: Vec::new() }
     }
 
-    /// Whether the runs are as documented.
+    /// Returns whether the runs meet the conditions documented on the `unseen` field.
     #[must_use]
     pub fn is_well_formed(&self) -> bool {
         let ordered = self.unseen.iter().all(|(first, last)| first <= last);
@@ -46,7 +49,8 @@ impl ReplayEdge {
 }
 
 impl ReplayWindow {
-    /// What a successor must know to accept exactly what this window would.
+    /// Exports the state that the next owner needs to accept the same sequence numbers as this
+    /// window.
     #[must_use]
     pub fn export(&self) -> ReplayEdge {
         let lowest = self.right_edge.saturating_sub(self.packets - 1).max(1);
@@ -66,15 +70,16 @@ impl ReplayWindow {
         ReplayEdge { right_edge: self.right_edge, unseen }
     }
 
-    /// The highest run of unseen numbers of one block at or below `at`, and not below `lowest`,
-    /// which is at least 1.
+    /// Returns the highest run of unseen numbers in `lowest..=at`, limited to a single block.
+    /// `lowest` must be at least 1.
     fn unseen_below(&self, mut at: u64, lowest: u64) -> Option<(u64, u64)> {
         loop {
             let (start, bit) = (at - at % BLOCK_BITS, at % BLOCK_BITS);
             let up_to_bit = u64::MAX >> (BLOCK_BITS - 1 - bit);
             let zeros = !self.block(at)? & up_to_bit;
             if let Some(top) = zeros.checked_ilog2().map(u64::from) {
-                // Ones below the run end it; without any it reaches the block's first number.
+                // The run ends above the next lower set bit, or at the start of the block if there
+                // is none.
                 let ones = !zeros & (u64::MAX >> (BLOCK_BITS - 1 - top));
                 let bottom = ones.checked_ilog2().map_or(0, |one| u64::from(one) + 1);
                 let (first, last) = (start + bottom, start + top);
@@ -84,7 +89,7 @@ impl ReplayWindow {
         }
     }
 
-    /// The window a predecessor [exported](Self::export).
+    /// Creates a window from the state that the previous owner [exported](Self::export).
     #[must_use]
     pub fn resume(window_packets: u32, edge: &ReplayEdge) -> Self {
         let mut window = Self::with_edge(window_packets, edge.right_edge);
@@ -92,7 +97,8 @@ impl ReplayWindow {
         window
     }
 
-    /// Becomes the window a predecessor [exported](Self::export), in the memory it has.
+    /// Resets the window to the state that the previous owner [exported](Self::export), without
+    /// reallocating.
     pub fn restart(&mut self, edge: &ReplayEdge) {
         self.set_edge(edge.right_edge);
         self.forget_unseen(edge);
@@ -105,7 +111,7 @@ impl ReplayWindow {
         }
     }
 
-    /// Marks numbers of the window as not accepted.
+    /// Marks the numbers `first..=last` as not accepted.
     fn forget(&mut self, first: u64, last: u64) {
         let mut at = first;
         while at <= last {

@@ -1,4 +1,4 @@
-//! The window against a naive model, and the cases of RFC 4303 appendix A.
+//! Tests of the replay window against a simple model and the cases in RFC 4303 appendix A.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What the window should do, without blocks or rings.
+/// A reference model of the window that uses a set instead of a ring of blocks.
 struct Model {
     edge: u64,
     packets: u64,
@@ -28,7 +28,8 @@ impl Model {
     }
 }
 
-/// Steps of a sender on an unruly network, relative to the right edge.
+/// Generates sequence number offsets from the right edge, as seen on a network that loses and
+/// reorders packets.
 fn steps() -> impl Strategy<Value = Vec<i64>> {
     let step = prop_oneof![
         6 => -3_i64..4,
@@ -41,7 +42,7 @@ fn steps() -> impl Strategy<Value = Vec<i64>> {
 
 proptest! {
     #[test]
-    fn numbers_in_a_row_are_accepted_like_one_by_one(
+    fn accepting_a_consecutive_run_equals_accepting_one_by_one(
         window_packets in prop_oneof![0..300_u32, Just(4096)],
         steps in prop::collection::vec((-150_i64..150, prop_oneof![0..70_u64, 0..10_000_u64]), 1..60),
     ) {
@@ -58,7 +59,7 @@ proptest! {
     }
 
     #[test]
-    fn a_successor_accepts_exactly_what_its_predecessor_would(
+    fn resumed_window_accepts_the_same_numbers_as_the_exported_window(
         window_packets in prop_oneof![0..300_u32, Just(4096)],
         edge in prop_oneof![Just(0), 0..200_u64],
         steps in prop::collection::vec(prop_oneof![8 => 1_i64..3, 1 => -150_i64..150], 1..300),
@@ -79,7 +80,7 @@ proptest! {
     }
 
     #[test]
-    fn a_window_that_is_started_again_forgets_all_it_was(
+    fn restarted_window_keeps_no_previous_state(
         window_packets in prop_oneof![0..300_u32, Just(4096)],
         before in prop::collection::vec(0..100_000_u64, 0..50),
         edge in 0..100_000_u64,
@@ -99,7 +100,7 @@ proptest! {
     }
 
     #[test]
-    fn the_window_does_what_the_model_does(
+    fn replay_window_matches_the_reference_model(
         window_packets in prop_oneof![0..300_u32, Just(4096), Just(131_072), Just(u32::MAX)],
         edge in prop_oneof![Just(0), 0..200_u64, any::<u32>().prop_map(u64::from)],
         steps in steps(),
@@ -118,7 +119,7 @@ proptest! {
     }
 
     #[test]
-    fn a_number_nearer_than_half_a_subspace_is_inferred(
+    fn esn_is_inferred_within_half_a_subspace_of_the_edge(
         edge in prop_oneof![0..200_u64, any::<u32>().prop_map(u64::from), 0..(u64::MAX >> 1)],
         forth in 0..(1_u64 << 32),
     ) {
@@ -128,7 +129,7 @@ proptest! {
     }
 
     #[test]
-    fn any_number_at_any_edge_is_no_panic(edge: u64, sequence: u64, low: u32, packets: u32) {
+    fn arbitrary_sequence_numbers_and_edges_do_not_panic(edge: u64, sequence: u64, low: u32, packets: u32) {
         let mut window = ReplayWindow::with_edge(packets, edge);
         let _ = window.infer_nearest(low);
         let accepted = window.accept(sequence);
@@ -137,14 +138,14 @@ proptest! {
 }
 
 #[test]
-fn the_size_is_limited_and_whole_blocks() {
+fn window_size_is_clamped_and_rounded_up_to_whole_blocks() {
     for (asked, given) in [(0, 64), (64, 64), (65, 128), (131_072, 131_072), (u32::MAX, 131_072)] {
         assert_eq!(ReplayWindow::new(asked).packets(), given);
     }
 }
 
 #[test]
-fn the_ring_has_a_block_to_spare() {
+fn bitmap_has_more_blocks_than_the_window_spans() {
     for packets in [64, 128, 1024, 131_072] {
         let window = ReplayWindow::new(packets);
         let blocks = window.blocks.len() as u64;
@@ -153,7 +154,7 @@ fn the_ring_has_a_block_to_spare() {
 }
 
 #[test]
-fn numbers_before_the_window_is_full_are_refused_the_second_time() {
+fn replays_are_rejected_before_the_window_is_full() {
     let mut window = ReplayWindow::new(64);
     for sequence in 1..=34 {
         assert_eq!(window.accept(sequence), Ok(()));
@@ -164,7 +165,7 @@ fn numbers_before_the_window_is_full_are_refused_the_second_time() {
 }
 
 #[test]
-fn a_jump_leaves_the_old_numbers_of_the_window_open() {
+fn skipped_numbers_inside_the_window_are_accepted_after_a_jump() {
     let mut window = ReplayWindow::new(64);
     window.accept(10).expect("new");
     window.accept(64 + 100).expect("ahead");
@@ -176,7 +177,7 @@ fn a_jump_leaves_the_old_numbers_of_the_window_open() {
 }
 
 #[test]
-fn a_jump_over_the_whole_ring_forgets_nothing_it_should_know() {
+fn jump_beyond_the_whole_bitmap_clears_stale_bits() {
     let mut window = ReplayWindow::new(64);
     for sequence in 1..200 {
         window.accept(sequence).expect("new");
@@ -187,9 +188,10 @@ fn a_jump_over_the_whole_ring_forgets_nothing_it_should_know() {
     }
 }
 
-/// Appendix A2.2, every sub-case, with W = 2^31: the lower half received, and the whole number meant.
+/// Covers every sub-case of appendix A2.2 with W = 2^31. Each pair is the received low 32 bits and
+/// the expected sequence number.
 #[test]
-fn the_upper_half_is_inferred_as_appendix_a2_says() {
+fn esn_high_bits_are_inferred_as_in_rfc_4303_appendix_a2() {
     const WRAP: u64 = 1 << 32;
     const HALF: u32 = 1 << 31;
     let case_a = ReplayWindow::with_edge(64, 5 * WRAP + u64::from(HALF) + 1000);
@@ -222,21 +224,21 @@ fn the_upper_half_is_inferred_as_appendix_a2_says() {
 }
 
 #[test]
-fn before_the_first_wrap_there_is_nothing_below() {
+fn esn_inference_does_not_underflow_before_the_first_wrap() {
     let window = ReplayWindow::with_edge(64, 10);
     assert_eq!(window.infer_nearest(u32::MAX), Some(u64::from(u32::MAX)));
     assert_eq!(ReplayWindow::new(64).infer_nearest(1), Some(1));
 }
 
 #[test]
-fn after_the_last_wrap_there_is_nothing_above() {
+fn esn_inference_does_not_overflow_after_the_last_wrap() {
     let window = ReplayWindow::with_edge(64, u64::MAX - 5);
     assert_eq!(window.infer_nearest(0), None);
     assert_eq!(window.infer_nearest(u32::MAX), Some(u64::MAX));
 }
 
 #[test]
-fn the_window_moves_from_one_subspace_to_the_next_and_judges_both() {
+fn replays_are_detected_on_both_sides_of_a_32_bit_wrap() {
     let mut window = ReplayWindow::with_edge(64, (1 << 32) - 20);
     for low in [u32::MAX, 0, 5, u32::MAX - 3, 3] {
         let sequence = window.infer_nearest(low).expect("a number");

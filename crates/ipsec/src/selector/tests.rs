@@ -1,4 +1,4 @@
-//! Selectors: examples, and intersection as a property over packets.
+//! Example and property tests for traffic selectors.
 
 use holdfast_packet::FlowKeyV6;
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ fn ts(protocol: u8, ports: (u16, u16), first: [u8; 4], last: [u8; 4]) -> Traffic
 }
 
 #[test]
-fn a_prefix_is_its_range() {
+fn prefix_converts_to_its_address_range() {
     let prefix = TrafficSelector::prefix([10, 1, 2, 3].into(), 22);
     let all_of_it = AddressRange::V4([10, 1, 0, 0].into(), [10, 1, 3, 255].into());
     assert_eq!(prefix.addresses, all_of_it);
@@ -25,7 +25,7 @@ fn a_prefix_is_its_range() {
 }
 
 #[test]
-fn a_range_knows_whether_it_is_a_prefix() {
+fn prefix_length_is_returned_only_for_cidr_ranges() {
     let v6 = |n: u128| Ipv6Addr::from_bits(0xfd77 << 112 | n);
     for length in 0..=32 {
         let prefix = TrafficSelector::prefix([10, 1, 2, 3].into(), length);
@@ -53,9 +53,9 @@ fn ports_matter_only_to_protocols_that_have_them() {
     assert!(TrafficSelector::host(address).contains(1, address, 0));
 }
 
-/// An SA for them would stand and carry nothing.
+/// An SA with such selectors would be established but could not carry any traffic.
 #[test]
-fn what_no_packet_would_match_is_not_agreed_on() {
+fn narrowing_omits_selectors_that_match_no_packet() {
     const ICMP: u8 = 1;
     const SCTP: u8 = 132;
     let network = |protocol, ports| ts(protocol, ports, [10, 0, 0, 0], [10, 0, 0, 255]);
@@ -72,7 +72,7 @@ fn what_no_packet_would_match_is_not_agreed_on() {
 }
 
 #[test]
-fn opaque_ports_take_no_packet_but_intersect_with_any() {
+fn opaque_ports_match_no_packet_but_intersect_with_any_port() {
     let address = Ipv4Addr::new(10, 0, 0, 1);
     let opaque = TrafficSelector {
         protocol: TCP,
@@ -97,7 +97,7 @@ fn a_full_tunnel_is_narrowed_to_what_is_configured() {
 }
 
 #[test]
-fn the_packet_that_asked_comes_first_unless_a_wider_one_covers_it() {
+fn narrowing_keeps_the_trigger_packet_selector_unless_a_wider_one_covers_it() {
     let packet = ts(TCP, (WEB, WEB), [10, 0, 0, 7], [10, 0, 0, 7]);
     let network = TrafficSelector::prefix([10, 0, 0, 0].into(), 24);
     let configured = [TrafficSelector::prefix([10, 0, 0, 0].into(), 8)];
@@ -109,7 +109,7 @@ fn the_packet_that_asked_comes_first_unless_a_wider_one_covers_it() {
 }
 
 #[test]
-fn a_peer_cannot_make_the_list_long() {
+fn narrowing_limits_the_number_of_selectors() {
     let proposed: Vec<TrafficSelector> = (0..=u16::MAX)
         .step_by(2)
         .map(|port| ts(TCP, (port, port), [10, 0, 0, 1], [10, 0, 0, 1]))
@@ -119,7 +119,7 @@ fn a_peer_cannot_make_the_list_long() {
 }
 
 #[test]
-fn inbound_is_outbound_seen_from_the_other_side() {
+fn inbound_matching_is_outbound_matching_of_the_reversed_flow() {
     let selectors = Selectors {
         local: vec![ts(TCP, (WEB, WEB), [198, 51, 100, 100], [198, 51, 100, 100])],
         remote: vec![TrafficSelector::prefix([10, 77, 0, 0].into(), 24)],
@@ -138,7 +138,7 @@ fn inbound_is_outbound_seen_from_the_other_side() {
 }
 
 #[test]
-fn the_two_versions_of_ip_never_meet() {
+fn ipv4_and_ipv6_selectors_never_intersect() {
     let v6 = |length| {
         let address = Ipv6Addr::new(0xfd77, 0, 0, 1, 0, 0, 0, 0x10);
         TrafficSelector::any_of(AddressRange::prefix_v6(address, length))
@@ -157,7 +157,7 @@ fn the_two_versions_of_ip_never_meet() {
 }
 
 #[test]
-fn an_sa_with_both_versions_of_ip_judges_ipv4_by_two_comparisons_all_the_same() {
+fn dual_stack_selectors_still_use_the_ipv4_fast_path() {
     let v6 = TrafficSelector::any_of(AddressRange::prefix_v6(Ipv6Addr::UNSPECIFIED, 0));
     let host = |n| TrafficSelector::host([10, 0, 0, n].into());
     let both = Selectors { local: vec![v6, host(1)], remote: vec![host(2), v6] };
@@ -173,7 +173,7 @@ fn an_sa_with_both_versions_of_ip_judges_ipv4_by_two_comparisons_all_the_same() 
     assert!(!v4_only.matches_outbound(&flow));
 }
 
-/// Selectors and packets from few enough values that they meet.
+/// Generates selectors from a small set of values, so that selectors and packets often overlap.
 fn few_selectors() -> impl Strategy<Value = TrafficSelector> {
     let ports = prop_oneof![Just(TrafficSelector::ANY_PORT), (0..6_u16, 0..6_u16)];
     (prop::sample::select(vec![0, 1, TCP, UDP]), ports, 0..8_u8, 0..8_u8).prop_map(
@@ -194,7 +194,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn a_pair_of_prefixes_takes_what_its_selectors_take(
+    fn ipv6_fast_path_selectors_agree_with_the_general_selectors(
         lengths in [0_u8..=128, 0_u8..=128], ends: [u128; 2], distances in [0_u32..=128, 0_u32..=128],
         protocol in prop::sample::select(vec![0, 0, 0, UDP]), more: bool,
     ) {
@@ -204,7 +204,7 @@ proptest! {
         };
         let others = more.then_some(prefix(1));
         let selectors = Selectors { local: vec![prefix(0)], remote: others.into_iter().chain([prefix(1)]).collect() };
-        // Addresses that differ from those of the prefix from some bit on.
+        // Addresses that differ from the prefix's address in at most one bit.
         let near = |n: usize| Ipv6Addr::from_bits(ends[n] ^ 1_u128.checked_shl(distances[n]).unwrap_or(0));
         let flow = FlowKeyV6 { src: near(0), dst: near(1), protocol: UDP, src_port: 1, dst_port: 2 };
         let pair = PairOfPrefixes::of(&selectors);
@@ -216,7 +216,7 @@ proptest! {
     }
 
     #[test]
-    fn an_intersection_takes_what_both_take(
+    fn intersection_matches_packets_that_both_selectors_match(
         a in few_selectors(), b in few_selectors(), packet in few_packets(),
     ) {
         let common: Vec<TrafficSelector> = a.intersect(&b).into_iter().collect();
@@ -226,7 +226,7 @@ proptest! {
     }
 
     #[test]
-    fn narrowing_takes_what_proposal_and_configuration_take(
+    fn narrowed_selectors_match_packets_in_both_proposal_and_configuration(
         proposed in prop::collection::vec(few_selectors(), 0..5),
         configured in prop::collection::vec(few_selectors(), 0..5),
         packet in few_packets(),
@@ -241,7 +241,7 @@ proptest! {
         }
     }
     #[test]
-    fn ipv6_is_judged_as_ipv4_is(
+    fn ipv6_selectors_match_like_ipv4_selectors(
         selector in few_selectors(), (protocol, address, port) in few_packets(), is_v6: bool,
     ) {
         let mapped = match selector.addresses {

@@ -1,4 +1,4 @@
-//! What policies must know of the addresses of either version of IP.
+//! The operations on IPv4 and IPv6 addresses that the policy database needs.
 
 use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -8,34 +8,34 @@ use holdfast_packet::{FlowKey, FlowKeyV6, IpFlow};
 use crate::selector::{PairOfPrefixes, PairOfSelectors};
 use crate::{AddressRange, Selectors};
 
-/// Spreads neighbours (Knuth, volume 3, 6.4).
+/// The Fibonacci hashing multiplier, which spreads adjacent addresses (Knuth, volume 3, 6.4).
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// An address of one version of IP.
+/// An IPv4 or IPv6 address.
 pub(super) trait Address: Copy + Ord + Debug + Into<IpAddr> {
-    /// A flow between two of them.
+    /// The flow key type of this IP version.
     type Flow: IpFlow<Address = Self>;
-    /// The usual selectors of such flows, in one place.
+    /// The fast-path selector type of this IP version.
     type Pair: Copy + Debug;
-    /// The length of a prefix that is a single address.
+    /// The length of an address, in bits.
     const BITS: u8;
 
-    /// Selectors as a pair, if they are usual.
+    /// Returns the fast-path form of `selectors`, if there is one.
     fn pair_of(selectors: &Selectors) -> Option<Self::Pair>;
 
-    /// Whether a packet from our side to the peer's may use what such a pair is for.
+    /// Returns whether an outbound packet matches `pair`.
     fn takes(pair: &Self::Pair, flow: &Self::Flow) -> bool;
 
-    /// The first address of a range, when it is of this version.
+    /// Returns the first address of `range`, or `None` if the range has the other IP version.
     fn first_of(range: &AddressRange) -> Option<Self>;
 
-    /// The first address of the network it is in, by the length of that one's prefix.
+    /// Returns the network address for the prefix length `length`.
     fn network(self, length: u8) -> Self;
 
-    /// Chooses the shard: neighbouring hosts, and neighbouring networks, lie in different ones.
+    /// Returns the hash that selects a shard. Adjacent hosts and networks map to different shards.
     fn shard(self) -> usize;
 
-    /// Chooses the place in the shard, by other bits.
+    /// Returns the hash that selects a slot within the shard. It uses different bits than `shard`.
     fn home(self) -> usize;
 }
 
@@ -116,7 +116,7 @@ impl Address for Ipv6Addr {
     }
 }
 
-/// Both halves of an address together.
+/// Hashes both halves of an IPv6 address into one word.
 #[inline]
 const fn mix(address: Ipv6Addr) -> u64 {
     let bits = address.to_bits();

@@ -1,4 +1,4 @@
-//! The policies for the traffic of one version of IP.
+//! The policies for one IP version.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -10,17 +10,17 @@ use super::table::Table;
 use super::{Policy, add_policy, drop_policies};
 use crate::{AddressRange, TrafficSelector};
 
-/// Policies by their remote selectors of one version of IP.
+/// The policies for one IP version, indexed by their remote selectors.
 ///
-/// Those for hosts and networks are found by address, one look for each length of prefix that has
-/// policies: in practice one to three, at most as many as an address has bits. Only where a selector
-/// is a range that is no prefix, the policy is tried in turn with others such.
+/// Policies for hosts and prefixes take one hash lookup for each prefix length in use. That is
+/// typically one to three lookups, and at most one per address bit. Only policies with a range that
+/// is not a prefix are searched linearly.
 #[derive(Clone, Debug)]
 pub(super) struct Policies<A: Address, T> {
     hosts: Table<A, T>,
-    /// With the length of their prefixes, longest first; none is empty.
+    /// One table for each prefix length in use, longest first. No table is empty.
     networks: Vec<(u8, Arc<Table<A, T>>)>,
-    /// Newest first.
+    /// The policies with a range that is not a prefix, newest first.
     ranges: Arc<Vec<Policy<A, T>>>,
 }
 
@@ -29,8 +29,8 @@ impl<A: Address, T> Policies<A, T> {
         Self { hosts: Table::new(), networks: Vec::new(), ranges: Arc::new(Vec::new()) }
     }
 
-    /// Whether there can be a policy for fewer addresses than these. Where all peers have networks of one size there
-    /// is none, and no need to look for it.
+    /// Returns whether a policy could have a narrower range than `than`. If all peers have networks
+    /// of the same size, this avoids a lookup.
     fn may_have_narrower(&self, than: &AddressRange) -> bool {
         let longest = self.networks.first().map(|(length, _)| *length);
         !self.hosts.is_empty()
@@ -38,7 +38,7 @@ impl<A: Address, T> Policies<A, T> {
             || than.prefix_length().is_none_or(|own| longest.is_some_and(|length| length > own))
     }
 
-    /// Of the policies that take a packet the one for the fewest addresses, and of those the newest.
+    /// Returns the matching policy with the narrowest remote range. Ties go to the newest policy.
     #[inline]
     pub(super) fn lookup(&self, flow: &A::Flow) -> Option<&Policy<A, T>> {
         let (destination, _) = flow.destination();
@@ -51,7 +51,8 @@ impl<A: Address, T> Policies<A, T> {
         if self.ranges.is_empty() { found } else { self.among_ranges(flow, found) }
     }
 
-    /// What [`lookup`](Self::lookup) finds, if it is for fewer remote addresses than these.
+    /// Returns the result of [`lookup`](Self::lookup) only if its remote range is narrower than
+    /// `than`.
     #[inline]
     pub(super) fn lookup_narrower(
         &self,
@@ -66,8 +67,8 @@ impl<A: Address, T> Policies<A, T> {
         (span < than.span()).then_some(policy)
     }
 
-    /// Of `found`, the best policy for a host or a prefix, and the policies for other ranges: the one for the fewest
-    /// addresses, and of those the newest.
+    /// Compares `found`, the best host or prefix policy, with the matching policies in `ranges`.
+    /// Returns the policy with the narrowest range; ties go to the newest.
     #[cold]
     fn among_ranges<'a>(
         &'a self,
@@ -83,7 +84,7 @@ impl<A: Address, T> Policies<A, T> {
         ranges.chain(found).min_by_key(place)
     }
 
-    /// Asks for what [`lookup`](Self::lookup) will read for a packet to `destination`.
+    /// Prefetches the entries that [`lookup`](Self::lookup) reads for a packet to `destination`.
     #[inline]
     pub(super) fn prefetch(&self, destination: A) {
         self.hosts.prefetch(destination);
@@ -94,7 +95,7 @@ impl<A: Address, T> Policies<A, T> {
 }
 
 impl<A: Address, T: Clone> Policies<A, T> {
-    /// Adds a policy in its place, where it has remote selectors of this version.
+    /// Indexes a policy under its remote selectors of this IP version, if it has any.
     pub(super) fn insert(&mut self, policy: &Policy<A, T>) {
         let Some(prefixes) = prefixes(&policy.selectors.remote) else {
             return add_policy(Arc::make_mut(&mut self.ranges), policy);
@@ -104,8 +105,8 @@ impl<A: Address, T: Clone> Policies<A, T> {
         }
     }
 
-    /// Removes the policies of these remote selectors that `unwanted` names, and adds their ages to
-    /// `removed`.
+    /// Removes the policies stored under the selectors `remote` for which `unwanted` returns true,
+    /// and appends their ages to `removed`.
     pub(super) fn remove(
         &mut self,
         remote: &[TrafficSelector],
@@ -118,7 +119,7 @@ impl<A: Address, T: Clone> Policies<A, T> {
         }
     }
 
-    /// Removes all policies that `unwanted` names, whatever their selectors, and adds their ages to `removed`.
+    /// Removes all policies for which `unwanted` returns true, and appends their ages to `removed`.
     pub(super) fn remove_everywhere(
         &mut self,
         unwanted: &mut impl FnMut(&T) -> bool,
@@ -145,7 +146,7 @@ impl<A: Address, T: Clone> Policies<A, T> {
         }
     }
 
-    /// Changes the policies for a prefix, newest first.
+    /// Applies `change` to the list of policies for a prefix, which is sorted newest first.
     fn change(&mut self, (first, length): (A, u8), change: impl FnOnce(&mut Vec<Policy<A, T>>)) {
         if length == A::BITS {
             return self.hosts.change(first, change);
@@ -157,7 +158,7 @@ impl<A: Address, T: Clone> Policies<A, T> {
         if let Some((_, table)) = self.networks.get_mut(at) {
             let table = Arc::make_mut(table);
             table.change(first, change);
-            // A length without policies would cost every packet a look.
+            // An empty table would cost every packet an extra lookup.
             if table.is_empty() {
                 self.networks.remove(at);
             }
@@ -165,8 +166,8 @@ impl<A: Address, T: Clone> Policies<A, T> {
     }
 }
 
-/// First address and length of each selector of this version of IP, when all are prefixes; there may
-/// be none.
+/// Returns the first address and prefix length of each selector of this IP version, or `None` if
+/// any of them is not a prefix. The list may be empty.
 fn prefixes<A: Address>(remote: &[TrafficSelector]) -> Option<Vec<(A, u8)>> {
     let prefixes = remote.iter().filter_map(|selector| {
         let first = A::first_of(&selector.addresses)?;
@@ -182,7 +183,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     #[test]
-    fn only_lengths_that_have_policies_are_looked_up() {
+    fn only_prefix_lengths_in_use_have_a_table() {
         let prefix = |length| TrafficSelector::prefix([10, 1, 2, 3].into(), length);
         let mut policies = Policies::<Ipv4Addr, u8>::new();
         for (age, length) in (1..).zip([32, 24, 24, 16]) {

@@ -1,4 +1,4 @@
-//! One shard of the policies by address.
+//! One shard of the policy hash table.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -7,23 +7,24 @@ use std::sync::Arc;
 use super::Policy;
 use super::address::Address;
 
-/// Policies by address. The newest for an address, which takes nearly every packet, is found at the
-/// first place or next to it: open addressing with linear probing, at most half full.
+/// A hash table from addresses to policies, with open addressing and linear probing. It is at most
+/// half full. Each slot holds the newest policy for its address, which matches nearly every packet.
 ///
-/// A clone shares the policies until either changes. The pointers are in here, not in front of it: so a table knows
-/// where a slot is without waiting for memory.
+/// A clone shares the data until either copy changes. The `Arc`s are inside the shard rather than
+/// around it, so that a table can compute the address of a slot without an extra cache miss.
 #[derive(Clone, Debug)]
 pub(super) struct Shard<A: Address, T> {
-    /// A power of two of them, or none.
+    /// The slots. Their number is zero or a power of two.
     slots: Arc<[Option<Entry<A, T>>]>,
     len: usize,
-    /// The other policies for an address that has several, newest first, once there were any.
+    /// The other policies of addresses that have several, newest first. Allocated on first use.
     older: Option<Arc<Older<A, T>>>,
 }
 
 type Older<A, T> = BTreeMap<A, Vec<Policy<A, T>>>;
 
-/// In one cache line for IPv4 and in two for IPv6, when what it protects with is no larger than eight octets.
+/// A slot entry. It takes one cache line for IPv4 and two for IPv6, provided that `T` is at most
+/// eight bytes.
 #[derive(Clone, Debug)]
 #[repr(align(64))]
 struct Entry<A: Address, T> {
@@ -40,7 +41,7 @@ impl<A: Address, T> Shard<A, T> {
         Self { slots: Arc::new([]), len: 0, older: None }
     }
 
-    /// The newest policy for an address that takes the flow.
+    /// Returns the newest policy for `address` that matches the flow.
     #[inline]
     pub(super) fn lookup(&self, address: A, flow: &A::Flow) -> Option<&Policy<A, T>> {
         let entry = self.slots.get(self.find(address).ok()?)?.as_ref()?;
@@ -69,7 +70,8 @@ impl<A: Address, T> Shard<A, T> {
         Arc::ptr_eq(&self.slots, &other.slots)
     }
 
-    /// The slot of an address, or the free slot where it would go; behind the last when there is none.
+    /// Returns `Ok` with the slot of `address`, or `Err` with the free slot where it would be
+    /// inserted. The index is out of bounds if there are no slots.
     #[inline]
     fn find(&self, address: A) -> Result<usize, usize> {
         let mask = self.slots.len().wrapping_sub(1);
@@ -90,7 +92,7 @@ impl<A: Address, T> Shard<A, T> {
 }
 
 impl<A: Address, T: Clone> Shard<A, T> {
-    /// Takes all policies for an address out, newest first.
+    /// Removes and returns all policies for `address`, newest first.
     pub(super) fn take(&mut self, address: A) -> Vec<Policy<A, T>> {
         let Some(entry) = self.remove(address) else { return Vec::new() };
         let mut policies = vec![entry.newest];
@@ -100,7 +102,7 @@ impl<A: Address, T: Clone> Shard<A, T> {
         policies
     }
 
-    /// Puts the policies for an address, newest first, where there are none for it.
+    /// Stores `policies`, sorted newest first, for an address that currently has none.
     pub(super) fn put(&mut self, address: A, policies: Vec<Policy<A, T>>) {
         let mut policies = policies.into_iter();
         let Some(newest) = policies.next() else { return };
@@ -122,7 +124,7 @@ impl<A: Address, T: Clone> Shard<A, T> {
         old.iter().flatten().for_each(|entry| self.place(entry.clone()));
     }
 
-    /// There is a free slot, and the address is in none.
+    /// Inserts an entry. There must be a free slot, and the address must not be present.
     fn place(&mut self, entry: Entry<A, T>) {
         if let Err(at) = self.find(entry.address)
             && let Some(slot) = Arc::make_mut(&mut self.slots).get_mut(at)
@@ -132,7 +134,7 @@ impl<A: Address, T: Clone> Shard<A, T> {
         }
     }
 
-    /// Closes the gap, so that there are no tombstones.
+    /// Removes an entry and shifts later entries back, so that no tombstones are needed.
     fn remove(&mut self, address: A) -> Option<Entry<A, T>> {
         let mut gap = self.find(address).ok()?;
         let removed = Arc::make_mut(&mut self.slots).get_mut(gap)?.take()?;
@@ -141,7 +143,7 @@ impl<A: Address, T: Clone> Shard<A, T> {
         let mut at = gap.wrapping_add(1) & mask;
         while let Some(Some(entry)) = self.slots.get(at) {
             let home = self.home(entry.address);
-            // An entry may move back into the gap when its home does not lie behind the gap.
+            // An entry may move back into the gap unless its home slot lies after the gap.
             if at.wrapping_sub(home) & mask >= at.wrapping_sub(gap) & mask {
                 Arc::make_mut(&mut self.slots).swap(gap, at);
                 gap = at;
@@ -173,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_like_a_map(ops in prop::collection::vec((0u32..40, 0usize..3), 0..200)) {
+        fn shard_behaves_like_a_map(ops in prop::collection::vec((0u32..40, 0usize..3), 0..200)) {
             let mut shard = Shard::new();
             let mut model: BTreeMap<Ipv4Addr, Vec<u64>> = BTreeMap::new();
             for (age, (n, count)) in (1..).zip(ops) {

@@ -1,20 +1,20 @@
-//! Policies by address, in shards.
+//! A sharded hash table from addresses to policies.
 
 use super::Policy;
 use super::address::Address;
 use super::shard::Shard;
 
-/// Shards of a table. With a hundred thousand addresses a shard has a hundred, and copying one takes
-/// microseconds.
+/// The number of shards in a table. With 100,000 addresses, a shard holds about 100 and takes
+/// microseconds to copy.
 const SHARDS: usize = 1_024;
 
-/// Policies by address: a host's own, or the first of a network. A clone shares the shards, and a
-/// change copies one of them.
+/// A table of policies keyed by host or network address. A clone shares the shards, and a change
+/// copies one shard.
 #[derive(Clone, Debug)]
 pub(super) struct Table<A: Address, T> {
-    /// Empty until the first policy, else [`SHARDS`].
+    /// Empty until the first policy is added; after that, there are [`SHARDS`] shards.
     shards: Vec<Shard<A, T>>,
-    /// How many addresses have policies.
+    /// The number of addresses that have policies.
     len: usize,
 }
 
@@ -27,7 +27,7 @@ impl<A: Address, T> Table<A, T> {
         self.len == 0
     }
 
-    /// The newest policy for an address that takes the flow.
+    /// Returns the newest policy for `address` that matches the flow.
     #[inline]
     pub(super) fn lookup(&self, address: A, flow: &A::Flow) -> Option<&Policy<A, T>> {
         self.shards.get(address.shard() % SHARDS)?.lookup(address, flow)
@@ -46,11 +46,11 @@ impl<A: Address, T> Table<A, T> {
 }
 
 impl<A: Address, T: Clone> Table<A, T> {
-    /// Changes the policies for an address, newest first, in its shard; in a copy of that, when it is
-    /// shared with a database published.
+    /// Applies `change` to the list of policies for `address`, which is sorted newest first. Copies
+    /// the shard first if it is shared with a published database.
     pub(super) fn change(&mut self, address: A, change: impl FnOnce(&mut Vec<Policy<A, T>>)) {
         if self.shards.is_empty() {
-            // One empty shard, until its first change.
+            // All shards share one empty allocation until they are first changed.
             self.shards = std::iter::repeat_n(Shard::new(), SHARDS).collect();
         }
         if let Some(shard) = self.shards.get_mut(address.shard() % SHARDS) {
@@ -71,7 +71,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn a_change_copies_one_shard_of_a_table_published() {
+    fn changing_a_published_table_copies_only_one_shard() {
         let policy = Policy::new(1, &Arc::new(Selectors::default()), ());
         let mut table = Table::new();
         for n in 0..5_000 {

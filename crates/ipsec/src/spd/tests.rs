@@ -1,4 +1,4 @@
-//! Policies: examples, and any history of changes beside a plain list.
+//! Tests for the policy database: examples, and random changes checked against a plain list.
 
 use std::net::IpAddr;
 
@@ -38,7 +38,7 @@ fn flow_v6(n: u16) -> FlowKeyV6 {
 }
 
 #[test]
-fn the_policy_for_the_fewest_addresses_wins_whichever_came_first() {
+fn narrowest_policy_wins_regardless_of_insertion_order() {
     let host = TrafficSelector::host([10, 0, 0, 1].into());
     let range = TrafficSelector::range([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
     let subnet = TrafficSelector::prefix([10, 0, 0, 0].into(), 24);
@@ -69,7 +69,7 @@ fn the_policy_for_the_fewest_addresses_wins_whichever_came_first() {
 }
 
 #[test]
-fn of_equal_policies_the_newest_wins_in_whatever_order_they_are_put() {
+fn newest_of_equal_policies_wins_regardless_of_insertion_order() {
     let host = TrafficSelector::host([10, 0, 0, 1].into());
     let range = TrafficSelector::range([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
     for remote in [host, range, TrafficSelector::prefix([10, 0, 0, 0].into(), 8)] {
@@ -85,7 +85,7 @@ fn of_equal_policies_the_newest_wins_in_whatever_order_they_are_put() {
 }
 
 #[test]
-fn after_a_removal_the_older_policy_serves_again() {
+fn older_policy_applies_again_after_the_newer_is_removed() {
     let mut spd = Spd::new();
     spd.insert(to(TrafficSelector::host([10, 0, 0, 1].into())), 1);
     spd.insert(to(TrafficSelector::host([10, 0, 0, 1].into())), 2);
@@ -97,7 +97,7 @@ fn after_a_removal_the_older_policy_serves_again() {
 }
 
 #[test]
-fn a_removal_by_its_selectors_hits_no_other_policy() {
+fn removal_by_selectors_leaves_other_policies_intact() {
     let hosts = [1, 2, 3].map(|n| TrafficSelector::host([10, 0, 0, n].into()));
     let both = to_all(&[hosts[0], hosts[1], hosts[1]]);
     let network = to(TrafficSelector::prefix([10, 0, 0, 0].into(), 8));
@@ -117,7 +117,7 @@ fn a_removal_by_its_selectors_hits_no_other_policy() {
 }
 
 #[test]
-fn a_packet_no_policy_takes_stays_inside() {
+fn lookup_returns_none_if_no_policy_matches() {
     let mut spd = Spd::new();
     spd.insert(to(TrafficSelector::prefix([10, 0, 0, 0].into(), 24)), ());
     assert_eq!(spd.lookup(&flow([10, 0, 1, 1])), None);
@@ -127,14 +127,14 @@ fn a_packet_no_policy_takes_stays_inside() {
 }
 
 #[test]
-fn a_policy_without_remote_selectors_takes_nothing() {
+fn policy_without_remote_selectors_matches_nothing() {
     let mut spd = Spd::new();
     spd.insert(Selectors::default(), ());
     assert_eq!(spd.lookup(&flow([10, 0, 0, 1])), None);
 }
 
 #[test]
-fn a_policy_with_both_versions_of_ip_is_one_and_goes_as_one() {
+fn dual_stack_policy_is_counted_and_removed_as_one_policy() {
     let client = TrafficSelector::host([10, 77, 0, 10].into());
     let both = to_all(&[client, of_v6(client_v6(1), 128), of_v6(client_v6(2), 128)]);
     let found = |spd: &Spd<u8>| {
@@ -153,15 +153,15 @@ fn a_policy_with_both_versions_of_ip_is_one_and_goes_as_one() {
     assert_eq!(found(&spd), (0, None, [None; 2]));
 }
 
-/// What the database must be like: all policies with their names, the newest last.
+/// The reference model: a list of all policies with their IDs, newest last.
 type Model = Vec<(usize, Selectors)>;
 
 #[derive(Clone, Debug)]
 enum Change {
     Insert(Selectors),
-    /// One of those there are.
+    /// Removes one existing policy.
     Remove(Index),
-    /// Those whose names this number divides.
+    /// Removes the policies whose IDs are multiples of this number.
     RemoveEvery(usize),
     Publish,
 }
@@ -186,8 +186,8 @@ fn selectors() -> impl Strategy<Value = Selectors> {
     })
 }
 
-/// Prefixes of all lengths, hosts, and ranges from one address to another, also empty ones. Few addresses,
-/// which have their first bits in common, so that policies overlap.
+/// Generates prefixes of all lengths, hosts and arbitrary ranges, including empty ranges. The few
+/// addresses used share their leading bits, so that policies overlap.
 fn addresses() -> impl Strategy<Value = AddressRange> {
     let bits = || select(vec![0, 0x0a01_0202, 0x0a01_0203, 0x0a01_0280, 0x0a81_0203, u32::MAX]);
     let v6 = |bits: u32| Ipv6Addr::from_bits(u128::from(bits) << 96 | u128::from(bits) << 32);
@@ -203,7 +203,7 @@ fn addresses() -> impl Strategy<Value = AddressRange> {
     })
 }
 
-/// The ends of a range, and the addresses beside them.
+/// Returns the first and last address of a range, and the addresses just outside it.
 fn edges(range: &AddressRange) -> [IpAddr; 4] {
     match *range {
         AddressRange::V4(first, last) => {
@@ -219,7 +219,7 @@ fn edges(range: &AddressRange) -> [IpAddr; 4] {
     }
 }
 
-/// What the database and the model find for a packet to an address.
+/// Returns the lookup results of the database and the model for a packet to `dst`.
 fn found<'a>(
     (spd, model): (&'a Spd<usize>, &'a Model),
     dst: IpAddr,
@@ -243,7 +243,7 @@ fn found<'a>(
 
 proptest! {
     #[test]
-    fn finds_what_a_plain_list_finds(changes in prop::collection::vec(change(), 1..40)) {
+    fn spd_lookup_matches_a_linear_search(changes in prop::collection::vec(change(), 1..40)) {
         let (mut spd, mut model) = (Spd::new(), Model::new());
         let (mut published, mut ranges) = (Vec::new(), Vec::new());
         for (name, change) in changes.into_iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The forms in which certificates, keys and CRLs are handed out.
+//! Tests of the file formats for certificates, keys and CRLs.
 
 use super::revocation::{crl, root_and_issuing};
 use super::*;
@@ -18,7 +18,7 @@ fn pem(label: &str, der: &[u8]) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// Returns a PEM text as mail, YAML, JSON and web forms leave it.
+/// Returns a PEM text mangled in the ways that e-mail, YAML, JSON and web forms do.
 fn mangled(pem: &str) -> [Vec<u8>; 5] {
     [
         format!("  {}", pem.replace('\n', "\n\t ")),
@@ -37,7 +37,7 @@ fn stack(pem: &str) -> Stack<X509> {
 }
 
 #[test]
-fn every_form_of_a_private_key_is_read() {
+fn private_keys_are_read_in_every_supported_format() {
     let root = Authority::root(authority_parameters("root"));
     for pair in [KeyPair::generate().unwrap(), rsa_key()] {
         let own = alice().signed_by(&pair, &root.issuer).unwrap().pem();
@@ -72,7 +72,7 @@ fn every_form_of_a_private_key_is_read() {
 }
 
 #[test]
-fn every_form_of_a_chain_is_read_and_no_key_comes_along() {
+fn chains_are_read_in_every_supported_format_without_including_the_private_key() {
     let (_, issuing) = root_and_issuing();
     let pair = KeyPair::generate().unwrap();
     let own = alice().signed_by(&pair, &issuing.issuer).unwrap();
@@ -122,7 +122,7 @@ fn a_bundle_with_rc2_is_reported_as_obsolete() {
 }
 
 #[test]
-fn plain_pem_stays_as_it_is_and_disabled_certificates_stay_disabled() {
+fn plain_pem_is_unchanged_and_disabled_certificates_stay_disabled() {
     let (root, issuing) = root_and_issuing();
     let disabled = format!("# {}\n", issuing.pem.replace('\n', "\n# "));
     let text = format!("Our CA\r\n{}{disabled}", root.pem.replace('\n', "\r\n"));
@@ -164,7 +164,7 @@ fn crls_in_der_and_pem_can_share_a_file_and_there_can_be_many() {
 }
 
 #[test]
-fn next_to_a_plain_ca_only_plain_certificates_count() {
+fn file_with_a_plain_pem_ca_yields_only_its_plain_pem_certificates() {
     let (root, issuing) = root_and_issuing();
     let leaf = alice().signed_by(&KeyPair::generate().unwrap(), &root.issuer).unwrap();
     for other in [

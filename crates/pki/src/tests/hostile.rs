@@ -1,4 +1,5 @@
-//! Peers that are not who they say they are: one case for each way in which others were deceived.
+//! Tests with impersonating peers: one case for each way in which other implementations have been
+//! deceived.
 
 use super::*;
 use rcgen::{
@@ -10,14 +11,15 @@ fn key() -> KeyPair {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()
 }
 
-/// What becomes of a certificate with these parameters, issued by a trusted authority.
+/// Returns the result of verifying a certificate with these parameters that a trusted CA has
+/// issued.
 fn outcome(parameters: &CertificateParams) -> Result<(), PkiError> {
     let root = Authority::root(authority_parameters("root"));
     tried(&root.trust(), &root.issue(parameters, &key(), ""), &alice_name())
 }
 
 #[test]
-fn a_certificate_of_another_authority_is_refused_though_that_has_the_same_name() {
+fn certificate_from_an_untrusted_ca_with_the_same_name_is_rejected() {
     let (root, other) = (authority_parameters("root"), authority_parameters("root"));
     let (root, other) = (Authority::root(root), Authority::root(other));
     let credential = other.issue(&alice(), &key(), "");
@@ -25,7 +27,7 @@ fn a_certificate_of_another_authority_is_refused_though_that_has_the_same_name()
 }
 
 #[test]
-fn the_key_of_another_certificate_than_the_verified_one_counts_for_nothing() {
+fn signature_is_checked_only_with_the_key_of_the_verified_certificate() {
     let root = Authority::root(authority_parameters("root"));
     let (honest, thief) = (root.issue(&alice(), &key(), ""), key());
     let impostor = Authority::root(authority_parameters("root")).issue(&alice(), &thief, "");
@@ -46,7 +48,7 @@ fn the_key_of_another_certificate_than_the_verified_one_counts_for_nothing() {
 }
 
 #[test]
-fn a_peer_has_the_names_of_its_certificate_and_no_others() {
+fn peer_identity_must_exactly_match_a_name_in_its_certificate() {
     let root = Authority::root(authority_parameters("root"));
     let mut parameters = alice();
     parameters.subject_alt_names = vec![
@@ -65,7 +67,8 @@ fn a_peer_has_the_names_of_its_certificate_and_no_others() {
         assert_eq!(tried(&trust, &credential, &own), Ok(()), "{own:?}");
     }
     for other in [
-        // The common name by itself, one that a wildcard would cover, another type, a part, more than it.
+        // The common name alone, a wildcard match, the wrong type, and names that are shorter,
+        // longer or reordered.
         Name::Dns(text("alice")),
         Name::Dns(text("bob.example.org")),
         Name::Dns(text("alice@example.org")),
@@ -81,7 +84,7 @@ fn a_peer_has_the_names_of_its_certificate_and_no_others() {
 }
 
 #[test]
-fn a_certificate_for_something_else_is_refused() {
+fn certificate_with_the_wrong_key_usage_is_rejected() {
     let with_usage = |usage| with(alice(), |it| it.key_usages = vec![usage]);
     let with_purpose = |purposes| with(alice(), |it| it.extended_key_usages = purposes);
     assert_eq!(outcome(&with_usage(KeyUsagePurpose::DigitalSignature)), Ok(()));
@@ -92,7 +95,7 @@ fn a_certificate_for_something_else_is_refused() {
     let code = vec![ExtendedKeyUsagePurpose::CodeSigning];
     assert_eq!(outcome(&with_purpose(code)), Err(PkiError::Usage));
 
-    // We do not take such a one for ourselves, so another has to present it.
+    // `Credential` rejects such a certificate, so the test builds `Presented` directly.
     let root = Authority::root(authority_parameters("root"));
     let key = key();
     let sealed = with_usage(KeyUsagePurpose::KeyEncipherment);
@@ -109,7 +112,7 @@ fn a_certificate_for_something_else_is_refused() {
 }
 
 #[test]
-fn time_counts_for_every_certificate_of_the_path() {
+fn validity_period_is_checked_for_every_certificate_in_the_path() {
     let (old, new) = (date_time_ymd(2025, 1, 1), date_time_ymd(2027, 1, 1));
     assert_eq!(outcome(&with(alice(), |it| it.not_after = old)), Err(PkiError::Expired));
     let early = with(alice(), |it| it.not_before = new);
@@ -122,12 +125,12 @@ fn time_counts_for_every_certificate_of_the_path() {
     let middle = root.below(ended);
     let credential = middle.issue(&alice(), &key(), &middle.pem);
     assert_eq!(tried(&root.trust(), &credential, &alice_name()), Err(PkiError::Expired));
-    // A machine that does not know the time believes nobody.
+    // A host whose clock is not set rejects every certificate.
     assert_eq!(tried_at(0, &root.trust(), &credential, &alice_name()), Err(PkiError::NotYetValid));
 }
 
 #[test]
-fn who_has_a_certificate_issues_none() {
+fn only_a_ca_with_key_cert_sign_can_issue_certificates() {
     let root = Authority::root(authority_parameters("root"));
     let (own, thief) = (key(), key());
     let plain = alice().signed_by(&own, &root.issuer).unwrap();
@@ -136,7 +139,7 @@ fn who_has_a_certificate_issues_none() {
     let credential =
         Credential::from_pem(text.as_bytes(), thief.serialize_pem().as_bytes()).unwrap();
     assert_eq!(tried(&root.trust(), &credential, &alice_name()), Err(PkiError::Untrusted));
-    // Nor does an authority whose key is for something else.
+    // A CA whose key usage lacks keyCertSign cannot issue certificates either.
     let mut other = authority_parameters("other");
     other.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let other = root.below(other);
@@ -150,7 +153,7 @@ fn who_has_a_certificate_issues_none() {
 }
 
 #[test]
-fn an_authority_stays_within_its_bounds() {
+fn name_constraints_and_path_length_constraints_are_enforced() {
     let root = Authority::root(authority_parameters("root"));
     let mut bound = authority_parameters("bound");
     let permitted = vec![GeneralSubtree::DnsName("example.net".to_owned())];
@@ -169,7 +172,7 @@ fn an_authority_stays_within_its_bounds() {
 }
 
 #[test]
-fn a_chain_without_an_end_is_not_followed() {
+fn chain_of_more_than_eight_certificates_is_rejected() {
     let root = Authority::root(authority_parameters("root"));
     let mut above = String::new();
     let mut last = root.below(authority_parameters("1"));
@@ -202,7 +205,7 @@ fn crl(authority: &Authority, revoked: &[u64], until: i32) -> String {
 }
 
 #[test]
-fn what_was_revoked_is_refused_and_a_list_must_be_of_today() {
+fn revoked_certificate_or_stale_missing_or_forged_crl_rejects_the_peer() {
     let root = Authority::root(authority_parameters("root"));
     let nine = Some(SerialNumber::from(9));
     let middle = with(authority_parameters("middle"), |it| it.serial_number = nine);
@@ -225,7 +228,7 @@ fn what_was_revoked_is_refused_and_a_list_must_be_of_today() {
     let a_year_later = NOW + 365 * 86_400;
     let late = tried_at(a_year_later, &trust, &credential, &alice_name());
     assert_eq!(late, Err(PkiError::StaleCrl));
-    // A list that somebody else signed in its name.
+    // A CRL with the CA's name that is signed by another key.
     let forger = Authority::root(authority_parameters("middle"));
     assert_eq!(with(&[crl(&forger, &[], 2120)]), Err(PkiError::NotInCrl));
 }
@@ -236,14 +239,15 @@ fn weak_keys_are_refused() {
     let three = openssl::bn::BigNum::from_u32(3).unwrap();
     for key in [Rsa::generate(1_024).unwrap(), Rsa::generate_with_e(2_048, &three).unwrap()] {
         let pem = PKey::from_rsa(key).unwrap().private_key_to_pem_pkcs8().unwrap();
-        // rcgen takes no such key, so ours are refused before a certificate is looked at.
+        // rcgen does not accept such keys, but the key is checked before the certificate, so any
+        // certificate will do.
         let fault = Credential::from_pem(root.pem.as_bytes(), &pem).unwrap_err();
         assert_eq!(fault, PkiError::WeakKey);
     }
 }
 
 #[test]
-fn whatever_octets_a_peer_presents_are_refused_by_name() {
+fn corrupted_certificates_and_auth_payloads_are_rejected() {
     let root = Authority::root(authority_parameters("root"));
     let credential = root.issue(&alice(), &key(), "");
     let auth = credential.sign(Hashes::OURS, OCTETS).unwrap();
@@ -270,7 +274,7 @@ fn whatever_octets_a_peer_presents_are_refused_by_name() {
     }
     let longer = [auth.data.as_slice(), &[0]].concat();
     assert_eq!(present(&[own], 14, &longer), Err(PkiError::Signature));
-    // No method but those with a certificate, and no hash that was not announced.
+    // Only signature methods and announced hashes are accepted.
     for method in [0, 2, 3, 12, 13, 15] {
         assert_eq!(present(&[own], method, &auth.data), Err(PkiError::Method));
     }

@@ -1,4 +1,4 @@
-//! Certificates of all kinds, made on the spot, and others' known answers.
+//! Tests with generated certificates and with published test vectors.
 
 mod forms;
 mod hostile;
@@ -20,11 +20,11 @@ use rcgen::{
 };
 use std::sync::LazyLock;
 
-/// 2026-12-21, for tests.
+/// The current time in tests: 2026-12-21.
 const NOW: u64 = 1_797_811_200;
 const OCTETS: &[u8] = b"what an AUTH payload covers";
 
-/// An authority of tests.
+/// A test CA.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -72,7 +72,8 @@ impl Authority {
         Trust::new(&[self.pem.as_bytes()], &[]).unwrap()
     }
 
-    /// A certificate and its key; `above` follows in the same text.
+    /// Issues a certificate for `key`, and returns it as a credential with the PEM certificates in
+    /// `above` as its chain.
     fn issue(&self, parameters: &CertificateParams, key: &KeyPair, above: &str) -> Credential {
         let pem = parameters.signed_by(key, &self.issuer).unwrap().pem() + above;
         Credential::from_pem(pem.as_bytes(), key.serialize_pem().as_bytes()).unwrap()
@@ -89,7 +90,7 @@ fn alice_name() -> Name {
     Name::Dns("Alice.example.org".to_owned())
 }
 
-/// One that takes a while to find.
+/// A shared RSA key, because generating one is slow.
 static RSA_KEY: LazyLock<String> = LazyLock::new(|| {
     let key = PKey::from_rsa(Rsa::generate(2_048).unwrap()).unwrap();
     String::from_utf8(key.private_key_to_pem_pkcs8().unwrap()).unwrap()
@@ -99,7 +100,8 @@ fn rsa_key() -> KeyPair {
     KeyPair::from_pem(&RSA_KEY).unwrap()
 }
 
-/// What the trust says of a credential that signs for a peer that announced what we do.
+/// Signs with `credential` for the hashes in `Hashes::OURS`, and returns the result of verifying
+/// the signature with `trust`.
 fn tried(trust: &Trust, credential: &Credential, name: &Name) -> Result<(), PkiError> {
     tried_at(NOW, trust, credential, name)
 }

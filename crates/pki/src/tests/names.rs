@@ -1,4 +1,4 @@
-//! Distinguished names as people write them and as certificates have them.
+//! Tests of distinguished names in text form and in DER.
 
 use crate::DistinguishedName;
 
@@ -7,7 +7,7 @@ fn name(text: &str) -> DistinguishedName {
 }
 
 #[test]
-fn a_name_is_written_as_it_is_read() {
+fn distinguished_name_round_trips_through_text_and_der() {
     for text in [
         "C=DE, O=Example, CN=alice",
         "DC=org, DC=example, OU=Some\\, others, CN=Zoë",
@@ -21,7 +21,7 @@ fn a_name_is_written_as_it_is_read() {
 }
 
 #[test]
-fn the_type_of_a_string_does_not_matter_and_everything_else_does() {
+fn distinguished_name_comparison_ignores_only_the_string_type() {
     // SEQUENCE, SET, SEQUENCE, CN, then "alice" as UTF8String and as PrintableString.
     let of = |tag: u8| {
         let start = [0x30, 16, 0x31, 14, 0x30, 12, 6, 3, 0x55, 4, 3, tag, 5];
@@ -36,7 +36,7 @@ fn the_type_of_a_string_does_not_matter_and_everything_else_does() {
 }
 
 #[test]
-fn what_is_no_name_is_refused() {
+fn malformed_distinguished_names_are_rejected() {
     for text in ["", "alice", "CN=", "CN=a,", "X=a", "CN=a, b", &"CN=a, ".repeat(200)] {
         assert!(text.parse::<DistinguishedName>().is_err(), "{text}");
     }

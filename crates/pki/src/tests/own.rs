@@ -1,4 +1,4 @@
-//! What we sign is what others check, whatever they announced.
+//! Tests of local credentials: loading them, and signing for peers that announce different hashes.
 
 use super::*;
 use openssl::ec::{EcGroup, EcKey};
@@ -7,7 +7,7 @@ use openssl::pkey::Private;
 use rcgen::{PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 
 #[test]
-fn every_kind_of_key_signs_for_every_kind_of_peer() {
+fn auth_method_matches_the_key_type_and_the_hashes_that_the_peer_announced() {
     let root = Authority::root(authority_parameters("root"));
     let trust = root.trust();
     let only_sha512 = Hashes::parse(&[0, 4]);
@@ -43,7 +43,7 @@ fn every_kind_of_key_signs_for_every_kind_of_peer() {
 }
 
 #[test]
-fn rsa_and_ed25519_sign_the_same_alike() {
+fn rsa_and_ed25519_signatures_are_deterministic() {
     let root = Authority::root(authority_parameters("root"));
     for key in [rsa_key(), KeyPair::generate_for(&PKCS_ED25519).unwrap()] {
         let credential = root.issue(&alice(), &key, "");
@@ -53,7 +53,7 @@ fn rsa_and_ed25519_sign_the_same_alike() {
 }
 
 #[test]
-fn a_key_is_read_in_every_usual_form() {
+fn private_key_is_read_as_pkcs8_sec1_or_pkcs1() {
     let root = Authority::root(authority_parameters("root"));
     let group = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1).unwrap();
     let ec = EcKey::generate(&group).unwrap();
@@ -75,7 +75,7 @@ fn a_key_is_read_in_every_usual_form() {
 }
 
 #[test]
-fn certificates_come_in_any_order_and_go_with_ours_first_and_without_the_root() {
+fn chain_is_loaded_in_any_order_and_sent_leaf_first_without_the_root() {
     let root = Authority::root(authority_parameters("root"));
     let middle = root.below(authority_parameters("middle"));
     let key = KeyPair::generate().unwrap();
@@ -89,7 +89,7 @@ fn certificates_come_in_any_order_and_go_with_ours_first_and_without_the_root() 
 }
 
 #[test]
-fn what_does_not_belong_together_has_a_name() {
+fn missing_or_mismatched_certificate_and_key_give_specific_errors() {
     let root = Authority::root(authority_parameters("root"));
     let key = KeyPair::generate().unwrap();
     let own = alice().signed_by(&key, &root.issuer).unwrap().pem();
@@ -109,7 +109,7 @@ fn what_does_not_belong_together_has_a_name() {
 }
 
 #[test]
-fn the_hash_of_an_authority_is_that_of_its_public_key() {
+fn certreq_hash_is_the_sha1_of_the_ca_public_key() {
     let root = Authority::root(authority_parameters("root"));
     let public = rcgen::PublicKeyData::subject_public_key_info(root.issuer.key());
     assert_eq!(root.trust().key_hashes(), [openssl::sha::sha1(&public)]);

@@ -5,7 +5,8 @@ use crate::certificate::Certificate;
 use crate::path::{PATHS_MAX, candidates};
 use crate::trust::read_certificates;
 
-/// Returns the parameters of a CA whose certificate names its issuer's key, if `names_keys` is set.
+/// Returns the parameters of a CA. Its certificate has an Authority Key Identifier if `names_keys`
+/// is set.
 fn ca(name: &str, names_keys: bool) -> CertificateParams {
     with(authority_parameters(name), |it| it.use_authority_key_identifier_extension = names_keys)
 }
@@ -14,7 +15,8 @@ fn parsed(pem: &str) -> Vec<Certificate> {
     read_certificates(pem.as_bytes()).unwrap()
 }
 
-/// Returns the verdict on a certificate of `issuer` that is presented with the certificates in `others`.
+/// Returns the verification error, if any, for a certificate from `issuer` that is presented with
+/// the certificates in `others`.
 fn verdict(trust: &Trust, issuer: &Authority, names_keys: bool, others: &str) -> Option<PkiError> {
     let parameters = with(alice(), |it| it.use_authority_key_identifier_extension = names_keys);
     let leaf = parameters.signed_by(&KeyPair::generate().unwrap(), &issuer.issuer).unwrap();
@@ -28,7 +30,8 @@ fn certificates_that_share_a_name_produce_few_and_short_paths() {
     let root = Authority::root(ca("root", false));
     let decoys: Vec<_> = (0..7).map(|_| Authority::root(ca("root", false))).collect();
     let pem: String = decoys.iter().map(|decoy| decoy.pem.as_str()).collect();
-    // With all seven at once, webpki spends its whole budget of 100 signatures and reports that the chain is too long.
+    // With all seven at once, webpki spends its whole budget of 100 signatures and reports that the
+    // chain is too long.
     assert_eq!(verdict(&root.trust(), &decoys[0], false, &pem), Some(PkiError::Untrusted));
     let others = parsed(&pem);
     let paths = candidates(NOW, &others[0], &others, &[&parsed(&root.pem)[0]]);

@@ -1,4 +1,4 @@
-//! The stored record of a path, and whether a later configuration still vouches for it.
+//! Tests of stored certificate paths, and of rechecking them after a configuration change.
 
 use super::revocation::{List, crl, numbered, peer, root_and_issuing, trust};
 use super::*;
@@ -10,7 +10,7 @@ fn path_of(trust: &Trust, peer: &Credential) -> CertificatePath {
 }
 
 #[test]
-fn a_path_is_small_and_only_its_own_encoding_is_read() {
+fn stored_path_is_small_and_malformed_encodings_are_rejected() {
     let (root, issuing) = root_and_issuing();
     let credential = issuing.issue(&alice(), &KeyPair::generate().unwrap(), &issuing.pem);
     let path = path_of(&root.trust(), &credential);
@@ -35,7 +35,7 @@ fn a_stored_path_of_version_1_keeps_its_meaning() {
 }
 
 #[test]
-fn only_a_removed_ca_or_a_revocation_ends_the_vouching() {
+fn stored_path_stays_trusted_unless_its_ca_is_removed_or_a_certificate_is_revoked() {
     let (root, issuing) = root_and_issuing();
     let namesake = Authority::root(authority_parameters("issuing"));
     let reissued = |change: fn(&mut CertificateParams)| {
@@ -77,7 +77,7 @@ fn store(entries: &[(&Authority, Option<String>, bool)]) -> Arc<CaStore> {
 }
 
 #[test]
-fn a_crl_counts_in_connections_that_do_not_name_its_entry() {
+fn crl_applies_to_connections_that_do_not_reference_its_ca_entry() {
     let (root, issuing) = root_and_issuing();
     let path = path_of(&issuing.trust(), &peer(&issuing, 7));
     let store = store(&[(&root, Some(crl(&root, &[9])), false), (&issuing, None, false)]);

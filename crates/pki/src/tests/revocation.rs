@@ -1,4 +1,4 @@
-//! CRLs: which CA each belongs to, which one counts, and what happens without one.
+//! Tests of CRLs: which CA each belongs to, which CRL applies, and what happens without a CRL.
 
 use super::*;
 use crate::trust::read_certificates;
@@ -28,9 +28,9 @@ pub(super) fn extension(number: u8, is_critical: bool, value: &[u8]) -> Vec<u8> 
 pub(super) struct List {
     issuer: Vec<u8>,
     revoked: Vec<u8>,
-    /// The month of 2026 in which it was issued.
+    /// The month of 2026 in which the CRL was issued.
     month: u8,
-    /// The year in which it becomes stale.
+    /// The two-digit year in which the CRL becomes stale.
     pub(super) until: u8,
     is_version_1: bool,
     extensions: Vec<Vec<u8>>,
@@ -148,13 +148,13 @@ fn the_crl_of_the_issuing_ca_is_enough() {
 }
 
 #[test]
-fn the_newest_crl_of_a_ca_counts_in_either_order() {
+fn the_newest_crl_of_a_ca_applies_regardless_of_file_order() {
     let (root, issuing) = root_and_issuing();
     for ca in [&root, &issuing] {
         // Number 8 was on hold and has been released.
         let mut old = List::of(ca, &[8]);
         if ca.pem != root.pem {
-            // Only a key identifier shows that two CRLs are of the same unconfigured CA.
+            // Only a key identifier shows that two CRLs are from the same unconfigured CA.
             let id = read_certificates(ca.pem.as_bytes()).unwrap()[0].key_id.clone().unwrap();
             old.extensions.push(extension(35, false, &der(0x30, &[&der(0x80, &[&id])])));
         }
@@ -167,7 +167,7 @@ fn the_newest_crl_of_a_ca_counts_in_either_order() {
                 assert_eq!(verdicts(&trust(&[&root], &[&file]), ca), ONLY_7_REVOKED);
             }
         }
-        // If neither is newer, both count.
+        // If neither CRL is newer, both apply.
         let twins = [crl(ca, &[]), crl(ca, &[7]), crl(ca, &[])].concat();
         assert_eq!(verdicts(&trust(&[&root], &[&twins]), ca), ONLY_7_REVOKED);
     }
@@ -259,7 +259,7 @@ fn the_crl_of_a_new_key_revokes_certificates_of_the_old_key_but_does_not_cover_t
 }
 
 #[test]
-fn the_crl_of_an_unconfigured_namesake_supersedes_nothing() {
+fn crl_is_not_superseded_by_that_of_an_unconfigured_ca_with_the_same_name() {
     let (root, issuing) = root_and_issuing();
     let namesake = root.below(authority_parameters("issuing"));
     let path = verified_at(NOW, &root.trust(), &peer(&issuing, 7), &alice_name()).unwrap();
@@ -268,7 +268,7 @@ fn the_crl_of_an_unconfigured_namesake_supersedes_nothing() {
 }
 
 #[test]
-fn an_expired_twin_of_a_revoked_ca_vouches_for_nobody() {
+fn expired_certificate_for_the_key_of_a_revoked_ca_is_not_trusted() {
     let (root, issuing) = root_and_issuing();
     let path = verified_at(NOW, &issuing.trust(), &peer(&issuing, 7), &alice_name()).unwrap();
     for (year, expected) in [(2021, false), (2121, true)] {
@@ -286,7 +286,7 @@ fn an_expired_twin_of_a_revoked_ca_vouches_for_nobody() {
 }
 
 #[test]
-fn a_crl_among_the_certificates_revokes_and_refuses_nobody_else() {
+fn crl_in_a_certificate_file_rejects_only_the_certificates_that_it_lists() {
     let (root, issuing) = root_and_issuing();
     let stale = List { month: 2, until: 26, ..List::of(&root, &[7]) }.signed(&root);
     let binary = |pem: &str| openssl::base64::decode_block(pem.lines().nth(1).unwrap()).unwrap();

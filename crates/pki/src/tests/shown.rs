@@ -1,4 +1,4 @@
-//! What clients are told of a certificate of ours.
+//! Tests of the certificate details that clients need in order to trust the gateway.
 
 use super::*;
 use crate::Shown;
@@ -10,7 +10,7 @@ fn der(pem: &str) -> Vec<u8> {
 }
 
 #[test]
-fn the_authority_is_found_by_its_key_and_above_all_between() {
+fn trust_anchor_is_found_by_key_through_intermediate_cas() {
     let root = Authority::root(authority_parameters("root"));
     let namesake = Authority::root(authority_parameters("root"));
     let middle = root.below(authority_parameters("middle"));
@@ -30,7 +30,7 @@ fn the_authority_is_found_by_its_key_and_above_all_between() {
 }
 
 #[test]
-fn who_has_no_authority_is_believed_by_itself() {
+fn self_signed_certificate_is_its_own_trust_anchor() {
     for (key, bits) in [(&PKCS_ECDSA_P384_SHA384, Some(384)), (&PKCS_ED25519, None)] {
         let key = KeyPair::generate_for(key).unwrap();
         let own = alice().self_signed(&key).unwrap().pem();

@@ -1,4 +1,4 @@
-//! Users with certificates, for EAP-TLS.
+//! Tests of user certificates for EAP-TLS.
 
 use super::*;
 use openssl::hash::MessageDigest;
@@ -7,7 +7,7 @@ use openssl::sign::{RsaPssSaltlen, Verifier};
 use openssl::x509::X509;
 use rcgen::{PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 
-/// An otherName as Windows' authorities write it.
+/// Returns a user principal name as an otherName, in the format that Windows CAs use.
 fn principal(name: &str) -> SanType {
     let kind = vec![1, 3, 6, 1, 4, 1, 311, 20, 2, 3];
     SanType::OtherName((kind, rcgen::OtherNameValue::Utf8String(name.to_owned())))
@@ -30,7 +30,7 @@ fn user(
 }
 
 #[test]
-fn a_user_has_one_of_the_names_of_its_certificate() {
+fn eap_tls_user_name_is_taken_from_the_certificate() {
     let names = || {
         let host = SanType::DnsName("pc1.example.org".try_into().unwrap());
         let mail = SanType::Rfc822Name("alice@example.org".try_into().unwrap());
@@ -49,7 +49,7 @@ fn a_user_has_one_of_the_names_of_its_certificate() {
 }
 
 #[test]
-fn a_subject_is_kept_exactly_and_no_other_name_passes_for_one() {
+fn subject_is_stored_exactly_and_other_names_cannot_impersonate_it() {
     let admin: crate::DistinguishedName = "O=Example, CN=admin".parse().unwrap();
     let stored = |common_name, names| {
         let (name, path) = user(common_name, names, "O=Example, CN=admin").unwrap();
@@ -66,7 +66,7 @@ fn a_subject_is_kept_exactly_and_no_other_name_passes_for_one() {
 }
 
 #[test]
-fn who_is_not_believed_has_no_name() {
+fn eap_tls_user_with_an_untrusted_or_missing_certificate_is_rejected() {
     let (root, other) = (
         Authority::root(authority_parameters("root")),
         Authority::root(authority_parameters("other")),

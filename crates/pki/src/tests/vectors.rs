@@ -1,4 +1,5 @@
-//! Project Wycheproof's signatures, good ones and forged ones, and the octets that RFC 7427 shows.
+//! Tests with Project Wycheproof's valid and forged signatures, and the algorithm identifiers from
+//! RFC 7427.
 
 use crate::PkiError;
 use crate::signature::verify;
@@ -8,7 +9,7 @@ const RSA_SHA256: &str = "300d06092a864886f70d01010b0500";
 const PSS_SHA256: &str = "3046\
     06092a864886f70d01010a3039a00f300d06096086480165030402010500a11c301a06092a864886f70d010108300d0609\
     6086480165030402010500a203020120a303020101";
-/// The same without its trailer field, which has the value that it has without being written.
+/// `PSS_SHA256` without its trailer field, which has the default value.
 const PSS_SHA256_SHORT: &str = "3041\
     06092a864886f70d01010a3034a00f300d06096086480165030402010500a11c301a06092a864886f70d010108300d0609\
     6086480165030402010500a203020120";
@@ -17,8 +18,8 @@ const ECDSA_SHA384: &str = "300a06082a8648ce3d040303";
 const ECDSA_SHA512: &str = "300a06082a8648ce3d040304";
 const ED25519: &str = "300506032b6570";
 
-/// Checks every signature of a set; `identifier` is empty for the older methods. Gives the numbers of good and of bad
-/// ones.
+/// Checks every signature in a test set, and asserts that the set has both valid and invalid
+/// signatures. `identifier` is empty for the older methods.
 macro_rules! check {
     ($kind:ident, $name:ident, $method:expr, $identifier:expr) => {{
         let set = wycheproof::$kind::TestSet::load(wycheproof::$kind::TestName::$name).unwrap();
@@ -41,7 +42,8 @@ macro_rules! check {
                     assert_eq!(outcome, Ok(()), "{what}");
                     good += 1;
                 } else {
-                    // What is merely acceptable has more than one encoding.
+                    // Signatures that Wycheproof rates only as acceptable have a non-canonical
+                    // encoding.
                     assert_eq!(outcome, Err(PkiError::Signature), "{what}");
                     bad += 1;
                 }
@@ -52,7 +54,7 @@ macro_rules! check {
 }
 
 #[test]
-fn signatures_of_rsa_are_told_from_forged_ones() {
+fn rsa_verification_matches_the_wycheproof_vectors() {
     check!(rsa_pkcs1_verify, Rsa2048Sha256, 14, RSA_SHA256);
     check!(rsa_pkcs1_verify, Rsa4096Sha256, 14, RSA_SHA256);
     check!(rsa_pss_verify, RsaPss2048Sha256Mgf1SaltLen32, 14, PSS_SHA256);
@@ -60,12 +62,12 @@ fn signatures_of_rsa_are_told_from_forged_ones() {
 }
 
 #[test]
-fn a_salt_of_another_length_is_refused() {
+fn rsa_pss_signature_with_the_wrong_salt_length_is_rejected() {
     let name = wycheproof::rsa_pss_verify::TestName::RsaPss2048Sha256Mgf1SaltLen0;
     let set = wycheproof::rsa_pss_verify::TestSet::load(name).unwrap();
     let identifier = hex::decode(PSS_SHA256).unwrap();
     for group in &set.test_groups {
-        // Its bad ones have other lengths still, ours among them.
+        // The set's invalid signatures use other salt lengths, including the length that we accept.
         for test in group.tests.iter().filter(|test| test.result == TestResult::Valid) {
             let data = [&[identifier.len() as u8], identifier.as_slice(), &test.sig].concat();
             assert_eq!(verify(&group.der, 14, &data, &test.msg), Err(PkiError::Signature));
@@ -74,7 +76,7 @@ fn a_salt_of_another_length_is_refused() {
 }
 
 #[test]
-fn signatures_on_curves_are_told_from_forged_ones() {
+fn ecdsa_and_ed25519_verification_match_the_wycheproof_vectors() {
     check!(ecdsa, EcdsaSecp256r1Sha256, 14, ECDSA_SHA256);
     check!(ecdsa, EcdsaSecp384r1Sha384, 14, ECDSA_SHA384);
     check!(ecdsa, EcdsaSecp521r1Sha512, 14, ECDSA_SHA512);

@@ -1,41 +1,42 @@
-//! What the world around the members is like.
+//! The parameters of the simulated environment.
 
 use super::ConnectionConditions;
 use crate::{Compaction, Timing};
 use holdfast_cluster::MemberId;
 use std::collections::BTreeSet;
 
-/// What the world around the members is like. Times in microseconds of true time.
+/// The parameters of the simulated environment. Times are in microseconds of global simulation
+/// time.
 #[derive(Clone, Debug)]
 pub struct Conditions {
     /// The members' timing.
     pub timing: Timing,
-    /// When the members cut their logs.
+    /// The members' log compaction thresholds.
     pub compaction: Compaction,
-    /// Shortest and longest way of a message.
+    /// The minimum and maximum delay of a message.
     pub delay_us: (u64, u64),
-    /// Messages lost of a thousand.
+    /// The number of lost messages per thousand.
     pub loss_per_mille: u64,
-    /// Shortest and longest write with sync.
+    /// The minimum and maximum duration of a synced write.
     pub sync_us: (u64, u64),
-    /// How much faster or slower a clock may run, in parts per million.
+    /// The maximum clock drift in either direction, in parts per million.
     pub drift_ppm: u64,
-    /// Whether the sender learns that a snapshot got lost, as it does when a connection breaks.
+    /// Whether the sender learns that a snapshot was lost, as it does when a connection breaks.
     pub reports_lost_snapshots: bool,
-    /// Whether a new leader proposes to take the ownership, as the member above does.
+    /// Whether a new leader proposes to take ownership, as the `member` layer does.
     pub take_ownership: bool,
-    /// The members that vote and never own.
+    /// The members that vote but never become the owner.
     pub witnesses: BTreeSet<MemberId>,
-    /// Up to which level members are ready for more, by their configuration.
+    /// The highest feature level that the members' configuration allows.
     pub level_max: u32,
-    /// Whether their operators have the last word on it.
+    /// Whether the feature level rises only on an operator's command.
     pub level_by_hand: bool,
-    /// What the connections are like; `None` where each message goes by itself.
+    /// The model of TCP connections, or `None` to deliver each message independently.
     pub connections: Option<ConnectionConditions>,
 }
 
 impl Default for Conditions {
-    /// A quiet LAN and a good SSD, with ordinary oscillators.
+    /// Returns the conditions of a quiet LAN, a good SSD and ordinary oscillators.
     fn default() -> Self {
         Self {
             timing: Timing::DEFAULT,

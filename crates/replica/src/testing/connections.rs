@@ -1,39 +1,41 @@
-//! The connections between members, as TCP makes them: in order, and held up as a whole.
+//! A model of the TCP connections between members, with in-order delivery and head-of-line
+//! blocking.
 //!
-//! A segment that is lost twice holds its connection up for the system's shortest retransmission timeout,
-//! 200 ms on Linux, and then everything arrives at once.
+//! A segment that is lost twice stalls its connection for the minimum retransmission timeout (200
+//! ms on Linux), after which all queued messages arrive at once.
 
 use crate::Lane;
 use holdfast_cluster::MemberId;
 use std::collections::BTreeMap;
 
-/// From whom, to whom, and for what.
+/// A connection, identified by sender, receiver and lane.
 pub(super) type Connection = (MemberId, MemberId, Lane);
 
-/// What the connections between members are like.
+/// The parameters of the simulated connections between members.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionConditions {
-    /// Messages of a thousand that hold their connection up.
+    /// The number of messages per thousand that stall their connection.
     pub held_up_per_mille: u64,
-    /// For how long, in microseconds of true time.
+    /// The duration of a stall, in microseconds of global simulation time.
     pub held_up_us: u64,
-    /// Whether each heartbeat goes through the connection for appends as well, as the daemon does it.
+    /// Whether each heartbeat is also sent over the append connection, as the daemon does.
     pub heartbeats_twice: bool,
 }
 
-/// When connections deliver again, and delivered last.
+/// The earliest time at which each connection can deliver its next message.
 #[derive(Debug, Default)]
 pub(super) struct Connections(BTreeMap<Connection, u64>);
 
 impl Connections {
-    /// Nothing arrives through the connection before `until_ns`.
+    /// Stalls a connection until `until_ns`.
     pub(super) fn hold_up(&mut self, connection: Connection, until_ns: u64) {
         let earliest = self.0.entry(connection).or_default();
         *earliest = until_ns.max(*earliest);
     }
 
-    /// When a message arrives that is sent at `sent_ns`, alone would arrive at `alone_ns`, and holds its
-    /// connection up for `held_up_ns`, which does not begin anew while it is held up.
+    /// Returns the arrival time of a message that is sent at `sent_ns` and would arrive at
+    /// `alone_ns` on an idle connection. The message stalls the connection for `held_up_ns`, unless
+    /// it is already stalled.
     pub(super) fn arrival(
         &mut self,
         connection: Connection,

@@ -1,4 +1,4 @@
-//! A disk that forgets what was not synced.
+//! A simulated disk that loses unsynced data in a crash.
 
 use super::Prng;
 use crate::wal::{FileOp, NamedBytes};
@@ -17,7 +17,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Carries out one step.
+    /// Performs one file operation.
     pub fn carry_out(&mut self, op: FileOp) {
         match op {
             FileOp::Create { name, bytes } => {
@@ -35,7 +35,7 @@ impl Disk {
                 file.bytes.extend_from_slice(&bytes);
             }
             FileOp::Sync { name } => {
-                // A checkpoint may have deleted it in the meantime.
+                // A checkpoint may have deleted the file in the meantime.
                 if let Some(file) = self.files.get_mut(&name) {
                     file.synced = file.bytes.len();
                 }
@@ -46,7 +46,7 @@ impl Disk {
         }
     }
 
-    /// The power fails: of what was not synced, some part is there and the rest is not.
+    /// Simulates a power failure, which cuts each file at a random point in its unsynced part.
     pub fn crash(&mut self, prng: &mut Prng) {
         for file in self.files.values_mut() {
             let left = prng.between(file.synced as u64, file.bytes.len() as u64);
@@ -55,7 +55,7 @@ impl Disk {
         }
     }
 
-    /// What is on it.
+    /// Returns all files on the disk.
     #[must_use]
     pub fn files(&self) -> Vec<NamedBytes<'_>> {
         let named = |(name, file)| {
@@ -65,12 +65,12 @@ impl Disk {
         self.files.iter().map(named).collect()
     }
 
-    /// The bytes of a file, to damage them.
+    /// Returns a file's bytes, so that a test can corrupt them.
     pub fn bytes_mut(&mut self, name: &str) -> Option<&mut Vec<u8>> {
         self.files.get_mut(name).map(|file| &mut file.bytes)
     }
 
-    /// All bytes on it.
+    /// Returns the total size of all files in bytes.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         self.files.values().map(|file| file.bytes.len()).sum()

@@ -1,4 +1,4 @@
-//! Machines: switched on, joined, wiped, crashed, forced.
+//! Operations on simulated machines: start, join, wipe, restore, crash and force-quorum.
 
 use super::network::{Node, Running, WAL_KEY};
 use super::{Disk, Network};
@@ -25,21 +25,21 @@ impl Network {
         self.nodes.insert(id, node);
     }
 
-    /// Switches on a machine with an empty disk that is to join.
+    /// Starts a new machine with an empty disk that is configured to join the cluster.
     pub fn join(&mut self, id: MemberId) {
         assert!(!self.nodes.contains_key(&id), "member {id} is there already");
         self.add_machine(id, true);
         self.start(id);
     }
 
-    /// A member whose disk is empty comes back under its old id, as if it were to join.
+    /// Erases a stopped member's disk, and configures the member to join under its old ID.
     pub fn wipe(&mut self, id: MemberId) {
         let node = self.node_mut(id);
         assert!(node.running.is_none(), "member {id} runs");
         (node.disk, node.joins) = (Disk::default(), true);
     }
 
-    /// The disk of a member that does not run is what it was earlier.
+    /// Restores a stopped member's disk from an earlier copy.
     pub fn put_back(&mut self, id: MemberId, disk: Disk) {
         let node = self.node_mut(id);
         assert!(node.running.is_none(), "member {id} runs");
@@ -47,13 +47,13 @@ impl Network {
         self.went_back = true;
     }
 
-    /// Whether a member noticed that it is none any more, or that another process is the same member, and ended.
+    /// Returns whether a member halted because it was removed or found a duplicate of itself.
     #[must_use]
     pub fn has_ended(&self, id: MemberId) -> bool {
         self.node(id).ended
     }
 
-    /// The operator's override at a member that does not run.
+    /// Runs the operator's force-quorum override on a stopped member.
     pub fn force_quorum(&mut self, id: MemberId) {
         let config = self.config_of(id);
         let node = self.node_mut(id);
@@ -72,11 +72,11 @@ impl Network {
         };
         let ops = writer.write(&batch).expect("a batch that fits");
         ops.into_iter().for_each(|op| node.disk.carry_out(op));
-        // What the others agreed upon and what this one goes on with are two histories.
+        // This member's history now diverges from that of the others.
         self.hashes.clear();
     }
 
-    /// Changes where a member is by the configuration file of another one, or by its own.
+    /// Sets the address of `member` in the configuration file of `file_of`.
     pub fn set_address(&mut self, file_of: MemberId, member: MemberId, address: &str) {
         self.node_mut(file_of).addresses.insert(member, address.to_owned());
     }
@@ -92,7 +92,7 @@ impl Network {
         config.compaction = self.conditions.compaction;
         config.witnesses = self.conditions.witnesses.clone();
         config.release = "test".to_owned();
-        // Counted by the machine: a disk that is put back does not change it.
+        // The machine counts boots, so restoring a disk does not reset this number.
         config.process = self.node(id).boot;
         config.term_floor = self.now_ns() / 1_000_000;
         config.join = joins;
@@ -104,14 +104,14 @@ impl Network {
         config
     }
 
-    /// Starts a member with what is on its disk.
+    /// Starts a member from the contents of its disk.
     pub fn start(&mut self, id: MemberId) {
         let now = self.local_now(id);
         self.start_at(id, now);
     }
 
-    /// Starts a member that believes it started at `local`: earlier than now, its boot quarantine
-    /// is over already.
+    /// Starts a member with `local` as its start time. A time far enough in the past skips the boot
+    /// quarantine.
     pub fn start_at(&mut self, id: MemberId, local: Nanos) {
         let mut seed = [0; 32];
         seed.iter_mut().for_each(|octet| *octet = self.prng.next_u64() as u8);
@@ -137,7 +137,7 @@ impl Network {
         self.drain(id);
     }
 
-    /// Ends a member between two instructions; unsynced writes are lost or torn.
+    /// Crashes a member. Unsynced writes are lost or torn.
     pub fn crash(&mut self, id: MemberId) {
         let mut prng = self.prng.clone();
         let node = self.node_mut(id);

@@ -1,8 +1,8 @@
-//! A cluster in one process and in virtual time: replicas, their disks, the network between them.
+//! A simulated cluster in virtual time: replicas, their disks and the network between them.
 //!
-//! For tests of this crate and, with the feature `testing`, of the floors above. Everything
-//! follows from one seed. After every step it checks what must always hold and panics with the
-//! seed if it does not: at most one valid lease, equal states at equal indices.
+//! It is used by this crate's tests and, with the `testing` feature, by higher layers. A run is
+//! fully determined by its seed. After every step the simulation checks that at most one lease is
+//! valid and that states are equal at equal indices. On a violation it panics and prints the seed.
 
 // A test harness reports by panicking.
 #![allow(clippy::panic, clippy::expect_used, reason = "a test harness reports by panicking")]

@@ -1,4 +1,4 @@
-//! The members, what connects them, and the checks after every step.
+//! The simulated members, the network between them, and the invariant checks after every step.
 
 use super::connections::{Connection, Connections};
 use super::{Conditions, Disk, Prng};
@@ -8,10 +8,10 @@ use holdfast_cluster::{Command, Effect, MemberId};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long it takes to notice that a connection broke.
+/// The time that it takes to detect a broken connection.
 const NOTICE_NS: u64 = 50_000_000;
 
-/// What seals the logs of all members.
+/// The key that encrypts the logs of all simulated members.
 pub const WAL_KEY: [u8; 32] = [0x5a; 32];
 
 enum Event {
@@ -25,14 +25,14 @@ pub(super) struct Node {
     pub(super) disk: Disk,
     pub(super) boot: u64,
     pub(super) offset_ns: u64,
-    /// Local nanoseconds per million true ones.
+    /// The clock rate, in local nanoseconds per million global nanoseconds.
     pub(super) rate: u64,
     pub(super) stalled_until: u64,
-    /// It was added to the running cluster.
+    /// Whether the member was added to the running cluster.
     pub(super) joins: bool,
-    /// It noticed that it is no member any more, or that another process is, and ended.
+    /// Whether the member halted because it was removed or found a duplicate of itself.
     pub(super) ended: bool,
-    /// What its configuration file says of addresses, where that is not the usual.
+    /// The addresses in the member's configuration file that differ from the defaults.
     pub(super) addresses: BTreeMap<MemberId, String>,
 }
 
@@ -40,16 +40,16 @@ pub(super) struct Running {
     pub(super) replica: Replica,
     pub(super) writer: WalWriter,
     pub(super) disk_free_at: u64,
-    /// Index and term of everything applied in this boot.
+    /// The index and term of every entry applied since the member started.
     pub(super) applied: Vec<(u64, u64)>,
     pub(super) effects: Vec<Effect>,
     pub(super) replaced: u64,
     pub(super) persist: bool,
-    /// Where it looks for the others.
+    /// The addresses that the member uses for the other members.
     pub(super) peers: BTreeMap<MemberId, String>,
 }
 
-/// A cluster in virtual time.
+/// A simulated cluster in virtual time.
 pub struct Network {
     seed: u64,
     pub(super) conditions: Conditions,
@@ -64,7 +64,8 @@ pub struct Network {
     slow_links_ns: BTreeMap<MemberId, u64>,
     connections: Connections,
     pub(super) hashes: BTreeMap<u64, u64>,
-    /// A disk went back: what was committed may be lost, and another history have begun.
+    /// Whether a disk was restored, so that committed entries may be lost and histories may
+    /// diverge.
     pub(super) went_back: bool,
     lease_overlap_forgiven: bool,
     lease_overlaps: u64,
@@ -80,7 +81,8 @@ impl std::fmt::Debug for Network {
 }
 
 impl Network {
-    /// `members` new members, started within some milliseconds, so that their ticks differ.
+    /// Creates a cluster of `members` members. They start a few milliseconds apart, so that their
+    /// ticks are not aligned.
     #[must_use]
     pub fn new(members: u64, seed: u64, conditions: Conditions) -> Self {
         let mut network = Self {
@@ -111,19 +113,19 @@ impl Network {
         network
     }
 
-    /// The ids of all members.
+    /// Returns the IDs of all members.
     #[must_use]
     pub fn members(&self) -> Vec<MemberId> {
         self.nodes.keys().copied().collect()
     }
 
-    /// True time since the start of the world.
+    /// Returns the global simulation time.
     #[must_use]
     pub fn now_ns(&self) -> u64 {
         self.now_ns
     }
 
-    /// The present moment on a member's clock.
+    /// Returns the current time on a member's clock.
     #[must_use]
     pub fn local_now(&self, id: MemberId) -> Nanos {
         self.local(id, self.now_ns)
@@ -153,7 +155,7 @@ impl Network {
         at
     }
 
-    /// Nothing passes between a member and the others, in either direction.
+    /// Drops all messages between a member and the others, in both directions.
     pub fn isolate(&mut self, id: MemberId) {
         for other in self.members() {
             self.cut.insert((id, other));
@@ -161,7 +163,7 @@ impl Network {
         }
     }
 
-    /// Nothing passes from one member to another; the way back is not touched.
+    /// Drops all messages from one member to another. The reverse direction is unaffected.
     pub fn cut_one_way(&mut self, from: MemberId, to: MemberId) {
         self.cut.insert((from, to));
     }
@@ -171,41 +173,41 @@ impl Network {
         self.slow_links_ns.insert(id, delay_us * 1_000);
     }
 
-    /// Everything passes again.
+    /// Removes all network partitions.
     pub fn heal(&mut self) {
         self.cut.clear();
     }
 
-    /// A member's thread does not run for a while; its messages and timers wait.
+    /// Pauses a member's thread. Its messages and timers are delayed until it resumes.
     pub fn stall(&mut self, id: MemberId, stall_us: u64) {
         let until = self.now_ns + stall_us * 1_000;
         self.node_mut(id).stalled_until = until;
     }
 
-    /// A member's disk answers no write any more (or again).
+    /// Sets whether a member's disk completes writes.
     pub fn set_disk_answers(&mut self, id: MemberId, answers: bool) {
         if let Some(running) = &mut self.node_mut(id).running {
             running.persist = answers;
         }
     }
 
-    /// Snapshots sent and not received yet.
+    /// Returns the number of snapshots in flight.
     #[must_use]
     pub fn snapshots_on_the_way(&self) -> usize {
         self.events.values().filter(|event| is_snapshot(event)).count()
     }
 
-    /// Drops the snapshots sent and not received yet.
+    /// Drops the snapshots in flight.
     pub fn lose_snapshots_on_the_way(&mut self) {
         self.events.retain(|_, event| !is_snapshot(event));
     }
 
-    /// A connection from one member to another delivers nothing for a while, and then everything.
+    /// Stalls one connection for `held_up_us`, after which it delivers all queued messages.
     pub fn hold_up(&mut self, from: MemberId, to: MemberId, lane: Lane, held_up_us: u64) {
         self.connections.hold_up((from, to, lane), self.now_ns + held_up_us * 1_000);
     }
 
-    /// Changes the conditions for what comes.
+    /// Returns the conditions, so that a test can change them for the rest of the run.
     pub fn conditions_mut(&mut self) -> &mut Conditions {
         &mut self.conditions
     }
@@ -216,13 +218,13 @@ impl Network {
         self.lease_overlap_forgiven = true;
     }
 
-    /// Steps after which more than one lease was valid.
+    /// Returns the number of steps after which more than one lease was valid.
     #[must_use]
     pub fn lease_overlaps(&self) -> u64 {
         self.lease_overlaps
     }
 
-    /// A running member's replica.
+    /// Returns a member's replica, if the member is running.
     #[must_use]
     pub fn replica(&self, id: MemberId) -> Option<&Replica> {
         self.node(id).running.as_ref().map(|running| &running.replica)
@@ -233,37 +235,37 @@ impl Network {
         self.node_mut(id).running.as_mut().map(|running| &mut running.replica)
     }
 
-    /// A member's disk.
+    /// Returns a member's disk.
     pub fn disk_mut(&mut self, id: MemberId) -> &mut Disk {
         &mut self.node_mut(id).disk
     }
 
-    /// Index and term of what a running member applied in this boot.
+    /// Returns the index and term of each entry that a running member has applied since it started.
     #[must_use]
     pub fn applied(&self, id: MemberId) -> &[(u64, u64)] {
         self.node(id).running.as_ref().map_or(&[], |running| &running.applied)
     }
 
-    /// The effects a running member saw in this boot.
+    /// Returns the effects that a running member has seen since it started.
     #[must_use]
     pub fn effects(&self, id: MemberId) -> &[Effect] {
         self.node(id).running.as_ref().map_or(&[], |running| &running.effects)
     }
 
-    /// Where a running member looks for another one.
+    /// Returns the address that the running member `seen_by` uses for `member`.
     #[must_use]
     pub fn address_of(&self, member: MemberId, seen_by: MemberId) -> Option<&str> {
         let running = self.node(seen_by).running.as_ref()?;
         running.peers.get(&member).map(String::as_str)
     }
 
-    /// How often a running member's state was replaced by a snapshot in this boot.
+    /// Returns how often a snapshot has replaced a running member's state since it started.
     #[must_use]
     pub fn replaced(&self, id: MemberId) -> u64 {
         self.node(id).running.as_ref().map_or(0, |running| running.replaced)
     }
 
-    /// Members with a valid lease.
+    /// Returns the members with a valid lease.
     #[must_use]
     pub fn lease_holders(&self) -> Vec<MemberId> {
         let valid = |id: &MemberId| {
@@ -273,7 +275,7 @@ impl Network {
         self.nodes.keys().copied().filter(valid).collect()
     }
 
-    /// The member that owns the common address and holds the lease.
+    /// Returns the member that owns the common address and holds the lease.
     #[must_use]
     pub fn owner(&self) -> Option<MemberId> {
         self.lease_holders().into_iter().find(|id| {
@@ -283,16 +285,17 @@ impl Network {
         })
     }
 
-    /// Proposes at a member.
+    /// Proposes a command on a member.
     ///
     /// # Errors
-    /// [`ProposeError`], which is [`ProposeError::Halted`] when the member does not run; nothing was proposed then.
+    /// Returns [`ProposeError`] if nothing was proposed. It is [`ProposeError::Halted`] if the
+    /// member is not running.
     pub fn propose(&mut self, id: MemberId, command: &Command) -> Result<ProposalId, ProposeError> {
         let result = self.with_replica(id, |replica, now| replica.propose(now, command));
         result.unwrap_or(Err(ProposeError::Halted))
     }
 
-    /// Calls into a running member and carries out what it wants.
+    /// Calls `call` on a running member's replica and performs the resulting outputs.
     pub fn with_replica<T>(
         &mut self,
         id: MemberId,
@@ -306,21 +309,21 @@ impl Network {
         Some(result)
     }
 
-    /// Runs for a while.
+    /// Runs the simulation for `ms` milliseconds.
     pub fn run_for_ms(&mut self, ms: u64) {
         self.run_for_us(ms * 1_000);
     }
 
-    /// Runs for a while.
+    /// Runs the simulation for `us` microseconds.
     pub fn run_for_us(&mut self, us: u64) {
         let end = self.now_ns + us * 1_000;
         while self.step_until(end) {}
     }
 
-    /// Runs until something holds.
+    /// Runs the simulation until `holds` returns `true`.
     ///
     /// # Panics
-    /// If it does not within `most_ms`.
+    /// Panics if that does not happen within `most_ms`.
     pub fn run_until(&mut self, what: &str, most_ms: u64, holds: impl Fn(&Self) -> bool) {
         let end = self.now_ns + most_ms * 1_000_000;
         while !holds(self) {
@@ -335,11 +338,12 @@ impl Network {
         self.owner().expect("just seen")
     }
 
-    /// The next thing that happens, if it does before `end_ns`; else time moves there.
+    /// Processes the next event or timer that is due by `end_ns`. If there is none, advances the
+    /// time to `end_ns` and returns `false`.
     fn step_until(&mut self, end_ns: u64) -> bool {
         let event = self.events.first_key_value().map(|(key, _)| key.0);
         let timer = self.next_timer();
-        // A message due in the same moment comes first: inbox before ticks.
+        // A message is handled before a tick that is due at the same time.
         let message_first = event.is_some_and(|at| timer.is_none_or(|(due, _)| at <= due));
         let at = if message_first { event } else { timer.map(|(due, _)| due) };
         let Some(at) = at.filter(|at| *at <= end_ns) else {
@@ -481,7 +485,7 @@ impl Network {
         self.carry((from, to, lane), Event::Deliver { to, from, lane, bytes });
     }
 
-    /// Has a message arrive through a connection.
+    /// Schedules the delivery of a message over a connection.
     fn carry(&mut self, connection: Connection, message: Event) {
         let (low, high) = self.conditions.delay_us;
         let mut at = self.now_ns + self.prng.between(low * 1_000, high * 1_000);
@@ -501,8 +505,8 @@ impl Network {
         }
     }
 
-    /// Files change at once, but a crash before the answer may still lose what was not synced:
-    /// the sync itself happens at the end of the write.
+    /// Simulates a write. The files change immediately, but the sync happens only when the write
+    /// completes, so an earlier crash may lose the data.
     fn store(&mut self, id: MemberId, batch: &crate::WriteBatch) {
         let (low, high) = self.conditions.sync_us;
         let took_ns = if batch.must_sync || batch.checkpoint.is_some() {
@@ -527,7 +531,7 @@ impl Network {
 
     fn note_hash(&mut self, id: MemberId, index: u64) {
         let Some(state) = self.replica(id).map(Replica::state) else { return };
-        // Several entries may be applied in one call: only the last one shows its own state.
+        // One call may apply several entries, and the state then reflects only the last entry.
         if state.applied() != index || self.went_back {
             return;
         }

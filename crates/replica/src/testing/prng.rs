@@ -1,17 +1,18 @@
-//! Numbers from a seed (splitmix64): the same on every machine, for ever.
+//! A seeded pseudorandom number generator (splitmix64) whose output is the same on every machine
+//! and in every release.
 
-/// A stream of numbers.
+/// A deterministic pseudorandom number generator.
 #[derive(Clone, Debug)]
 pub struct Prng(u64);
 
 impl Prng {
-    /// The stream of a seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number.
+    /// Returns the next number.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -20,7 +21,7 @@ impl Prng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number from `low` to `high`, both included; `low` if the range is empty.
+    /// Returns a number in `low..=high`, or `low` if the range is empty.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         match high.checked_sub(low).and_then(|span| span.checked_add(1)) {
             Some(span) => low + self.next_u64() % span,
@@ -28,7 +29,7 @@ impl Prng {
         }
     }
 
-    /// Whether something that happens `per_mille` times in a thousand happens now.
+    /// Returns `true` with a probability of `per_mille` in a thousand.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.between(0, 999) < per_mille
     }

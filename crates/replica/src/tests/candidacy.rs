@@ -1,11 +1,11 @@
-//! Who stands when, and what that is worth.
+//! Tests of the order in which members campaign, and of the resulting failover times.
 
 use super::{ONE, THREE, TWO, drain, others, settled};
 use crate::Timing;
 use crate::testing::{Conditions, Network, Prng};
 use holdfast_cluster::MemberId;
 
-/// A cluster that `owner` has owned for a while.
+/// Returns a cluster in which `owner` has been the owner for a while.
 fn owned_by(owner: MemberId, members: u64, seed: u64, conditions: Conditions) -> Network {
     let mut network = Network::new(members, seed, conditions);
     let first = network.run_until_owned();
@@ -22,7 +22,7 @@ fn owned_by(owner: MemberId, members: u64, seed: u64, conditions: Conditions) ->
     network
 }
 
-/// Ends `owner`; the successor and after how many microseconds it owns.
+/// Crashes `owner`. Returns the successor and the failover time in microseconds.
 fn replaced(network: &mut Network, owner: MemberId) -> (MemberId, u64) {
     network.crash(owner);
     let crashed_ns = network.now_ns();
@@ -48,7 +48,7 @@ fn a_follower_that_hears_its_leader_need_not_wake_before_the_next_heartbeat() {
 }
 
 #[test]
-fn it_takes_the_same_time_whoever_owned_and_nobody_splits_the_votes() {
+fn failover_from_any_owner_takes_at_most_38_ms_without_split_votes() {
     for (members, owner) in [(3, 1), (3, 2), (3, 3), (5, 1), (5, 3), (5, 5)] {
         let owner = MemberId(owner);
         let mut outages_us = Vec::new();
@@ -69,14 +69,14 @@ fn it_takes_the_same_time_whoever_owned_and_nobody_splits_the_votes() {
 }
 
 #[test]
-fn stalls_of_25_ms_depose_no_owner_whoever_it_is() {
+fn stalls_of_25_ms_do_not_depose_an_owner_of_any_rank() {
     for owner in [ONE, TWO, THREE] {
         for seed in 0..20 {
             let mut network = owned_by(owner, 3, seed, Conditions::default());
             let term = network.replica(owner).unwrap().term();
             for _ in 0..50 {
                 network.stall(owner, 25_000);
-                // Not a multiple of a tick, so that every phase is met.
+                // This is not a multiple of a tick, so the stalls start at every phase of a tick.
                 network.run_for_us(300_100);
             }
             assert_eq!(network.replica(owner).unwrap().term(), term, "{owner}, seed {seed}");
@@ -84,13 +84,13 @@ fn stalls_of_25_ms_depose_no_owner_whoever_it_is() {
     }
 }
 
-/// Tells a member whether it could serve.
+/// Sets whether a member is healthy enough to serve.
 fn set_fit(network: &mut Network, id: MemberId, fit: bool) {
     network.with_replica(id, |replica, _| replica.set_fit(fit)).expect("it runs");
 }
 
 #[test]
-fn a_member_that_is_not_fit_lets_one_stand_that_is() {
+fn unhealthy_member_lets_a_healthy_member_campaign_first() {
     for seed in 0..200 {
         let mut network = owned_by(ONE, 3, seed, Conditions::default());
         set_fit(&mut network, TWO, false);
@@ -98,7 +98,8 @@ fn a_member_that_is_not_fit_lets_one_stand_that_is() {
         assert_eq!(next, THREE, "seed {seed}");
         assert!(us <= 48_000, "seed {seed}: one place later is 10 ms: {us} us");
     }
-    // As many places behind as there are fit ones: of five the last one that is fit wins.
+    // Unhealthy members rank after all healthy ones, so the only healthy member wins despite its
+    // high ID.
     for seed in 0..100 {
         let mut network = owned_by(THREE, 5, seed, Conditions::default());
         for id in [ONE, TWO, MemberId(4)] {
@@ -111,16 +112,16 @@ fn a_member_that_is_not_fit_lets_one_stand_that_is() {
 }
 
 #[test]
-fn who_is_not_fit_stands_all_the_same_when_nobody_better_does() {
+fn unhealthy_member_takes_over_if_no_healthy_full_member_is_left() {
     for seed in 0..100 {
-        // None is fit ...
+        // No remaining member is healthy.
         let mut network = owned_by(ONE, 3, seed, Conditions::default());
         set_fit(&mut network, TWO, false);
         set_fit(&mut network, THREE, false);
         let (next, us) = replaced(&mut network, ONE);
         assert_eq!(next, TWO, "seed {seed}");
         assert!(us <= 58_000, "seed {seed}: {us} us");
-        // ... or the one that is cannot be heard: a pair with a witness.
+        // The only healthy member is a witness.
         let witnesses = [THREE].into();
         let conditions = Conditions { witnesses, ..Conditions::default() };
         let mut network = owned_by(ONE, 3, seed, conditions);
@@ -132,11 +133,11 @@ fn who_is_not_fit_stands_all_the_same_when_nobody_better_does() {
 }
 
 #[test]
-fn a_member_that_knows_it_is_behind_lets_the_others_stand() {
+fn member_with_a_lagging_log_lets_the_others_campaign_first() {
     for seed in 0..100 {
         let mut network = owned_by(ONE, 3, seed, Conditions::default());
-        // One entry passes it by; with the next one it hears that the first is committed, and what it
-        // answers does not arrive.
+        // Member 2 misses one entry. The next append tells it that the missed entry is committed,
+        // but its response is lost.
         network.isolate(TWO);
         network.propose(ONE, &drain(1)).unwrap();
         network.run_for_ms(5);
@@ -147,7 +148,7 @@ fn a_member_that_knows_it_is_behind_lets_the_others_stand() {
         network.heal();
         network.crash(ONE);
         let crashed_ns = network.now_ns();
-        // By now it would have asked in vain, and forgotten whom it had followed.
+        // At its normal rank, member 2 would have campaigned and forgotten its leader by now.
         network.run_for_us(35_050);
         assert_eq!(network.replica(TWO).unwrap().leader(), Some(ONE), "seed {seed}: it waits");
         let next = network.run_until_owned();
@@ -157,9 +158,10 @@ fn a_member_that_knows_it_is_behind_lets_the_others_stand() {
     }
 }
 
-/// The slow member has the first place, and the other two are unfit and wait longer than it takes to ask them again.
+/// The slow member has the first rank. The other two are unhealthy, so their timeouts are longer
+/// than the interval between its vote requests.
 #[test]
-fn a_member_too_slow_to_win_an_election_does_not_keep_the_others_from_standing() {
+fn member_too_slow_to_win_an_election_does_not_block_other_candidates() {
     for seed in 0..40 {
         let mut network = owned_by(TWO, 3, seed, Conditions::default());
         network.isolate(TWO);
@@ -176,7 +178,7 @@ fn a_member_too_slow_to_win_an_election_does_not_keep_the_others_from_standing()
 }
 
 #[test]
-fn fit_or_not_changing_all_the_time_costs_no_leader_and_no_law() {
+fn flapping_health_does_not_prevent_elections_or_violate_invariants() {
     for seed in 0..30 {
         let mut network = owned_by(ONE, 5, seed, Conditions::default());
         let mut prng = Prng::new(seed);

@@ -1,11 +1,11 @@
-//! Heartbeats through connections that are held up for several leases, as TCP holds them up: the daemon sends
-//! each of them in two.
+//! Tests of heartbeats over TCP connections that stall for several lease durations. The daemon
+//! sends each heartbeat over two connections to tolerate this.
 
 use super::{MemberId, others, settled};
 use crate::Lane;
 use crate::testing::{Conditions, ConnectionConditions, Network};
 
-/// The system's shortest retransmission timeout.
+/// The minimum TCP retransmission timeout on Linux.
 const HELD_UP_US: u64 = 200_000;
 
 fn conditions(held_up_per_mille: u64, heartbeats_twice: bool) -> Conditions {
@@ -14,7 +14,8 @@ fn conditions(held_up_per_mille: u64, heartbeats_twice: bool) -> Conditions {
     Conditions { connections: Some(connections), ..Conditions::default() }
 }
 
-/// Milliseconds without a valid lease while time passes, and whether the owner and its term stayed.
+/// Runs for `ms` milliseconds. Returns the milliseconds without a valid lease, and whether the
+/// owner and its term stayed the same.
 fn watch(network: &mut Network, owner: MemberId, ms: u64) -> (u64, bool) {
     let term = |network: &Network| network.replica(owner).map(|replica| replica.term());
     let before = term(network);
@@ -26,7 +27,7 @@ fn watch(network: &mut Network, owner: MemberId, ms: u64) -> (u64, bool) {
     (without, network.owner() == Some(owner) && term(network) == before)
 }
 
-/// Holds up the connections of one lane between the owner and everybody else, both ways.
+/// Stalls one lane between the owner and all other members, in both directions.
 fn hold_up(network: &mut Network, owner: MemberId, lane: Lane) {
     for other in others(network, owner) {
         network.hold_up(owner, other, lane, HELD_UP_US);
@@ -35,7 +36,7 @@ fn hold_up(network: &mut Network, owner: MemberId, lane: Lane) {
 }
 
 #[test]
-fn connections_held_up_for_200_ms_cost_the_lease_when_heartbeats_go_in_one() {
+fn tcp_stall_of_200_ms_loses_the_lease_with_one_heartbeat_connection() {
     let (mut network, owner) = settled(61, conditions(0, false));
     hold_up(&mut network, owner, Lane::Append);
     assert_eq!(watch(&mut network, owner, 1_000), (0, true), "no heartbeat is in that one");
@@ -45,7 +46,7 @@ fn connections_held_up_for_200_ms_cost_the_lease_when_heartbeats_go_in_one() {
 }
 
 #[test]
-fn connections_held_up_for_200_ms_cost_nothing_when_heartbeats_go_in_two() {
+fn tcp_stall_of_200_ms_keeps_the_lease_with_two_heartbeat_connections() {
     for lane in [Lane::Heartbeat, Lane::Append] {
         let (mut network, owner) = settled(62, conditions(0, true));
         hold_up(&mut network, owner, lane);
@@ -54,7 +55,7 @@ fn connections_held_up_for_200_ms_cost_nothing_when_heartbeats_go_in_two() {
 }
 
 #[test]
-fn random_losses_that_take_the_lease_with_one_connection_leave_it_with_two() {
+fn random_tcp_stalls_lose_the_lease_with_one_connection_but_not_with_two() {
     const MS: u64 = 30_000;
     let mut lapsed = 0;
     for seed in 63..67 {

@@ -1,11 +1,13 @@
-//! Two running copies of one member: of a machine, or of its directory. The owner hears both and names them by turns.
+//! Tests of two running copies of one member, from a cloned machine or data directory. The owner
+//! hears from both and registers them alternately.
 
 use super::{others, settled};
 use crate::testing::Conditions;
 use holdfast_cluster::{Command, MemberCommand, Start};
 
-/// Has the owner hear a copy of another member so often, each time between two messages of the member itself. The
-/// copy's number is `above` that of the member or below it. Returns whether the member has ended.
+/// Registers a duplicate of a follower `times` times, each time between two messages from the
+/// follower itself. `above` selects whether the duplicate has the higher process number. Returns
+/// whether the follower halted.
 fn heard_beside_its_copy(seed: u64, above: bool, times: u32) -> bool {
     let (mut network, owner) = settled(seed, Conditions::default());
     let member = others(&network, owner)[0];
@@ -26,7 +28,7 @@ fn heard_beside_its_copy(seed: u64, above: bool, times: u32) -> bool {
 }
 
 #[test]
-fn of_two_copies_of_a_member_the_one_with_the_lower_number_ends() {
+fn duplicate_member_with_the_lower_process_number_halts() {
     for seed in 0..10 {
         assert!(heard_beside_its_copy(seed, true, 40), "seed {seed}");
         assert!(!heard_beside_its_copy(seed, false, 40), "seed {seed}: the other one would");
@@ -34,7 +36,7 @@ fn of_two_copies_of_a_member_the_one_with_the_lower_number_ends() {
 }
 
 #[test]
-fn late_messages_of_an_earlier_process_end_nobody() {
+fn late_messages_from_an_earlier_process_do_not_halt_a_member() {
     for seed in 0..10 {
         assert!(!heard_beside_its_copy(seed, true, 4), "seed {seed}");
     }

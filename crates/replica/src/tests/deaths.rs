@@ -1,11 +1,11 @@
-//! Owners whose death is proved: followed at once, and never by one too many. The network panics when two
+//! Tests of fast failover after a proven crash of the owner. The simulated network panics if two
 //! leases are valid after any step.
 
 use super::{ONE, THREE, TWO, drain, others, settled};
 use crate::testing::{Conditions, Network, Prng};
 use holdfast_cluster::MemberId;
 
-/// What a guardian takes to see that a process is gone, and its news to arrive.
+/// The time that the crash monitor needs to detect a dead process and deliver its report.
 const NEWS_US: u64 = 300;
 
 fn tell(network: &mut Network, to: MemberId, (dead, process): (MemberId, u64)) {
@@ -16,7 +16,8 @@ fn process_of(network: &Network, id: MemberId) -> u64 {
     network.replica(id).expect("it runs").process()
 }
 
-/// Ends the owner and tells `told` of it; the successor, and after how many microseconds it owns.
+/// Crashes the owner and reports that to the members in `told`. Returns the successor and the
+/// failover time in microseconds.
 fn replaced(network: &mut Network, owner: MemberId, told: &[MemberId]) -> (MemberId, u64) {
     let process = process_of(network, owner);
     network.crash(owner);
@@ -28,7 +29,7 @@ fn replaced(network: &mut Network, owner: MemberId, told: &[MemberId]) -> (Membe
 }
 
 #[test]
-fn the_first_successor_stands_at_once_and_wins() {
+fn crash_report_makes_the_first_successor_take_over_within_4_ms() {
     let mut outages_us = Vec::new();
     for seed in 0..300 {
         let (mut network, owner) = settled(seed, Conditions::default());
@@ -45,7 +46,7 @@ fn the_first_successor_stands_at_once_and_wins() {
 }
 
 #[test]
-fn it_is_enough_that_the_first_successor_hears_of_it() {
+fn fast_failover_works_if_only_the_first_successor_gets_the_crash_report() {
     for seed in 0..100 {
         let mut network = Network::new(5, seed, Conditions::default());
         let owner = network.run_until_owned();
@@ -58,7 +59,7 @@ fn it_is_enough_that_the_first_successor_hears_of_it() {
 }
 
 #[test]
-fn the_next_one_stands_where_the_first_is_gone_too() {
+fn second_successor_takes_over_after_a_crash_report_if_the_first_is_down() {
     for seed in 0..100 {
         let mut network = Network::new(5, seed, Conditions::default());
         let owner = network.run_until_owned();
@@ -72,10 +73,10 @@ fn the_next_one_stands_where_the_first_is_gone_too() {
 }
 
 #[test]
-fn without_the_news_nothing_takes_longer() {
+fn stale_crash_report_does_not_change_the_failover_time() {
     for seed in 0..100 {
         let (mut network, owner) = settled(seed, Conditions::default());
-        // News of a process before this one, which everybody may hear late and often.
+        // Report the death of an earlier process. Such reports can arrive late and repeatedly.
         for id in others(&network, owner) {
             tell(&mut network, id, (owner, 1_000_000));
         }
@@ -85,7 +86,7 @@ fn without_the_news_nothing_takes_longer() {
 }
 
 #[test]
-fn an_owner_that_was_restarted_is_not_taken_for_the_dead_one() {
+fn crash_report_for_an_earlier_process_does_not_depose_a_restarted_owner() {
     for seed in 0..100 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let before = process_of(&network, owner);
@@ -111,11 +112,11 @@ fn an_owner_that_was_restarted_is_not_taken_for_the_dead_one() {
 }
 
 #[test]
-fn a_process_that_lives_again_takes_part_again() {
+fn running_process_that_was_reported_dead_rejoins_the_quorum() {
     for seed in 0..50 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let standby = others(&network, owner)[1];
-        // As of a machine that was put back with its memory: the news is older than what it runs now.
+        // Simulate a VM rollback with memory: the process was reported dead but is running.
         let process = process_of(&network, standby);
         for id in others(&network, standby) {
             tell(&mut network, id, (standby, process));
@@ -129,7 +130,7 @@ fn a_process_that_lives_again_takes_part_again() {
 }
 
 #[test]
-fn proofs_in_any_weather_give_no_second_lease() {
+fn crash_reports_under_random_faults_never_cause_overlapping_leases() {
     for seed in 0..150 {
         let conditions = Conditions {
             loss_per_mille: seed % 50,
@@ -151,7 +152,7 @@ fn proofs_in_any_weather_give_no_second_lease() {
             } else if network.replica(victim).is_none() {
                 network.start(victim);
             }
-            // Some of them late, again, or to one member only.
+            // Deliver some reports late, repeatedly, or to one member only.
             for _ in 0..prng.between(0, 4) {
                 network.run_for_us(prng.between(10, 3_000));
                 let Some(latest) = dead.len().checked_sub(1) else { break };

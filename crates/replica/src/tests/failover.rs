@@ -1,4 +1,4 @@
-//! Elections, commits, crashes, transfers.
+//! Tests of elections, commits, crashes, leadership transfers and snapshots.
 
 use super::{ONE, THREE, TWO, drain, others, settled};
 use crate::testing::{Conditions, Network};
@@ -13,14 +13,15 @@ fn a_new_cluster_forms_within_a_tenth_of_a_second() {
         let begin = network.now_ns();
         network.run_until_owned();
         let took_ms = (network.now_ns() - begin) / 1_000_000;
-        // Quarantine 25 ms, then the lowest rank's election timeout of 30 ms, and the commits.
+        // Allow for the boot quarantine (25 ms), the lowest rank's election timeout and the
+        // commits.
         assert!(took_ms <= 70, "seed {seed}: {took_ms} ms");
         assert_eq!(network.owner(), Some(ONE), "seed {seed}: the lowest rank is first");
     }
 }
 
 #[test]
-fn a_single_member_is_a_cluster() {
+fn single_member_cluster_elects_itself_and_commits() {
     let mut network = Network::new(1, 1, Conditions::default());
     network.run_until_owned();
     let proposal = network.propose(ONE, &drain(5)).unwrap();
@@ -32,7 +33,7 @@ fn a_single_member_is_a_cluster() {
 }
 
 #[test]
-fn what_the_leader_proposes_is_applied_everywhere() {
+fn leader_proposal_is_applied_on_all_members() {
     let (mut network, owner) = settled(3, Conditions::default());
     let proposal = network.propose(owner, &drain(7)).unwrap();
     network.run_for_ms(20);
@@ -43,7 +44,7 @@ fn what_the_leader_proposes_is_applied_everywhere() {
 }
 
 #[test]
-fn only_the_leader_proposes_and_only_in_its_own_name() {
+fn proposals_from_a_follower_or_for_another_owner_are_rejected() {
     let (mut network, owner) = settled(4, Conditions::default());
     let follower = others(&network, owner)[0];
     assert_eq!(
@@ -76,7 +77,7 @@ fn a_crashed_leader_is_replaced_within_45_ms() {
 }
 
 #[test]
-fn each_crash_in_a_row_is_survived_while_two_remain() {
+fn cluster_survives_repeated_owner_crashes_without_failback() {
     let (mut network, mut owner) = settled(11, Conditions::default());
     for round in 0..10 {
         network.crash(owner);
@@ -124,7 +125,7 @@ fn a_stalling_disk_does_not_cost_the_lease() {
 }
 
 #[test]
-fn a_transfer_takes_a_few_milliseconds_and_goes_where_it_should() {
+fn leadership_transfer_reaches_the_chosen_member_within_8_ms() {
     for seed in 0..50 {
         let (mut network, owner) = settled(seed, Conditions::default());
         for successor in others(&network, owner) {
@@ -164,7 +165,7 @@ fn the_lease_ends_before_the_successor_can_hear_of_the_transfer() {
 }
 
 #[test]
-fn a_transfer_to_a_dead_member_costs_a_moment_and_not_the_cluster() {
+fn cluster_recovers_within_80_ms_from_a_transfer_to_an_unreachable_member() {
     for seed in 0..50 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let dead = others(&network, owner)[0];
@@ -187,7 +188,7 @@ fn a_transfer_to_a_dead_member_costs_a_moment_and_not_the_cluster() {
 }
 
 #[test]
-fn transfers_are_refused_where_they_make_no_sense() {
+fn transfer_from_a_follower_or_to_an_invalid_member_is_rejected() {
     let (mut network, owner) = settled(33, Conditions::default());
     let follower = others(&network, owner)[0];
     let transfer = |network: &mut Network, from, to| {
@@ -223,7 +224,7 @@ fn a_member_that_fell_far_behind_gets_a_snapshot() {
         network.replica(behind).unwrap().state().hash(),
         network.replica(owner).unwrap().state().hash()
     );
-    // What it received is on its disk too.
+    // The received snapshot was also stored on disk.
     network.crash(behind);
     network.start(behind);
     network.run_for_ms(300);
@@ -236,10 +237,10 @@ fn on_disk_alone(network: &Network, member: MemberId) -> bool {
 }
 
 #[test]
-fn who_leads_no_more_keeps_no_snapshot_for_others() {
+fn former_leader_frees_the_snapshot_that_it_kept_for_a_follower() {
     let (mut network, owner) = settled(44, Conditions::default());
     let next = others(&network, owner)[0];
-    // Somebody needs one, and is not there to take it.
+    // Request a snapshot for a member that never fetches it.
     let asked = |replica: &mut crate::Replica, _| replica.node.store().snapshot(0, next.0).is_err();
     assert_eq!(network.with_replica(owner, asked), Some(true));
     network.run_for_ms(100);
@@ -252,18 +253,18 @@ fn who_leads_no_more_keeps_no_snapshot_for_others() {
 }
 
 #[test]
-fn while_a_snapshot_is_read_and_stored_heartbeats_are_answered_and_nothing_more_is_sent() {
+fn follower_storing_a_snapshot_answers_heartbeats_and_gets_no_second_snapshot() {
     let compaction =
         Compaction { entries: 50, bytes: 1 << 20, retained_entries: 10, ..Compaction::default() };
     let (mut network, owner) = settled(43, Conditions { compaction, ..Conditions::default() });
     let [behind, other] = others(&network, owner)[..] else { panic!("three members") };
     network.crash(behind);
-    // The last one is that of a snapshot.
+    // The last entry is the one at which a snapshot is taken.
     for target in 0..299 {
         network.propose(owner, &drain(target)).unwrap();
         network.run_for_ms(3);
     }
-    // From now on the quorum hangs on the member that is behind.
+    // From now on the quorum depends on the lagging member.
     network.crash(other);
     network.conditions_mut().sync_us = (400_000, 400_000);
     network.start(behind);
@@ -298,7 +299,7 @@ fn a_lost_snapshot_is_sent_again() {
         network.propose(owner, &drain(target)).unwrap();
         network.run_for_ms(3);
     }
-    // Nobody tells the leader; its own patience ends.
+    // The loss is not reported to the leader, so its retry timeout must expire.
     network.conditions_mut().reports_lost_snapshots = false;
     network.start(behind);
     network.run_until("a snapshot on its way", 1_000, |network| network.snapshots_on_the_way() > 0);
@@ -311,7 +312,7 @@ fn a_lost_snapshot_is_sent_again() {
 }
 
 #[test]
-fn the_relaxed_timing_fails_over_as_well() {
+fn relaxed_timing_fails_over_within_260_ms() {
     let timing = Timing::RELAXED;
     for seed in 0..20 {
         let (mut network, owner) = settled(seed, Conditions { timing, ..Conditions::default() });
@@ -324,7 +325,7 @@ fn the_relaxed_timing_fails_over_as_well() {
 }
 
 #[test]
-fn the_status_names_everybody() {
+fn status_lists_all_members_on_the_leader_only() {
     let (network, owner) = settled(51, Conditions::default());
     let status = network.replica(owner).unwrap().status();
     let ids: Vec<_> = status.members.iter().map(|member| member.id).collect();

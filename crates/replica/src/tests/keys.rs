@@ -1,4 +1,5 @@
-//! Keys that were cleared are gone from every file, even for who has the key that seals them.
+//! Tests that deleted keys disappear from every file, even for a reader who has the log's
+//! encryption key.
 
 use super::{ONE, drain, settled};
 use crate::Compaction;
@@ -10,7 +11,8 @@ use holdfast_crypto::SecretBytes;
 const CLEARED: [u8; 32] = *b"the key of an SA that is deleted";
 const KEPT: [u8; 32] = *b"the key of an SA that is carried";
 
-/// From the deletion until no file holds the key; a tick and a sync more than it is due after.
+/// The time from a deletion until no file holds the key: the configured ten seconds, plus a margin
+/// for a tick and a sync.
 const GONE_WITHIN_MS: u64 = 10_100;
 
 fn put(spi: u64, key: [u8; 32]) -> StateChange {
@@ -34,20 +36,20 @@ fn contains(bytes: &[u8], wanted: &[u8]) -> bool {
     bytes.windows(wanted.len()).any(|window| window == wanted)
 }
 
-/// Whether any file of a member shows `wanted` to who has the sealing key.
+/// Returns whether any file of a member contains `wanted` after decryption.
 fn readable(network: &mut Network, id: MemberId, wanted: &[u8]) -> bool {
     let key = WalKey::new(&WAL_KEY);
     let disk = network.disk_mut(id);
     disk.files().iter().any(|file| contains(&open_everything(&key, file), wanted))
 }
 
-/// Whether the raw bytes of any file show `wanted`.
+/// Returns whether the raw bytes of any file contain `wanted`.
 fn in_plain(network: &mut Network, id: MemberId, wanted: &[u8]) -> bool {
     network.disk_mut(id).files().iter().any(|file| contains(file.bytes, wanted))
 }
 
 #[test]
-fn the_key_of_a_deleted_sa_is_gone_from_every_file_of_every_member_within_ten_seconds() {
+fn key_of_a_deleted_sa_is_erased_from_all_members_files_within_ten_seconds() {
     let (mut network, owner) = settled(61, Conditions::default());
     change(&mut network, owner, put(1, CLEARED));
     change(&mut network, owner, put(2, KEPT));
@@ -64,7 +66,7 @@ fn the_key_of_a_deleted_sa_is_gone_from_every_file_of_every_member_within_ten_se
             assert!(!in_plain(&mut network, id, &key));
         }
     }
-    // And what is left is a whole log.
+    // The remaining files still form a complete log.
     for id in network.members() {
         network.crash(id);
         network.start(id);
@@ -76,7 +78,7 @@ fn the_key_of_a_deleted_sa_is_gone_from_every_file_of_every_member_within_ten_se
 }
 
 #[test]
-fn a_member_that_was_away_forgets_the_key_too_once_it_is_back() {
+fn offline_member_erases_a_deleted_key_after_it_returns() {
     let (mut network, owner) = settled(62, Conditions::default());
     change(&mut network, owner, put(1, CLEARED));
     let away = super::others(&network, owner)[0];
@@ -90,7 +92,7 @@ fn a_member_that_was_away_forgets_the_key_too_once_it_is_back() {
 }
 
 #[test]
-fn an_entry_with_a_key_that_was_never_committed_is_forgotten_too() {
+fn key_in_an_overwritten_uncommitted_entry_is_erased() {
     let (mut network, owner) = settled(63, Conditions::default());
     network.isolate(owner);
     let claim = network.replica(owner).unwrap().owner_claim();
@@ -110,7 +112,7 @@ fn an_entry_with_a_key_that_was_never_committed_is_forgotten_too() {
 }
 
 #[test]
-fn many_deletions_rewrite_the_log_no_more_often_than_stated() {
+fn frequent_sa_deletions_cause_at_most_one_snapshot_per_ten_seconds() {
     let (mut network, owner) = settled(64, Conditions::default());
     let mut snapshots = std::collections::BTreeSet::new();
     for number in 0..600 {
@@ -120,12 +122,12 @@ fn many_deletions_rewrite_the_log_no_more_often_than_stated() {
         let names = disk.files().iter().map(|file| file.name.to_owned()).collect::<Vec<_>>();
         snapshots.extend(names.into_iter().filter(|name| name.starts_with("snapshot-")));
     }
-    // A minute of ten deletions a second.
+    // The loop ran for one minute at ten deletions per second.
     assert!((5..=6).contains(&snapshots.len()), "{snapshots:?}");
 }
 
 #[test]
-fn without_the_rule_the_key_stays_for_minutes() {
+fn deleted_key_stays_on_disk_if_key_erasure_is_disabled() {
     let compaction = Compaction { keys_gone_ms: u64::MAX, ..Compaction::default() };
     let (mut network, owner) = settled(61, Conditions { compaction, ..Conditions::default() });
     change(&mut network, owner, put(1, CLEARED));

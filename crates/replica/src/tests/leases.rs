@@ -1,7 +1,8 @@
-//! At no instant two leases: whatever is cut, stalled, restarted or handed over.
+//! Tests that two leases never overlap, despite partitions, stalls, restarts and leadership
+//! transfers.
 //!
-//! The network panics when two leases are valid after any step, so these tests only have to make
-//! trouble.
+//! The simulated network panics if two leases are valid after any step, so these tests only have to
+//! inject faults.
 
 use super::members::change_members;
 use super::{ONE, THREE, TWO, drain, others, settled};
@@ -12,7 +13,7 @@ use holdfast_cluster::{Incarnation, MemberId};
 use holdfast_packet::Nanos;
 use raft::eraftpb::{Message, MessageType};
 
-/// Clocks as different as the lease allows for.
+/// The largest clock drift that the lease tolerates.
 const WORST_DRIFT_PPM: u64 = 4_900;
 
 #[test]
@@ -36,7 +37,7 @@ fn a_cut_off_leader_loses_its_lease_before_another_gets_one() {
 }
 
 #[test]
-fn asymmetric_cuts_give_no_second_lease() {
+fn asymmetric_partitions_never_cause_overlapping_leases() {
     for seed in 0..100 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let mut prng = Prng::new(seed);
@@ -57,7 +58,7 @@ fn asymmetric_cuts_give_no_second_lease() {
 }
 
 #[test]
-fn nothing_that_goes_wrong_at_random_gives_a_second_lease() {
+fn random_faults_and_membership_changes_never_cause_overlapping_leases() {
     let mut joined = 0;
     for seed in 0..150 {
         let conditions = Conditions {
@@ -119,17 +120,18 @@ fn repair(network: &mut Network) {
     }
 }
 
-/// A leader is cut off from one follower, and the other follower restarts within the lease: it
-/// has forgotten its promise, and the first one asks for its vote.
+/// Partitions the leader from one follower, and restarts the other follower during the lease. The
+/// restarted follower has forgotten its promise when the first follower requests its vote. Returns
+/// the number of lease overlaps.
 fn restart_inside_a_lease(seed: u64, quarantine: bool) -> u64 {
     let (mut network, owner) = settled(seed, Conditions::default());
     network.forgive_lease_overlaps();
     let followers = others(&network, owner);
     let (hungry, forgetful) = (followers[0], followers[1]);
-    // The hungry one hears nothing for so long that it asks for votes again and again.
+    // The first follower hears nothing for so long that it requests votes repeatedly.
     network.cut_one_way(owner, hungry);
     network.run_for_ms(100 + seed % 20);
-    // The leader is cut off just when the other one restarts.
+    // The leader is isolated just as the other follower restarts.
     network.isolate(owner);
     network.crash(forgetful);
     let now = network.local_now(forgetful);
@@ -139,7 +141,7 @@ fn restart_inside_a_lease(seed: u64, quarantine: bool) -> u64 {
 }
 
 #[test]
-fn the_boot_quarantine_closes_the_restart_hole() {
+fn boot_quarantine_prevents_overlapping_leases_after_a_restart() {
     let overlaps: u64 = (0..200).map(|seed| restart_inside_a_lease(seed, true)).sum();
     assert_eq!(overlaps, 0);
 }
@@ -151,9 +153,9 @@ fn without_the_quarantine_a_restart_would_give_two_leases() {
 }
 
 #[test]
-fn a_late_order_to_campaign_meets_no_lease_of_its_term() {
-    // The order reaches the successor only after the transfer was given up and the leader
-    // campaigned anew: the way there takes longer than an election timeout.
+fn delayed_transfer_request_never_causes_overlapping_leases() {
+    // The request to campaign is delayed by more than an election timeout. It reaches the successor
+    // only after the leader has abandoned the transfer and campaigned again.
     for seed in 0..100 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let successor = others(&network, owner)[0];
@@ -172,7 +174,7 @@ fn a_late_order_to_campaign_meets_no_lease_of_its_term() {
     }
 }
 
-/// A heartbeat of member 2 in term 2, sent at `sent`.
+/// Returns an encoded heartbeat from member 2 in term 2, sent at `sent`.
 fn heartbeat(sent: Nanos) -> Vec<u8> {
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgHeartbeat);
@@ -197,8 +199,8 @@ fn heartbeat(sent: Nanos) -> Vec<u8> {
 
 #[test]
 fn ticks_overdue_before_a_heartbeat_do_not_shorten_the_promise() {
-    // The follower of the lowest rank stalls; a heartbeat sent just before it wakes is followed
-    // by silence.
+    // The follower with the lowest rank stalls. It receives one heartbeat as it wakes up, and none
+    // afterwards.
     let members = vec![ONE, TWO, THREE];
     let config = Config::new(ONE, members, Timing::DEFAULT, Incarnation(1));
     let mut replica = Replica::new(config, Recovered::default(), Nanos::ZERO).unwrap();
@@ -214,7 +216,7 @@ fn ticks_overdue_before_a_heartbeat_do_not_shorten_the_promise() {
 }
 
 #[test]
-fn stalled_followers_give_no_second_lease() {
+fn stalled_followers_never_cause_overlapping_leases() {
     for seed in 0..200 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let followers = others(&network, owner);
@@ -228,7 +230,7 @@ fn stalled_followers_give_no_second_lease() {
 }
 
 #[test]
-fn a_member_alone_of_three_has_no_lease() {
+fn leader_without_a_quorum_loses_its_lease() {
     let (mut network, owner) = settled(71, Conditions::default());
     for other in others(&network, owner) {
         network.crash(other);
@@ -240,7 +242,7 @@ fn a_member_alone_of_three_has_no_lease() {
 }
 
 #[test]
-fn the_lease_is_told_and_ends_by_itself_when_nothing_is_called() {
+fn lease_expires_without_any_further_call_to_the_replica() {
     let (network, owner) = settled(72, Conditions::default());
     let replica = network.replica(owner).unwrap();
     let now = network.local_now(owner);

@@ -1,4 +1,4 @@
-//! Members join, leave and are replaced while everything goes on.
+//! Tests of adding, removing and replacing members in a running cluster.
 
 use super::{THREE, TWO, drain, others, settled};
 use crate::testing::{Conditions, Network, Prng};
@@ -33,7 +33,7 @@ fn is_over(network: &Network) -> bool {
     })
 }
 
-/// Until the change that was just begun is over.
+/// Runs until the membership change that was just started has finished.
 fn finish(network: &mut Network, most_ms: u64) {
     network.run_for_ms(10);
     network.run_until("the change of members is over", most_ms, is_over);
@@ -68,7 +68,7 @@ fn a_member_joins_as_a_learner_and_gets_its_vote_when_it_has_caught_up() {
 }
 
 #[test]
-fn a_member_that_joined_counts_in_a_failover() {
+fn added_member_counts_toward_the_quorum_in_a_failover() {
     for seed in 0..20 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let follower = others(&network, owner)[0];
@@ -91,12 +91,12 @@ fn a_dead_member_is_replaced_and_cannot_come_back() {
         network.join(FOUR);
         finish(&mut network, 2_000);
         assert!(network.replica(owner).unwrap().state().membership().is_retired(dead));
-        // With its disk it comes back to a cluster that refuses it by name ...
+        // The removed member restarts with its old disk, and the cluster rejects its ID.
         network.start(dead);
         network.run_for_ms(500);
         assert_eq!(network.owner(), Some(owner), "seed {seed}: it disturbs nobody");
         assert!(!configuration(&network, owner).contains(dead), "seed {seed}");
-        // ... and its id is taken for ever.
+        // Its ID can never be added again.
         begin(&mut network, owner, Some(dead), None).unwrap();
         network.run_for_ms(100);
         assert!(!configuration(&network, owner).contains(dead), "seed {seed}");
@@ -104,7 +104,7 @@ fn a_dead_member_is_replaced_and_cannot_come_back() {
 }
 
 #[test]
-fn an_owner_that_is_to_leave_hands_over_first() {
+fn owner_transfers_leadership_before_it_is_removed() {
     for seed in 0..30 {
         let (mut network, owner) = settled(seed, Conditions::default());
         begin(&mut network, owner, None, Some(owner)).unwrap();
@@ -120,7 +120,7 @@ fn an_owner_that_is_to_leave_hands_over_first() {
 }
 
 #[test]
-fn a_change_goes_on_under_the_next_leader() {
+fn membership_change_completes_under_the_next_leader() {
     for seed in 0..60 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let leaving = others(&network, owner)[1];
@@ -144,7 +144,7 @@ fn a_change_goes_on_under_the_next_leader() {
 }
 
 #[test]
-fn from_one_member_to_five_and_back_with_all_power_lost_in_between() {
+fn cluster_grows_to_five_survives_a_power_failure_and_shrinks_to_two() {
     let compaction =
         Compaction { entries: 30, bytes: 1 << 20, retained_entries: 5, ..Compaction::default() };
     let mut network = Network::new(1, 7, Conditions { compaction, ..Conditions::default() });
@@ -180,7 +180,7 @@ fn from_one_member_to_five_and_back_with_all_power_lost_in_between() {
 }
 
 #[test]
-fn a_member_that_never_comes_is_given_up() {
+fn adding_a_member_that_never_starts_can_be_cancelled() {
     let (mut network, owner) = settled(3, Conditions::default());
     let leaving = others(&network, owner)[0];
     begin(&mut network, owner, Some(FOUR), Some(leaving)).unwrap();
@@ -192,7 +192,7 @@ fn a_member_that_never_comes_is_given_up() {
 }
 
 #[test]
-fn members_are_recorded_by_themselves_once_all_run_a_release_that_knows_how() {
+fn membership_is_recorded_once_all_members_advertise_support() {
     let mut network = Network::new(3, 5, Conditions::default());
     network.crash(THREE);
     let owner = network.run_until_owned();
@@ -212,12 +212,12 @@ fn members_are_recorded_by_themselves_once_all_run_a_release_that_knows_how() {
 }
 
 #[test]
-fn a_member_is_looked_for_where_it_says_it_is() {
+fn members_use_the_new_address_that_a_moved_member_advertises() {
     let (mut network, owner) = settled(14, Conditions::default());
     let moved = others(&network, owner)[0];
     network.crash(moved);
     network.set_address(moved, moved, "10.99.7.7:7000");
-    // Nobody reaches it where it was.
+    // The member is unreachable at its old address.
     for other in others(&network, moved) {
         network.cut_one_way(other, moved);
     }
@@ -228,7 +228,7 @@ fn a_member_is_looked_for_where_it_says_it_is() {
 }
 
 #[test]
-fn a_whole_cluster_moves_by_its_configuration_files() {
+fn configured_addresses_override_those_recorded_in_the_log() {
     let (mut network, owner) = settled(15, Conditions::default());
     let everybody = network.members();
     everybody.iter().for_each(|id| network.crash(*id));
@@ -245,7 +245,7 @@ fn a_whole_cluster_moves_by_its_configuration_files() {
 }
 
 #[test]
-fn the_level_waits_for_whoever_holds_an_upgrade_back() {
+fn feature_level_does_not_rise_while_any_member_caps_it() {
     let conditions = Conditions { level_max: level::MEMBERSHIP, ..Conditions::default() };
     let (mut network, owner) = settled(16, conditions);
     let level = |network: &Network, id| network.replica(id).unwrap().state().membership().level();
@@ -263,13 +263,13 @@ fn the_level_waits_for_whoever_holds_an_upgrade_back() {
 }
 
 #[test]
-fn the_level_waits_for_the_operators_word_while_one_member_wants_that() {
+fn feature_level_waits_for_the_operator_if_any_member_requires_that() {
     let held = Conditions { level_max: level::MEMBERSHIP, ..Conditions::default() };
     let (mut network, _) = settled(17, held);
     let level = |network: &Network, id| network.replica(id).unwrap().state().membership().level();
     for (at, id) in network.members().into_iter().enumerate() {
         network.conditions_mut().level_max = u32::MAX;
-        // The last one leaves it to the cluster, and that is not enough.
+        // The last member allows an automatic raise, but the other two still block it.
         network.conditions_mut().level_by_hand = at < 2;
         network.crash(id);
         network.start(id);
@@ -310,7 +310,7 @@ fn the_level_does_not_rise_while_the_last_upgraded_member_is_on_trial() {
 }
 
 #[test]
-fn a_wiped_member_does_not_come_back_under_its_id() {
+fn wiped_member_halts_when_it_rejoins_under_its_old_id() {
     let (mut network, owner) = settled(13, Conditions::default());
     let wiped = others(&network, owner)[0];
     network.crash(wiped);
@@ -327,7 +327,7 @@ fn a_wiped_member_does_not_come_back_under_its_id() {
 }
 
 #[test]
-fn a_forced_survivor_is_a_cluster_and_the_others_are_refused() {
+fn force_quorum_makes_the_survivor_the_owner_and_excludes_the_others() {
     for seed in 0..20 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let survivor = others(&network, owner)[0];
@@ -340,19 +340,19 @@ fn a_forced_survivor_is_a_cluster_and_the_others_are_refused() {
         assert_eq!(configuration(&network, survivor), &Configuration::of_voters([survivor]));
         let state = network.replica(survivor).unwrap().state();
         assert_eq!(state.membership().generation(), 1);
-        // It grows again, under new ids.
+        // The cluster can grow again with new IDs.
         begin(&mut network, survivor, Some(FOUR), None).unwrap();
         network.join(FOUR);
         finish(&mut network, 2_000);
         network.run_for_ms(100);
-        // One that was left behind comes back and is alone.
+        // An excluded member restarts and gets no lease.
         network.start(owner);
         network.run_for_ms(500);
         assert_eq!(network.lease_holders(), [survivor], "seed {seed}");
     }
 }
 
-/// A change at random at whoever owns, with the machine it needs.
+/// Starts a random membership change on the owner, and starts the joining machine if there is one.
 pub(super) fn change_members(network: &mut Network, prng: &mut Prng, next_id: &mut u64) {
     let Some(owner) = network.owner() else { return };
     let voters: Vec<MemberId> = configuration(network, owner).voters.iter().copied().collect();

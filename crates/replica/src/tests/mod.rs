@@ -1,4 +1,4 @@
-//! Whole clusters in virtual time, and the log on a disk that forgets.
+//! Tests of whole clusters in virtual time, and of the log on a simulated disk.
 
 mod candidacy;
 mod connections;
@@ -21,12 +21,12 @@ const ONE: MemberId = MemberId(1);
 const TWO: MemberId = MemberId(2);
 const THREE: MemberId = MemberId(3);
 
-/// A harmless command that can be told from others.
+/// Returns a harmless command that is distinguishable by its target.
 fn drain(target: u64) -> Command {
     Command::SetTarget { target: TargetId(target), draining: true }
 }
 
-/// Three members, one of them owner for a while.
+/// Returns a cluster of three members with a stable owner, and that owner.
 fn settled(seed: u64, conditions: Conditions) -> (Network, MemberId) {
     let mut network = Network::new(3, seed, conditions);
     let owner = network.run_until_owned();
@@ -35,7 +35,7 @@ fn settled(seed: u64, conditions: Conditions) -> (Network, MemberId) {
     (network, owner)
 }
 
-/// Everybody else.
+/// Returns all members except `id`.
 fn others(network: &Network, id: MemberId) -> Vec<MemberId> {
     network.members().into_iter().filter(|other| *other != id).collect()
 }

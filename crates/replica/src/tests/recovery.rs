@@ -1,4 +1,4 @@
-//! Crashes of disks and processes: what was acknowledged is there again.
+//! Tests that acknowledged entries survive process crashes and power failures.
 
 use super::{ONE, drain, others, settled};
 use crate::EntryKind;
@@ -45,7 +45,7 @@ fn committed_entries_survive_the_power_failure_of_all_members() {
 }
 
 #[test]
-fn members_crash_and_return_all_the_time_and_agree_in_the_end() {
+fn states_converge_after_random_crashes_and_restarts() {
     for seed in 0..60 {
         let conditions = Conditions {
             compaction: small_log(),
@@ -84,7 +84,7 @@ fn members_crash_and_return_all_the_time_and_agree_in_the_end() {
 }
 
 #[test]
-fn nothing_is_acknowledged_before_it_is_stored() {
+fn followers_acknowledge_entries_only_after_storing_them() {
     let (mut network, owner) = settled(5, Conditions::default());
     for other in others(&network, owner) {
         network.set_disk_answers(other, false);
@@ -96,7 +96,7 @@ fn nothing_is_acknowledged_before_it_is_stored() {
     assert_eq!(network.owner(), Some(owner), "heartbeats go on: the lease does not wait for disks");
 }
 
-/// The kinds of the messages among outputs.
+/// Drains the replica's outputs and returns the types of the sent messages.
 fn sent(replica: &mut Replica) -> Vec<MessageType> {
     let kind = |output| match output {
         Output::Send { bytes, .. } => {
@@ -151,7 +151,7 @@ fn a_heartbeat_is_answered_at_once_unless_its_term_is_not_stored_yet() {
 }
 
 #[test]
-fn the_leader_does_not_wait_for_its_own_disk_to_commit_but_to_apply() {
+fn leader_commits_without_its_own_disk_but_applies_only_after_storing() {
     let (mut network, owner) = settled(6, Conditions::default());
     network.set_disk_answers(owner, false);
     let proposal = network.propose(owner, &drain(1)).unwrap();
@@ -161,7 +161,7 @@ fn the_leader_does_not_wait_for_its_own_disk_to_commit_but_to_apply() {
 }
 
 #[test]
-fn a_member_whose_disk_lost_what_it_acknowledged_stops() {
+fn member_halts_if_its_disk_lost_acknowledged_entries() {
     let (mut network, owner) = settled(7, Conditions::default());
     let victim = others(&network, owner)[0];
     for target in 0..10 {

@@ -1,4 +1,4 @@
-//! Members whose disks went back, and the terms they had voted in.
+//! Tests that members restored from a backup do not reuse terms in which they voted.
 
 use super::{others, settled};
 use crate::testing::{Conditions, Network};
@@ -9,7 +9,7 @@ fn term(network: &Network, id: MemberId) -> u64 {
 }
 
 #[test]
-fn who_has_forgotten_its_vote_has_no_part_in_a_second_leader_of_that_term() {
+fn restored_member_does_not_elect_a_second_leader_in_a_forgotten_term() {
     for seed in 0..100 {
         let (mut network, first) = settled(seed, Conditions::default());
         let copies: Vec<_> = others(&network, first)
@@ -24,7 +24,7 @@ fn who_has_forgotten_its_vote_has_no_part_in_a_second_leader_of_that_term() {
         network.crash(voter);
         network.crash(second);
         network.put_back(voter, copy);
-        // Neither of them knows of the term any more.
+        // Neither of these two members knows about the second leader's term.
         network.start(first);
         network.start(voter);
         let third = network.run_until_owned();
@@ -37,7 +37,7 @@ fn who_has_forgotten_its_vote_has_no_part_in_a_second_leader_of_that_term() {
 }
 
 #[test]
-fn a_vote_of_somebody_who_has_just_started_comes_as_soon_as_any_other() {
+fn skipping_terms_for_a_restarted_voter_does_not_slow_down_failover() {
     for seed in 0..100 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let [next, started] = others(&network, owner)[..] else { panic!("three members") };
@@ -57,7 +57,7 @@ fn a_vote_of_somebody_who_has_just_started_comes_as_soon_as_any_other() {
 }
 
 #[test]
-fn one_alone_does_not_lead_again_in_a_term_it_has_forgotten() {
+fn restored_single_member_does_not_lead_a_forgotten_term_again() {
     for seed in 0..20 {
         let mut network = Network::new(1, seed, Conditions::default());
         let alone = network.run_until_owned();

@@ -1,4 +1,4 @@
-//! Logs and entries of other releases.
+//! Tests of compatibility with logs and entries written by other releases.
 
 use super::{ONE, THREE, TWO, drain};
 use crate::envelope::Envelope;
@@ -9,7 +9,7 @@ use holdfast_cluster::{CodecError, Command, IkeSpi, Incarnation, State, TargetId
 use holdfast_packet::Nanos;
 use raft::eraftpb::{Entry, Message, MessageType};
 
-/// What the first release left on a disk: a snapshot up to entry 6 and five entries behind it.
+/// The files written by the first release: a snapshot up to entry 6, and the five entries after it.
 const SEGMENT: &[u8] = include_bytes!("first-format/log-0000000000000002.hfl");
 const SNAPSHOT: &[u8] = include_bytes!("first-format/snapshot-0000000000000006.hfs");
 
@@ -42,7 +42,8 @@ fn a_log_of_the_first_release_is_read_in_full() {
     assert_eq!(replica.configuration().voters.len(), 3, "who votes is what the file says");
 }
 
-/// A follower to which member 2, in term 2, sends one committed entry.
+/// Returns a follower that has received one committed entry from member 2 in term 2, and its
+/// outputs.
 fn follower_with(data: Vec<u8>) -> (Replica, Vec<Output>) {
     let mut replica = Replica::new(config(), Recovered::default(), Nanos::ZERO).unwrap();
     let mut entry = Entry::default();
@@ -77,9 +78,9 @@ fn follower_with(data: Vec<u8>) -> (Replica, Vec<Output>) {
 }
 
 #[test]
-fn an_entry_with_an_unknown_field_is_applied_and_stored_as_it_came() {
+fn entry_with_an_unknown_field_is_applied_and_stored_unchanged() {
     let mut data = drain(7).encode().unwrap().to_vec();
-    // Field 999, length-delimited: a later release's addition.
+    // Add field 999 (length-delimited), as a newer release might.
     data.extend_from_slice(&[0xba, 0x3e, 3, b'n', b'e', b'w']);
     let (replica, outputs) = follower_with(data.clone());
     assert!(replica.state().is_draining(TargetId(7)));
@@ -91,7 +92,7 @@ fn an_entry_with_an_unknown_field_is_applied_and_stored_as_it_came() {
 }
 
 #[test]
-fn an_entry_of_a_newer_format_halts_this_member_with_the_remedy() {
+fn entry_in_a_newer_format_halts_the_member_with_an_upgrade_hint() {
     let mut data = drain(7).encode().unwrap().to_vec();
     assert_eq!(data.get(..2), Some(&[8, 1][..]), "the format is the first field");
     data[1] = 2;

@@ -1,4 +1,4 @@
-//! The log on a disk: round trips, torn ends, damage of every byte.
+//! Tests of the write-ahead log: round trips, torn writes and corruption of every byte.
 
 use crate::EntryKind;
 use crate::testing::{Disk, Prng};
@@ -22,7 +22,7 @@ fn batch(number: u64, entries: Vec<LogEntry>, commit: u64) -> WriteBatch {
     WriteBatch { number, must_sync: true, checkpoint: None, entries, hard_state }
 }
 
-/// A writer on an empty disk; `seed` makes its nonces.
+/// Recovers the log on `disk` and starts a writer whose nonces derive from `seed`.
 fn begin(disk: &mut Disk, seed: u8) -> WalWriter {
     let recovery = recover(&key(), &disk.files()).unwrap();
     let (writer, ops) = WalWriter::start(key(), [seed; 32], &recovery).unwrap();
@@ -44,7 +44,7 @@ fn an_empty_disk_is_an_empty_log() {
 }
 
 #[test]
-fn what_is_stored_is_read_back() {
+fn stored_entries_and_hard_state_are_recovered() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     store(&mut disk, &mut writer, &batch(1, vec![entry(1, 1, 0), entry(2, 1, 300)], 1));
@@ -56,7 +56,7 @@ fn what_is_stored_is_read_back() {
 }
 
 #[test]
-fn entries_in_another_form_replace_those_and_all_behind() {
+fn conflicting_entry_replaces_the_stored_entry_and_all_later_ones() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     let first = (1..=5).map(|index| entry(index, 1, 9)).collect();
@@ -79,7 +79,7 @@ fn a_restart_begins_a_new_segment_and_deletes_the_old_one() {
 }
 
 #[test]
-fn a_checkpoint_deletes_what_it_supersedes() {
+fn checkpoint_deletes_older_segments_and_snapshots() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     for round in 1..=3u64 {
@@ -110,7 +110,7 @@ fn a_checkpoint_deletes_what_it_supersedes() {
 }
 
 #[test]
-fn full_segments_are_left_and_chained() {
+fn full_segments_rotate_and_a_missing_segment_is_detected() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     for index in 1..=40 {
@@ -126,7 +126,7 @@ fn full_segments_are_left_and_chained() {
 }
 
 #[test]
-fn another_key_opens_nothing() {
+fn recovery_with_the_wrong_key_fails() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     store(&mut disk, &mut writer, &batch(1, vec![entry(1, 1, 9)], 1));
@@ -147,7 +147,8 @@ fn payloads_are_not_readable_on_disk() {
     }
 }
 
-/// Three batches of two records each in one segment; returns where each batch ends.
+/// Returns a disk with one segment of three batches (two records each), and the offsets at which
+/// the batches end.
 fn small_log() -> (Disk, Vec<usize>) {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
@@ -160,7 +161,7 @@ fn small_log() -> (Disk, Vec<usize>) {
 }
 
 #[test]
-fn a_log_cut_off_anywhere_is_what_was_stored_before_the_cut() {
+fn log_truncated_at_any_byte_recovers_the_complete_records() {
     let (disk, ends) = small_log();
     let name = segment_name(1);
     for len in 0..disk.len_bytes() {
@@ -169,24 +170,24 @@ fn a_log_cut_off_anywhere_is_what_was_stored_before_the_cut() {
         let whole_batches = ends.iter().filter(|end| **end <= len).count().saturating_sub(1);
         let recovery = recover(&key(), &cut.files()).unwrap();
         let entries = recovery.recovered.entries.len();
-        // The entry of a batch may be whole while the hard state behind it is not.
+        // A batch's entry may be complete while the hard state after it is not.
         assert!((whole_batches..=whole_batches + 1).contains(&entries), "{len}: {entries}");
         let begins = ends.contains(&len);
         if recovery.torn_tail.is_none() {
             assert!(begins || entries == whole_batches + 1 || len < ends[0], "{len}");
         }
-        // And the member goes on from there.
+        // The member can restart from the truncated log.
         begin(&mut cut, 9);
         assert_eq!(recovered(&cut).entries.len(), entries, "{len}");
     }
 }
 
 #[test]
-fn each_flipped_byte_is_refused_or_is_in_the_last_record() {
+fn corrupt_byte_fails_recovery_unless_it_is_in_the_last_record() {
     let (disk, _) = small_log();
     let name = segment_name(1);
     let len = disk.len_bytes();
-    // A hard state is three numbers; the last record is that of the third batch.
+    // The last record is the third batch's hard state, which holds three numbers.
     let last_record = len - (16 + 24 + 16 + 4);
     for at in 0..len {
         for flip in [0x01, 0x80, 0xff] {
@@ -211,7 +212,7 @@ fn each_flipped_byte_is_refused_or_is_in_the_last_record() {
 }
 
 #[test]
-fn damage_before_the_last_segment_is_never_a_torn_end() {
+fn truncation_before_the_last_segment_is_reported_as_corruption() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     for index in 1..=17 {
@@ -284,7 +285,7 @@ fn a_crash_between_any_two_steps_of_a_start_or_a_checkpoint_loses_nothing() {
             let found = recovered(&crashed);
             assert_eq!(found.entries.last(), Some(&entry(2, 1, 9)), "{done} steps");
             assert_eq!(found.hard_state.commit, 2, "{done} steps");
-            // Also when the file being made is there in part only.
+            // Nothing is lost either if the new file was only partly written.
             if let Some(crate::wal::FileOp::Create { name, bytes }) = ops.get(done) {
                 for len in 0..bytes.len() {
                     let mut torn = crashed.clone();
@@ -300,7 +301,7 @@ fn a_crash_between_any_two_steps_of_a_start_or_a_checkpoint_loses_nothing() {
 }
 
 #[test]
-fn a_member_that_never_got_through_its_first_start_is_new() {
+fn crash_during_the_first_start_recovers_an_empty_log() {
     let recovery = recover(&key(), &[]).unwrap();
     let (_, ops) = WalWriter::start(key(), [1; 32], &recovery).unwrap();
     let [crate::wal::FileOp::Create { name, bytes }] = ops.as_slice() else {
@@ -318,7 +319,7 @@ fn a_member_that_never_got_through_its_first_start_is_new() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_refused_without_a_panic(
+    fn recovery_rejects_random_bytes_without_panicking(
         bytes in proptest::collection::vec(any::<u8>(), 0..300),
         of_snapshot in any::<bool>(),
     ) {

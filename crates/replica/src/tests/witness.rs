@@ -1,11 +1,12 @@
-//! Members that vote and never own.
+//! Tests of witnesses, which vote but never become the owner.
 
 use super::{ONE, THREE, TWO, drain, others};
 use crate::testing::{Conditions, Network, Prng};
 use crate::{Timing, TransferError};
 use holdfast_cluster::MemberId;
 
-/// A cluster of `members`, the last `witnesses` of which own nothing.
+/// Returns a cluster of `members` members, the last `witnesses` of which are witnesses, and its
+/// owner.
 fn cluster(members: u64, witnesses: u64, seed: u64) -> (Network, MemberId) {
     let witnesses = (members - witnesses + 1..=members).map(MemberId).collect();
     let mut network =
@@ -17,7 +18,7 @@ fn cluster(members: u64, witnesses: u64, seed: u64) -> (Network, MemberId) {
 }
 
 #[test]
-fn every_shape_of_cluster_survives_the_crash_of_its_owner_in_time() {
+fn failover_takes_at_most_45_ms_with_and_without_witnesses() {
     for (members, witnesses) in [(3, 1), (3, 0), (5, 0), (5, 2)] {
         let mut worst_us = 0;
         for seed in 0..60 {
@@ -34,7 +35,7 @@ fn every_shape_of_cluster_survives_the_crash_of_its_owner_in_time() {
 }
 
 #[test]
-fn a_pair_with_a_witness_changes_sides_as_often_as_one_of_the_two_dies() {
+fn two_members_with_a_witness_fail_over_back_and_forth() {
     let (mut network, mut owner) = cluster(3, 1, 5);
     for round in 0..10 {
         network.crash(owner);
@@ -47,11 +48,11 @@ fn a_pair_with_a_witness_changes_sides_as_often_as_one_of_the_two_dies() {
 }
 
 #[test]
-fn a_witness_that_is_elected_for_its_log_hands_over_at_once() {
+fn witness_elected_for_its_longer_log_transfers_leadership() {
     for seed in 0..50 {
         let (mut network, owner) = cluster(3, 1, seed);
         let other = if owner == ONE { TWO } else { ONE };
-        // What is committed with the help of the witness alone ...
+        // Commit an entry with only the witness's acknowledgement.
         network.cut_one_way(owner, other);
         let proposal = network.propose(owner, &drain(7)).unwrap();
         network.run_for_ms(5);
@@ -59,7 +60,7 @@ fn a_witness_that_is_elected_for_its_log_hands_over_at_once() {
         network.crash(owner);
         network.heal();
         let crashed_ns = network.now_ns();
-        // ... only the witness can be elected with; it passes the entry and the lead on.
+        // Only the witness can be elected now. It replicates the entry and transfers leadership.
         network.run_until("the other full member owns", 500, |network| {
             assert!(!network.lease_holders().contains(&THREE), "seed {seed}: a witness's lease");
             network.owner() == Some(other)
@@ -71,7 +72,7 @@ fn a_witness_that_is_elected_for_its_log_hands_over_at_once() {
 }
 
 #[test]
-fn a_witness_never_owns_whatever_happens() {
+fn witness_never_holds_the_lease_under_random_faults() {
     for seed in 0..60 {
         let (mut network, _) = cluster(3, 1, seed);
         let mut prng = Prng::new(seed ^ 0xbeef);
@@ -98,7 +99,7 @@ fn a_witness_never_owns_whatever_happens() {
 }
 
 #[test]
-fn nothing_is_handed_over_to_a_witness() {
+fn leadership_transfer_to_a_witness_is_rejected() {
     let (mut network, owner) = cluster(3, 1, 9);
     let refused = network.with_replica(owner, |replica, now| replica.transfer_to(now, THREE));
     assert_eq!(refused, Some(Err(TransferError::Witness(THREE))));

@@ -1,29 +1,31 @@
-//! The stored log as bytes: sealed, checksummed, and read back or refused.
+//! The write-ahead log (WAL): an encrypted, checksummed file format and its recovery.
 //!
-//! Pure: names and bytes in and out. The shell creates, appends, syncs and deletes.
+//! The module does no I/O. It works on file names and bytes, and the caller creates, appends to,
+//! syncs and deletes the files.
 //!
 //! ```text
-//!   data dir   snapshot-<index>.hfs            one sealed state
+//!   data dir   snapshot-<index>.hfs            one encrypted state
 //!              log-<number>.hfl                segments; the newest is appended to
 //!
 //!   segment    header | record | record | ...
 //!   header     magic 8 | number 8 | random 8 | chain 4 | kind 4 | crc 4
-//!   record     length 4 | kind 1 | zero 3 | count 4 | crc 4 | sealed payload | chain 4
+//!   record     length 4 | kind 1 | zero 3 | count 4 | crc 4 | encrypted payload | chain 4
 //! ```
 //!
-//! * Each payload is sealed with AES-256-GCM under a key that never leaves this member. The nonce
-//!   is the segment's random number and the record's count, so it repeats only if two segments
-//!   draw the same 64 random bits; header and record head are authenticated with it.
-//! * `chain` is a CRC-32C over everything from the start of the log: it continues from record to
-//!   record and from segment to segment, so a segment from elsewhere does not fit in. It tells
-//!   damage from a torn write before any key is involved.
-//! * A **checkpoint** segment begins the log anew: snapshot named, all entries behind it, an end
-//!   mark. Every process starts with one, and each compaction makes one. Files before it are
-//!   deleted after it is synced; without its end mark it counts for nothing.
-//! * **Torn or damaged?** Only the last thing written can be torn: a record that is cut off or
-//!   does not check, in the last segment, with nothing intact behind it, is dropped and reported.
-//!   Anything else that does not check is damage: [`recover`] names segment and offset and
-//!   refuses, for a member that lost synced entries must not vote.
+//! * Each payload is encrypted with AES-256-GCM under a key that never leaves this member. The
+//!   nonce consists of the segment's random number and the record's count, so it repeats only if
+//!   two segments get the same 64 random bits. The segment header and the record header are
+//!   authenticated as associated data.
+//! * `chain` is a running CRC-32C from the start of the log. It continues across records and
+//!   segments, so a segment from another log is detected. It distinguishes corruption from a torn
+//!   write without using the key.
+//! * A **checkpoint** segment restarts the log. It names a snapshot and holds all later entries,
+//!   followed by an end marker. Every process start and every compaction writes a checkpoint. Older
+//!   files are deleted after it is synced. A checkpoint without its end marker is ignored.
+//! * Only the last write can be **torn**. A truncated or invalid record in the last segment, with
+//!   no intact record after it, is dropped and reported. Any other invalid data is **corruption**:
+//!   [`recover`] fails and names the segment and offset, because a member that lost synced entries
+//!   must not vote.
 
 mod record;
 mod recover;
@@ -35,14 +37,15 @@ pub use writer::{FileOp, SnapshotTask, WalWriter};
 
 use holdfast_crypto::aead::AeadKey;
 
-/// Bytes after which a segment is left for the next: what a restart maps and reads at once.
+/// The size in bytes at which a new segment is started. It bounds the amount that a restart maps
+/// and reads at once.
 pub const SEGMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The member-local key that seals log and snapshots; zeroized on drop.
+/// The member-local key that encrypts the log and the snapshots. It is zeroized on drop.
 pub struct WalKey(AeadKey);
 
 impl WalKey {
-    /// The key for these 256 bits. They must be random, and must not be used for anything else.
+    /// Creates a key from 256 bits, which must be random and must not be used for anything else.
     #[must_use]
     pub fn new(key: &[u8; 32]) -> Self {
         Self(AeadKey::aes_256(key))
@@ -55,7 +58,8 @@ impl std::fmt::Debug for WalKey {
     }
 }
 
-/// All that can be read of a file on its own with the key: what an attacker who has it would find.
+/// Decrypts all entries or the snapshot in one file. This is what an attacker with the key could
+/// read.
 #[cfg(test)]
 pub(crate) fn open_everything(key: &WalKey, file: &NamedBytes<'_>) -> Vec<u8> {
     use record::Record;
@@ -72,61 +76,62 @@ pub(crate) fn open_everything(key: &WalKey, file: &NamedBytes<'_>) -> Vec<u8> {
     image.data.to_vec()
 }
 
-/// Why stored bytes are refused. The first four need the operator; none is ever repaired silently.
+/// An error in reading or writing the log. The first four variants need operator action; none is
+/// ever repaired silently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
-    /// Damage in the middle of the log, or an end that is missing more than a torn write.
+    /// The log is corrupt in the middle, or lacks more at its end than a torn write explains.
     #[error("{file} is damaged at byte {offset}: {what}")]
     Damaged {
-        /// The file.
+        /// The file name.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         offset: u64,
-        /// What does not check.
+        /// The check that failed.
         what: &'static str,
     },
-    /// It checks, but does not open: another key, or bytes forged with correct checksums.
+    /// The checksums match but decryption fails: the key is wrong, or the bytes were forged.
     #[error(
         "{file} cannot be decrypted at byte {offset}: the file was written with a different key, or it was tampered with"
     )]
     Sealed {
-        /// The file.
+        /// The file name.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         offset: u64,
     },
-    /// A file of the log is not there.
+    /// A file or another part of the log is missing.
     #[error("{0} is missing")]
     Missing(String),
-    /// A newer release wrote it.
+    /// The file was written by a newer release.
     #[error("{file} has format {found}, which only a newer release can read: upgrade this member")]
     Newer {
-        /// The file.
+        /// The file name.
         file: String,
-        /// Its version.
+        /// The file's format version.
         found: u8,
     },
-    /// More than the format can hold.
+    /// The data exceeds the limits of the format.
     #[error("{0} is too large to store")]
     TooLarge(&'static str),
-    /// A snapshot that the leader sent is not for this release, or broken.
+    /// A snapshot from the leader is corrupt or incompatible with this release.
     #[error("the leader's snapshot cannot be read: {0}")]
     Unreadable(holdfast_cluster::CodecError),
 }
 
-/// The name of a segment.
+/// Returns the file name of a segment.
 #[must_use]
 pub fn segment_name(number: u64) -> String {
     format!("log-{number:016x}.hfl")
 }
 
-/// The name of the snapshot that ends with entry `index`.
+/// Returns the file name of the snapshot that ends with entry `index`.
 #[must_use]
 pub fn snapshot_name(index: u64) -> String {
     format!("snapshot-{index:016x}.hfs")
 }
 
-/// Whether a file belongs to the log: the rest of the directory is somebody else's.
+/// Returns whether a file name belongs to the log. The data directory also holds other files.
 #[must_use]
 pub fn is_wal_file(name: &str) -> bool {
     segment_number(name).is_some() || snapshot_index(name).is_some()
@@ -154,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_back_and_strangers_left_alone() {
+    fn wal_file_names_round_trip_and_other_names_are_ignored() {
         assert_eq!(segment_number(&segment_name(0x1f)), Some(0x1f));
         assert_eq!(snapshot_index(&snapshot_name(u64::MAX)), Some(u64::MAX));
         for stranger in ["log-1.hfl", "log-00000000000000zz.hfl", "snapshot-0.tmp", "incarnation"] {

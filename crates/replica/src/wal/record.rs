@@ -1,4 +1,4 @@
-//! One segment: its header and its records, written and scanned.
+//! Writing and scanning one log segment, which consists of a header and records.
 
 use super::{WalError, WalKey};
 use crate::output::{EntryKind, HardState, LogEntry};
@@ -14,19 +14,19 @@ const HEAD_CRC_AT: usize = HEAD_LEN - 4;
 pub(super) const CHAIN_LEN: usize = 4;
 const TAG_LEN: usize = 16;
 
-/// Longest payload: an entry is at most a command with its header.
+/// The maximum payload size. An entry holds at most one command and its header.
 const PAYLOAD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What a segment is for.
+/// The type of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentKind {
-    /// Goes on where the segment before it ended.
+    /// A segment that continues the previous segment.
     Continuation = 0,
-    /// Begins the log anew.
+    /// A segment that restarts the log.
     Checkpoint = 1,
 }
 
-/// The first bytes of a segment.
+/// The header of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) number: u64,
@@ -89,12 +89,12 @@ impl Header {
     }
 }
 
-/// What a record says.
+/// The decoded content of a record.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Record {
     HardState(HardState),
     Entry(LogEntry),
-    /// The log begins behind this snapshot: index and term, 0 and 0 for the empty state.
+    /// The index and term of the snapshot at which the log starts. Both are 0 for the empty state.
     CheckpointStart {
         index: u64,
         term: u64,
@@ -154,7 +154,7 @@ pub(super) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// A new segment; its first bytes are appended to `into`.
+    /// Starts a new segment and appends its header to `into`.
     pub(super) fn begin(header: Header, into: &mut Vec<u8>) -> Self {
         let header_bytes = header.encode();
         into.extend_from_slice(&header_bytes);
@@ -208,7 +208,8 @@ fn encode_head(header: &Header, length: usize, kind: u8, count: u32) -> [u8; HEA
     head
 }
 
-/// Ties a head to its segment, so that bytes of an older file in the same place are no head.
+/// Returns the CRC seed that ties a record header to its segment, so that leftover bytes from an
+/// older file are not mistaken for a record header.
 fn head_seed(header: &Header) -> u32 {
     crc32c::crc32c(&header.random)
 }
@@ -240,19 +241,19 @@ fn associated(header: &[u8; HEADER_LEN], head: &[u8; HEAD_LEN]) -> [u8; HEADER_L
     joined
 }
 
-/// A segment read to its end, to where it is torn, or to where it is damaged.
+/// The result of reading a segment up to its end or its first invalid record.
 pub(super) struct Scan {
     pub(super) header: Header,
     pub(super) records: Vec<Record>,
-    /// The chain behind the last record.
+    /// The running checksum after the last intact record.
     pub(super) chain: u32,
-    /// Where the intact part ends, if not at the end of the file.
+    /// The offset at which the intact part ends, if that is before the end of the file.
     pub(super) broken_at: Option<usize>,
-    /// Whether an intact record head follows the break: then it is not a torn write.
+    /// Whether an intact record header follows the invalid record, which rules out a torn write.
     pub(super) intact_behind: bool,
 }
 
-/// Reads a segment. Errors are those that no torn write explains.
+/// Reads a segment. Fails only on errors that a torn write cannot explain.
 pub(super) fn scan(file: &str, bytes: &[u8], key: &WalKey) -> Result<Scan, WalError> {
     let header = Header::decode(file, bytes)?;
     let header_bytes = header.encode();
@@ -280,7 +281,7 @@ pub(super) fn scan(file: &str, bytes: &[u8], key: &WalKey) -> Result<Scan, WalEr
     Ok(scan)
 }
 
-/// The record at the start of `rest`, if it checks.
+/// Returns the record at the start of `rest`, if its checksums are valid.
 fn check_record<'a>(
     scan: &Scan,
     rest: &'a [u8],
@@ -294,7 +295,8 @@ fn check_record<'a>(
     (chain == stored).then_some((head_bytes, head, sealed, chain))
 }
 
-/// A later record of this segment shows that the bytes here were once written completely.
+/// Returns whether `rest` contains a later record header of this segment, which shows that the
+/// invalid record was once written completely.
 fn intact_head_behind(header: &Header, rest: &[u8], count: u32) -> bool {
     (0..rest.len()).any(|at| {
         rest.get(at..)

@@ -1,4 +1,4 @@
-//! Stored bytes to what a replica begins with.
+//! Recovers a replica's persistent state from the log files.
 
 use super::record::{HEADER_LEN, Record, Scan, SegmentKind, scan};
 use super::{
@@ -10,41 +10,42 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A file of the data directory.
 #[derive(Clone, Copy, Debug)]
 pub struct NamedBytes<'a> {
-    /// Its name, without the directory.
+    /// The file name, without the directory.
     pub name: &'a str,
-    /// Its contents.
+    /// The file's contents.
     pub bytes: &'a [u8],
 }
 
-/// An unfinished write at the end of the log, left out. Nothing in it was acknowledged.
+/// An incomplete write at the end of the log, which recovery discarded. Nothing in it was
+/// acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
-    /// The segment.
+    /// The segment's file name.
     pub segment: String,
-    /// Where the intact part ends.
+    /// The offset at which the intact part ends.
     pub offset: u64,
-    /// How many bytes were left out.
+    /// The number of discarded bytes.
     pub bytes: u64,
 }
 
-/// What was read.
+/// The result of reading the log.
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
-    /// What the replica begins with.
+    /// The state that the replica starts from.
     pub recovered: Recovered,
-    /// What was left out, for the log of events.
+    /// The discarded incomplete write, if any, for the event log.
     pub torn_tail: Option<TornTail>,
     /// The number of the next segment, never used before.
     pub(super) next_segment: u64,
-    /// All files there are.
+    /// The names of all existing log and snapshot files.
     pub(super) files: BTreeSet<String>,
 }
 
-/// Reads the log from all files of the data directory that [`super::is_wal_file`]; no files at
-/// all are an empty log.
+/// Reads the log from the data directory's files for which [`super::is_wal_file`] is true. If there
+/// are no such files, the log is empty.
 ///
 /// # Errors
-/// [`WalError`] names the file and the place that do not check. Nothing was changed.
+/// Returns a [`WalError`] that names the invalid file and offset. Nothing is modified.
 pub fn recover(key: &WalKey, files: &[NamedBytes<'_>]) -> Result<Recovery, WalError> {
     let segments = numbered(files, segment_number);
     let snapshots = numbered(files, snapshot_index);
@@ -79,14 +80,14 @@ fn numbered<'a>(
     files.iter().filter_map(|file| Some((number(file.name)?, file.bytes))).collect()
 }
 
-/// The newest complete checkpoint and the segments that continue it, all intact but perhaps for
-/// a torn end. `None`: nothing was ever stored.
+/// Returns the newest complete checkpoint and the segments that continue it, or `None` if nothing
+/// was ever stored. All are intact, except that the last may have a torn end.
 fn choose_segments(
     key: &WalKey,
     segments: &BTreeMap<u64, &[u8]>,
     torn: &mut Option<TornTail>,
 ) -> Result<Option<Vec<Scan>>, WalError> {
-    // Found from the end: the last segment may be torn, those before it may not.
+    // Scan backwards. Only the last segment may be torn.
     let mut chosen: Vec<Scan> = Vec::new();
     for (number, bytes) in segments.iter().rev() {
         let name = segment_name(*number);
@@ -106,7 +107,7 @@ fn choose_segments(
         }
         let begins = scan.header.kind == SegmentKind::Checkpoint;
         if begins && !is_complete(&scan) && last {
-            // Its process crashed while it began; what was there before it still is.
+            // The process crashed while writing this checkpoint, so the older files still exist.
             continue;
         }
         chosen.push(scan);
@@ -115,9 +116,9 @@ fn choose_segments(
             return Ok(Some(chosen));
         }
     }
-    // Nothing but unfinished beginnings: right for a member that never got through its very first
-    // start, whose segment 1 is still there. Else what was before was deleted after one of these
-    // was synced, and that one is damaged now.
+    // No complete checkpoint was found. That is expected if the member never finished its first
+    // start, in which case segment 1 still exists. Otherwise older files were deleted after a
+    // checkpoint was synced, and that checkpoint is now corrupt.
     let oldest = segments.first_key_value().map_or(1, |(number, _)| *number);
     if oldest == 1 && chosen.is_empty() {
         return Ok(None);
@@ -158,7 +159,8 @@ fn check_neighbour(
     Ok(())
 }
 
-/// The records in order; also the snapshot they begin behind.
+/// Replays the records in order. Returns the index and term of the starting snapshot, and the
+/// recovered log.
 fn replay(segments: Vec<Scan>) -> Result<((u64, u64), Recovered), WalError> {
     let mut begin = (0, 0);
     let mut entries: Vec<LogEntry> = Vec::new();
@@ -187,8 +189,8 @@ fn replay(segments: Vec<Scan>) -> Result<((u64, u64), Recovered), WalError> {
     let last = begin.0 + entries.len() as u64;
     let last_term = entries.last().map_or(begin.1, |entry| entry.term);
     if hard_state.term < last_term {
-        // The hard state behind the entries was torn off. It held no vote: nothing of that term
-        // was answered before it was stored.
+        // A torn write lost the hard state that followed the entries. No vote is lost, because
+        // nothing in that term was answered before the hard state was stored.
         hard_state = HardState { term: last_term, vote: 0, commit: hard_state.commit };
     }
     if hard_state.commit > last {

@@ -1,7 +1,8 @@
-//! A snapshot as a file of its own: it is large, and replaced as a whole.
+//! The snapshot file format. A snapshot has its own file because it is large and is replaced as a
+//! whole.
 //!
 //! ```text
-//!   magic 8 | index 8 | term 8 | nonce 12 | length 8 | crc 4 | sealed state | tag 16 | crc 4
+//!   magic 8 | index 8 | term 8 | nonce 12 | length 8 | crc 4 | encrypted state | tag 16 | crc 4
 //! ```
 
 use super::record::{crc_holds, seal_crc, take};
@@ -42,7 +43,7 @@ pub(super) fn encode(
     Ok(bytes)
 }
 
-/// Reads a snapshot that says itself which it is.
+/// Decodes a snapshot, taking its index and term from its own header.
 #[cfg(test)]
 pub(super) fn decode_any(
     key: &WalKey,

@@ -1,4 +1,4 @@
-//! Batches to file operations.
+//! Converts write batches to file operations.
 
 use super::record::{Header, Record, SegmentKind, SegmentWriter};
 use super::{
@@ -9,48 +9,49 @@ use holdfast_crypto::aead::AeadKey;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// One step of the shell, in order. None may be left out.
+/// A file operation for the caller. All operations must be performed, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileOp {
     /// Create a file that does not exist, with these bytes; sync it and its directory.
     Create {
-        /// The file.
+        /// The file name.
         name: String,
-        /// All it contains so far.
+        /// The initial contents.
         bytes: Vec<u8>,
     },
     /// Write a file under another name, sync it, rename it to `name`, sync the directory.
     Replace {
-        /// The file.
+        /// The file name.
         name: String,
-        /// All it contains.
+        /// The complete contents.
         bytes: Vec<u8>,
     },
     /// Append to a file made by `Create`; no sync yet.
     Append {
-        /// The file.
+        /// The file name.
         name: String,
         /// The additional bytes.
         bytes: Vec<u8>,
     },
-    /// Make what was appended survive a crash. Several in a row for one file may be one.
+    /// Sync the appended data to disk. Consecutive syncs of one file may be merged.
     Sync {
-        /// The file.
+        /// The file name.
         name: String,
     },
-    /// Delete a file; it need not exist any more.
+    /// Delete a file. A missing file is not an error.
     Delete {
-        /// The file.
+        /// The file name.
         name: String,
     },
 }
 
-/// Turns batches into bytes. One per process, made from what was recovered.
+/// The encoder that turns write batches into file operations. Each process creates one from the
+/// recovered log.
 pub struct WalWriter {
     key: Arc<WalKey>,
     entropy: Entropy,
     segment: SegmentWriter,
-    /// Files a checkpoint supersedes.
+    /// The files that the next checkpoint supersedes.
     files: BTreeSet<String>,
 }
 
@@ -61,12 +62,12 @@ impl std::fmt::Debug for WalWriter {
 }
 
 impl WalWriter {
-    /// Begins a new segment that contains all that was recovered; older files are deleted.
+    /// Starts a new segment that contains the whole recovered log, and deletes older files.
     ///
-    /// `seed` is fresh randomness of this process: the nonces depend on it.
+    /// `seed` must be fresh random bytes for each process, because the nonces are derived from it.
     ///
     /// # Errors
-    /// [`WalError::TooLarge`] if a record does not fit the format.
+    /// Returns [`WalError::TooLarge`] if a record does not fit the format.
     pub fn start(
         key: WalKey,
         seed: [u8; 32],
@@ -92,11 +93,13 @@ impl WalWriter {
         Ok((writer, ops))
     }
 
-    /// The steps that store a batch. When the last one is done, the batch is stored.
+    /// Returns the operations that store a batch. The batch is stored once the last operation is
+    /// done.
     ///
     /// # Errors
-    /// [`WalError::TooLarge`] if a record does not fit the format, [`WalError::Unreadable`] for what a
-    /// leader sent; nothing can be stored then.
+    /// Returns [`WalError::TooLarge`] if a record does not fit the format, or
+    /// [`WalError::Unreadable`] if a snapshot from the leader cannot be decoded. Nothing can be
+    /// stored in either case.
     pub fn write(&mut self, batch: &WriteBatch) -> Result<Vec<FileOp>, WalError> {
         let mut ops = Vec::new();
         if let Some(checkpoint) = &batch.checkpoint {
@@ -120,27 +123,27 @@ impl WalWriter {
         Ok(ops)
     }
 
-    /// What makes the file of a snapshot, in whatever thread has the time. [`Self::write_behind`] or
-    /// [`Self::supersede`] is to be called once the file is stored.
+    /// Returns a task that builds a snapshot file and can run on any thread. Call
+    /// [`Self::write_behind`] or [`Self::supersede`] once the file is stored.
     ///
     /// # Errors
-    /// [`WalError::TooLarge`] if no random number can be made for it.
+    /// Returns [`WalError::TooLarge`] if no nonce can be generated.
     pub fn snapshot_task(&mut self, image: &SnapshotImage) -> Result<SnapshotTask, WalError> {
         let (key, image) = (Arc::clone(&self.key), image.clone());
         Ok(SnapshotTask { key, image, nonce: self.entropy.twelve()? })
     }
 
-    /// The steps that store a checkpoint whose snapshot is stored already.
+    /// Returns the operations that store a checkpoint whose snapshot file is already stored.
     ///
     /// # Errors
-    /// [`WalError::TooLarge`] if a record does not fit the format.
+    /// Returns [`WalError::TooLarge`] if a record does not fit the format.
     pub fn write_behind(&mut self, checkpoint: &Checkpoint) -> Result<Vec<FileOp>, WalError> {
         let mut ops = Vec::new();
         self.write_checkpoint(checkpoint, &mut ops)?;
         Ok(ops)
     }
 
-    /// The snapshot at `index` is stored and no checkpoint will need it: it goes with the next one.
+    /// Marks the stored snapshot at `index` as unneeded, so that the next checkpoint deletes it.
     pub fn supersede(&mut self, index: u64) {
         self.files.insert(snapshot_name(index));
     }
@@ -152,7 +155,8 @@ impl WalWriter {
         }
     }
 
-    /// The next segment. The full one is synced first: only the last one may have a torn end.
+    /// Starts the next segment. The full segment is synced first, because only the last segment may
+    /// have a torn end.
     fn rotate(&mut self, ops: &mut Vec<FileOp>) -> Result<(), WalError> {
         let full = segment_name(self.segment.number());
         ops.push(FileOp::Sync { name: full.clone() });
@@ -208,7 +212,8 @@ impl WalWriter {
         self.segment.push(&self.key, &Record::CheckpointEnd, bytes)
     }
 
-    /// Deletes what the checkpoint just written supersedes, but for the snapshot it needs.
+    /// Returns the operations that delete the files superseded by the latest checkpoint, except for
+    /// its snapshot `keep`.
     fn retire_files(&mut self, keep: Option<String>) -> Vec<FileOp> {
         let retired = std::mem::take(&mut self.files);
         let delete = retired
@@ -221,7 +226,7 @@ impl WalWriter {
     }
 }
 
-/// A snapshot that is to become a file: encoding and sealing it take their time.
+/// The slow work of encoding and encrypting a snapshot for its file.
 #[derive(Debug)]
 pub struct SnapshotTask {
     key: Arc<WalKey>,
@@ -230,18 +235,20 @@ pub struct SnapshotTask {
 }
 
 impl SnapshotTask {
-    /// Of which entry the snapshot is.
+    /// Returns the index of the last entry that the snapshot covers.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.image.index
     }
 
-    /// The step that stores it. What it supersedes in memory is dropped. One that a leader sent is read
-    /// first, for the replica.
+    /// Encodes and encrypts the snapshot, and returns the operation that stores it. This also drops
+    /// the previous in-memory snapshot. A snapshot from the leader is first decoded for the
+    /// replica.
     ///
     /// # Errors
-    /// [`WalError::TooLarge`] if the snapshot does not fit the format, [`WalError::Unreadable`] for one that a
-    /// leader sent: it must not be stored, because this member could not start with it.
+    /// Returns [`WalError::TooLarge`] if the snapshot does not fit the format, or
+    /// [`WalError::Unreadable`] if a snapshot from the leader cannot be decoded. Such a snapshot
+    /// must not be stored, because this member could not start from it.
     pub fn seal(&self) -> Result<FileOp, WalError> {
         self.image.data.restore().map_err(WalError::Unreadable)?;
         let bytes = snapshot_file::encode(&self.key, &self.image, self.nonce)?;
@@ -249,7 +256,7 @@ impl SnapshotTask {
     }
 }
 
-/// Random numbers of one process, expanded from its seed with AES-256-GCM as a keystream.
+/// A per-process random number generator that uses the AES-256-GCM keystream of its seed.
 struct Entropy {
     key: AeadKey,
     drawn: u64,

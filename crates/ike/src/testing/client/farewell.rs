@@ -6,11 +6,12 @@ use crate::codec::{Chain, Delete, ExchangeType, Notify, NotifyType, PayloadType}
 /// The way in which a client abandons its login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Farewell {
-    /// It sends nothing more.
+    /// The client sends nothing more.
     Silence,
-    /// It sends AUTHENTICATION_FAILED in an INFORMATIONAL request, as strongSwan does (RFC 7296 section 2.21.2).
+    /// The client sends AUTHENTICATION_FAILED in an INFORMATIONAL request, as strongSwan does (RFC
+    /// 7296 section 2.21.2).
     AuthenticationFailed,
-    /// It deletes the IKE SA in an INFORMATIONAL request.
+    /// The client deletes the IKE SA in an INFORMATIONAL request.
     Delete,
 }
 

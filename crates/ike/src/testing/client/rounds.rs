@@ -1,4 +1,5 @@
-//! The client's side of EAP: it has the gateway prove itself first, and shows its name and password then.
+//! The client side of EAP. The client authenticates the gateway before it sends its own
+//! credentials.
 
 use holdfast_packet::Nanos;
 use holdfast_pki::METHOD_SHARED_KEY;
@@ -13,7 +14,7 @@ use crate::codec::{Chain, Contents, ExchangeType, PayloadType};
 const REQUEST: u8 = 1;
 
 impl Client {
-    /// Takes the gateway's answer to one of several requests.
+    /// Handles the gateway's response in one IKE_AUTH round of an EAP login.
     pub(super) fn round_answered(
         &mut self,
         now: Nanos,
@@ -80,7 +81,8 @@ impl Client {
     }
 }
 
-/// Panics unless a response has the payloads that RFC 7296 section 2.16 and appendix C.3 give its round.
+/// Panics unless a response has the payloads that RFC 7296 section 2.16 and appendix C.3 specify
+/// for its round.
 fn check_payloads(is_first: bool, contents: &Contents<'_>) {
     let has_auth = contents.auth() != Ok(None);
     let has_child = contents.proposals().is_ok()

@@ -1,4 +1,4 @@
-//! A client that lets nobody rekey its SAs, and does it itself.
+//! A client that rejects the gateway's rekeys, and only rekeys SAs on its own initiative.
 
 use holdfast_packet::Nanos;
 
@@ -6,22 +6,23 @@ use super::Client;
 use crate::codec::{ExchangeType, Header, Notify, NotifyType};
 use crate::{Datagram, IkeSpi};
 
-/// What it makes of the gateway's rekeys.
+/// The client's reaction to a rekey request from the gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stubborn {
-    /// This notification answers them.
+    /// The client responds with an error notification of this type.
     Refuses(u16),
-    /// Nothing does.
+    /// The client does not respond.
     IsSilent,
 }
 
 impl Client {
-    /// From now on lets nobody rekey its SAs.
+    /// Makes the client reject all rekey requests from now on.
     pub const fn be_stubborn(&mut self, stubborn: Stubborn) {
         self.stubborn = Some(stubborn);
     }
 
-    /// Whether a datagram is a rekey that it does not have, and is dealt with.
+    /// Refuses or drops a rekey request, if so configured. Returns whether the datagram was
+    /// consumed.
     pub(super) fn declines(&mut self, now: Nanos, datagram: &Datagram) -> bool {
         let Some(stubborn) = self.stubborn else { return false };
         let Ok((header, _)) = Header::parse(&datagram.payload) else { return false };

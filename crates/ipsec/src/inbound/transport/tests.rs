@@ -1,4 +1,4 @@
-//! What transport mode makes of packets, and back.
+//! Tests for sealing and opening packets in transport mode.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -15,7 +15,7 @@ use crate::{
 
 const HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
 const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
-/// What a host behind a NAT calls itself, and what it calls us.
+/// The addresses that a host behind a NAT uses for itself and for the gateway.
 const PRIVATE: Ipv4Addr = Ipv4Addr::new(10, 9, 8, 7);
 const ALIAS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 254);
 
@@ -31,7 +31,7 @@ fn plain() -> Mode {
     Mode::transport([HOST.into(), COMMON.into()], [HOST.into(), COMMON.into()])
 }
 
-/// A segment of `protocol` whose checksum covers these addresses.
+/// Builds a TCP or UDP segment whose checksum covers the given addresses.
 fn segment(protocol: u8, from: Ipv4Addr, to: Ipv4Addr, payload: &[u8]) -> Vec<u8> {
     let ports = [0x9c, 0x40, 0, 80];
     let (mut bytes, at) = match protocol {
@@ -58,7 +58,7 @@ fn is_right(packet: &[u8]) -> bool {
     view.checksum_is_valid() && sum.with(view.payload()).is_valid()
 }
 
-/// The header in front of ESP as it arrives.
+/// Returns the IP header of the received ESP packet.
 fn outer() -> ipv4::Repr {
     let plain = ipv4::Repr::new(HOST, COMMON, ipv4::PROTOCOL_ESP, 0);
     ipv4::Repr { ttl: 57, dscp: 46, ecn: 2, identification: 0x1234, dont_fragment: true, ..plain }
@@ -76,22 +76,22 @@ fn opened(parameters: &ChildSaParameters, buf: &mut HeapBuf) -> Result<Opened, D
     InboundSa::new(parameters, 0, 100).open_transport(buf, outer())
 }
 
-/// RFC 4303 section 3.1.1: ESP is behind the header of the packet, and protects what was there.
+/// ESP follows the packet's IP header and protects the payload (RFC 4303 section 3.1.1).
 #[test]
-fn the_segment_alone_is_protected_and_named_in_the_trailer() {
+fn transport_mode_protects_only_the_payload_and_sets_next_header() {
     let mut parameters = between_hosts(AeadAlgorithm::Aes128Gmac, plain());
     parameters.esn = false;
     let segment = segment(ipv4::PROTOCOL_TCP, HOST, COMMON, b"hello");
     let packet =
         frame::ipv4_packet(&ipv4::Repr::new(HOST, COMMON, ipv4::PROTOCOL_TCP, 0), &segment);
     let buf = sealed(&parameters, &packet);
-    // AES-GMAC encrypts nothing, so the layout shows: header and IV, segment, trailer, ICV.
+    // AES-GMAC does not encrypt, so the layout is visible: header and IV, segment, trailer, ICV.
     let esp = buf.bytes();
     assert_eq!(esp[16..esp.len() - 16], [&segment[..], &[1, 1, 6]].concat());
 }
 
 #[test]
-fn every_algorithm_gives_the_packet_back_behind_the_header_that_came() {
+fn transport_mode_round_trips_with_the_received_header_for_every_algorithm() {
     for algorithm in AeadAlgorithm::every() {
         let parameters = between_hosts(algorithm, plain());
         for protocol in [ipv4::PROTOCOL_TCP, ipv4::PROTOCOL_UDP] {
@@ -110,7 +110,7 @@ fn every_algorithm_gives_the_packet_back_behind_the_header_that_came() {
 }
 
 #[test]
-fn what_a_nat_changed_is_mended_in_the_checksum() {
+fn tcp_and_udp_checksums_are_corrected_after_nat() {
     let mode = Mode::transport([PRIVATE.into(), ALIAS.into()], [HOST.into(), COMMON.into()]);
     let parameters = between_hosts(AeadAlgorithm::Aes256Gcm16, mode);
     for protocol in [ipv4::PROTOCOL_TCP, ipv4::PROTOCOL_UDP] {
@@ -125,7 +125,7 @@ fn what_a_nat_changed_is_mended_in_the_checksum() {
 }
 
 #[test]
-fn a_udp_checksum_that_was_not_computed_stays_so() {
+fn zero_udp_checksum_stays_zero_after_nat() {
     let mode = Mode::transport([PRIVATE.into(), COMMON.into()], [HOST.into(), COMMON.into()]);
     let parameters = between_hosts(AeadAlgorithm::Aes256Gcm16, mode);
     let mut segment = segment(ipv4::PROTOCOL_UDP, PRIVATE, COMMON, b"hello");
@@ -139,13 +139,13 @@ fn a_udp_checksum_that_was_not_computed_stays_so() {
 #[test]
 fn without_a_nat_no_checksum_changes() {
     assert_eq!(plain(), Mode::Transport { checksum_change: 0 });
-    // Addresses that changed places make the same sum.
+    // Swapping the addresses does not change the sum.
     let swapped = Mode::transport([COMMON.into(), HOST.into()], [HOST.into(), COMMON.into()]);
     assert_eq!(swapped, Mode::Transport { checksum_change: 0 });
 }
 
 #[test]
-fn fragments_and_options_are_refused_and_cost_no_number() {
+fn fragments_and_ip_options_are_rejected_without_using_a_sequence_number() {
     let parameters = between_hosts(AeadAlgorithm::Aes256Gcm16, plain());
     let mut sender = OutboundSa::new(&parameters, SequenceRange::new(1, 2));
     let whole = frame::udp_packet(COMMON, 80, HOST, 40_000, &[1; 40]);
@@ -164,9 +164,9 @@ fn fragments_and_options_are_refused_and_cost_no_number() {
     assert_eq!(buf.bytes(), whole, "unchanged");
 }
 
-/// RFC 4301 section 5.2: the selectors are those of the packet as it is here, header included.
+/// The selectors apply to the packet as received, including its IP header (RFC 4301 section 5.2).
 #[test]
-fn a_header_from_elsewhere_is_refused_and_the_segment_wiped() {
+fn source_address_outside_the_selectors_is_rejected_and_the_payload_zeroed() {
     let parameters = between_hosts(AeadAlgorithm::Aes256Gcm16, plain());
     let packet = frame::udp_packet(HOST, 40_000, COMMON, 80, &[0xA5; 40]);
     let mut buf = sealed(&parameters, &packet);
@@ -179,9 +179,10 @@ fn a_header_from_elsewhere_is_refused_and_the_segment_wiped() {
     assert_eq!(receiver.open_transport(&mut again, outer()), Err(DropReason::Replayed));
 }
 
-/// RFC 4301 section 6.2: else an SA for one port would carry no word of a narrow path.
+/// Without this rule (RFC 4301 section 6.2), an SA for a single port could not carry path MTU
+/// errors.
 #[test]
-fn an_error_passes_when_the_selectors_take_what_it_is_about() {
+fn icmp_error_passes_if_the_quoted_packet_matches_the_selectors() {
     let web = TrafficSelector { protocol: 17, ports: (80, 80), ..TrafficSelector::host(COMMON) };
     let remote = vec![TrafficSelector::host(HOST)];
     let selectors = Selectors { local: vec![web], remote };
@@ -198,7 +199,7 @@ fn an_error_passes_when_the_selectors_take_what_it_is_about() {
 }
 
 #[test]
-fn each_mode_refuses_the_packets_of_the_other() {
+fn tunnel_and_transport_mode_reject_each_others_packets() {
     let transport = between_hosts(AeadAlgorithm::Aes256Gcm16, plain());
     let tunnel = ChildSaParameters { mode: Mode::Tunnel, ..transport.clone() };
     let packet = frame::udp_packet(HOST, 40_000, COMMON, 80, &[0xA5; 40]);
@@ -215,21 +216,21 @@ fn each_mode_refuses_the_packets_of_the_other() {
 
 proptest! {
     #[test]
-    fn no_authentic_bytes_panic(
+    fn arbitrary_authentic_plaintext_does_not_panic(
         payload in prop::collection::vec(any::<u8>(), 0..60), next: u8, checksum_change: u16,
     ) {
         let mode = Mode::Transport { checksum_change };
         let parameters = between_hosts(AeadAlgorithm::Aes128Gcm16, mode);
         let tunnel = crate::testing::Tunnel::new(true);
         let mut buf = HeapBuf::from_frame(&tunnel.craft(1, &with_trailer(payload, next)));
-        // Whatever it says of them.
+        // Any result is fine, as long as there is no panic.
         let _ = opened(&parameters, &mut buf);
     }
 }
 
-/// Between two IPv6 addresses, in both directions the same.
+/// Checks the round trip between two IPv6 addresses.
 #[test]
-fn an_ipv6_packet_comes_back_behind_the_header_that_came() {
+fn ipv6_transport_mode_round_trips_with_the_received_header() {
     let [host, common] = [10, 100].map(|last| Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, last));
     let only = |address| vec![TrafficSelector::any_of(AddressRange::V6(address, address))];
     let selectors = Selectors { local: only(common), remote: only(host) };
