@@ -1,7 +1,7 @@
 //! A swarm of IPsec peers: as many real IKEv2 negotiations as are wanted, from one host, by the
 //! initiator of crate `ike`, whose SAs then stand and answer as any peer's would.
 //!
-//! For numbers of SAs only, which no interoperability and no traffic is judged by: those come from
+//! The swarm serves where many SAs or their keys are needed. Interoperability is judged with
 //! strongSwan. All peers share one address and its ports, as behind one NAT; their messages are
 //! told apart by the IKE SPIs.
 //!
@@ -12,11 +12,11 @@
 use crate::error::BedError;
 use crate::namespace::Namespace;
 use crate::topology::{COMMON, Topology};
-use crate::wait::check_interrupt;
+use crate::wait::{check_interrupt, wait_until};
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::testing::{Client, ClientConfig};
-use holdfast_ike::{Datagram, Identity};
-use holdfast_ipsec::TrafficSelector;
+use holdfast_ike::{Change, Datagram, Identity};
+use holdfast_ipsec::{ChildSaParameters, TrafficSelector};
 use holdfast_packet::Nanos;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -31,7 +31,8 @@ use std::time::{Duration, Instant};
 
 /// The host all peers of the swarm share.
 pub const SWARM: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 20);
-const SWARM_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x02, 0x01];
+/// The MAC address of that host.
+pub const SWARM_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x02, 0x01];
 /// The swarm's pre-shared key, of no value anywhere else.
 pub(crate) const SWARM_KEY: &str = "for a swarm of test peers, of no value";
 /// Inner addresses: one a peer.
@@ -81,7 +82,8 @@ fn identity(index: usize) -> String {
     format!("swarm-{index}@holdfast.example")
 }
 
-fn inner(index: usize) -> Ipv4Addr {
+/// Returns the address of a peer inside its tunnel.
+pub fn inner(index: usize) -> Ipv4Addr {
     Ipv4Addr::from(INNER_NETWORK | u32::try_from(index).unwrap_or(u32::MAX))
 }
 
@@ -105,7 +107,12 @@ struct Shared {
     stop: AtomicBool,
     wanted: AtomicUsize,
     established: AtomicUsize,
+    /// The peers that are still to rekey their Child SA, or to see the old one deleted.
+    rekeys: AtomicUsize,
 }
+
+/// A function that learns the number of a peer and the Child SA with which that peer sends from now on.
+type Observer = Box<dyn FnMut(usize, &ChildSaParameters) + Send>;
 
 /// A running swarm. Dropping it lets its peers fall silent.
 #[derive(Debug)]
@@ -130,13 +137,26 @@ impl Swarm {
     /// # Errors
     /// When the machine refuses.
     pub fn join_at(topology: &Topology, pace: Pace) -> Result<Self, BedError> {
+        Self::join_observed(topology, pace, |_, _| {})
+    }
+
+    /// Joins like [`Self::join_at`], and calls `observer` whenever a peer starts to send with a new Child SA. The call
+    /// returns before the peer deletes the previous SA, or confirms its deletion.
+    ///
+    /// # Errors
+    /// Returns an error if the namespace or the thread cannot be created.
+    pub fn join_observed(
+        topology: &Topology,
+        pace: Pace,
+        observer: impl FnMut(usize, &ChildSaParameters) + Send + 'static,
+    ) -> Result<Self, BedError> {
         let namespace = topology.join_outside("swarm", SWARM, SWARM_MAC)?;
         let shared = Arc::new(Shared::default());
         let own = Arc::clone(&shared);
         let thread = namespace.spawn("swarm", move || {
             // Of the calling thread alone.
             rustix::process::setpriority_process(None, pace.nice)?;
-            Peers::new(pace.at_once)?.serve(&own)
+            Peers::new(pace.at_once, Box::new(observer))?.serve(&own)
         })?;
         Ok(Self { shared, thread: Some(thread), _namespace: namespace })
     }
@@ -164,6 +184,17 @@ impl Swarm {
             }
         }
         Ok(())
+    }
+
+    /// Makes every peer rekey its Child SA, and waits until the old SAs are deleted. The swarm must not be growing.
+    ///
+    /// # Errors
+    /// Returns an error if that takes longer than `limit`, or on interruption.
+    pub fn rekey_all(&mut self, limit: Duration) -> Result<(), BedError> {
+        self.shared.rekeys.store(self.established(), Ordering::Relaxed);
+        wait_until("the rekey of all peers", limit, || {
+            Ok((self.shared.rekeys.load(Ordering::Relaxed) == 0).then_some(()))
+        })
     }
 
     /// Peers with an SA.
@@ -194,13 +225,19 @@ struct Peers {
     begun: VecDeque<(Nanos, usize)>,
     under_way: usize,
     at_once: usize,
+    observer: Observer,
+    /// Child SAs that the gateway's rekey has created. A peer sends with one when the gateway has deleted the old SA.
+    successors: HashMap<usize, Box<ChildSaParameters>>,
+    /// The peers whose own rekey is under way, and the number of such rekeys that have ended since the last look.
+    rekeying: BTreeSet<usize>,
+    rekeyed: usize,
     ike: UdpSocket,
     nat: UdpSocket,
     start: Instant,
 }
 
 impl Peers {
-    fn new(at_once: usize) -> io::Result<Self> {
+    fn new(at_once: usize, observer: Observer) -> io::Result<Self> {
         let bind = |port| {
             let socket = UdpSocket::bind(SocketAddrV4::new(SWARM, port))?;
             socket.set_nonblocking(true)?;
@@ -215,6 +252,10 @@ impl Peers {
             begun: VecDeque::new(),
             under_way: 0,
             at_once,
+            observer,
+            successors: HashMap::new(),
+            rekeying: BTreeSet::new(),
+            rekeyed: 0,
             ike: bind(PORT_IKE)?,
             nat: bind(PORT_NAT)?,
             start: Instant::now(),
@@ -229,6 +270,7 @@ impl Peers {
             while self.clients.len() < wanted && self.under_way < self.at_once {
                 self.begin();
             }
+            self.rekey(&shared.rekeys);
             let established = self.clients.len() - self.under_way;
             shared.established.store(established, Ordering::Relaxed);
             if !heard {
@@ -236,6 +278,24 @@ impl Peers {
             }
         }
         Ok(())
+    }
+
+    /// Starts the next rekeys, from the last peer down to the first.
+    fn rekey(&mut self, rekeys: &AtomicUsize) {
+        let ended = std::mem::take(&mut self.rekeyed);
+        let left = rekeys.fetch_sub(ended, Ordering::Relaxed) - ended;
+        let unstarted = 0..left - self.rekeying.len();
+        for index in unstarted.rev().take(self.at_once - self.rekeying.len()) {
+            let now = self.now();
+            let Some(client) = self.clients.get_mut(index) else { continue };
+            let spi = client.children().next().map(|child| child.inbound_spi);
+            if let Some(spi) = spi {
+                // This fails if the gateway is replacing the SA already, which serves as well.
+                let _ = client.ike().rekey_child(now, spi);
+            }
+            self.rekeying.insert(index);
+            self.settle(index);
+        }
     }
 
     /// Until something comes, or it is time to look at the clock.
@@ -340,6 +400,24 @@ impl Peers {
             client.connect(now);
         }
         while let Some(ready) = client.poll_ready() {
+            for change in ready.changes {
+                match change {
+                    Change::PutChildSa { parameters, replaces: None, .. } => {
+                        (self.observer)(index, &parameters);
+                    }
+                    Change::PutChildSa { parameters, .. } => {
+                        self.successors.insert(index, parameters);
+                    }
+                    Change::DeleteChildSa { inbound_spi } => {
+                        let successor = self.successors.remove(&index);
+                        if let Some(sa) = successor.filter(|sa| sa.inbound_spi != inbound_spi) {
+                            (self.observer)(index, &sa);
+                        }
+                        self.rekeyed += usize::from(self.rekeying.remove(&index));
+                    }
+                    _ => {}
+                }
+            }
             // The NAT these peers pretend has no mapping to keep.
             for datagram in ready.datagrams.into_iter().filter(|it| !it.is_keepalive()) {
                 if let Some(spi) = spi_of(&datagram.payload) {

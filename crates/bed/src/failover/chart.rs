@@ -17,7 +17,8 @@ const CHARACTER: f64 = 6.2;
 /// The axis' ends in milliseconds.
 const FROM_MS: f64 = 1.0;
 
-const STYLE: &str = "<style>
+/// The style sheet of the benchmarks' charts, for light and dark pages.
+pub const STYLE: &str = "<style>
 svg{background:#fff;color:#1c2733;font:12px system-ui,sans-serif}
 text{fill:currentColor}.quiet{opacity:.65}.title{font-size:17px;font-weight:600}.name{font-weight:600}
 .grid{stroke:currentColor;opacity:.14}.fine{stroke:currentColor;opacity:.06}
@@ -242,7 +243,8 @@ fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
     out.push('\n');
 }
 
-fn escaped(text: &str) -> String {
+/// Escapes text for SVG.
+pub fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;")
 }
 

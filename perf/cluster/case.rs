@@ -1,0 +1,203 @@
+//! The cases that the benchmark can measure, and their selection by `--only`.
+
+use crate::Result;
+use std::fmt;
+
+/// The kind of measurement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Rate,
+    Idle,
+    Rekey,
+    Switchover,
+    Kill,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Rate, Self::Idle, Self::Rekey, Self::Switchover, Self::Kill];
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Rate => "rate",
+            Self::Idle => "idle",
+            Self::Rekey => "rekey",
+            Self::Switchover => "switchover",
+            Self::Kill => "kill",
+        }
+    }
+}
+
+/// The direction of the traffic. Its number is that of the port at which it arrives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Decrypt = 0,
+    Encrypt = 1,
+}
+
+impl Direction {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Decrypt => "decrypt",
+            Self::Encrypt => "encrypt",
+        }
+    }
+}
+
+/// The length of the inner packets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Size {
+    Small,
+    Imix,
+    Large,
+}
+
+impl Size {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Small => "64",
+            Self::Imix => "imix",
+            Self::Large => "1420",
+        }
+    }
+
+    /// Returns each length in bytes, with the number of packets out of twelve that have it.
+    pub(crate) const fn mix(self) -> &'static [(usize, usize)] {
+        match self {
+            Self::Small => &[(64, 12)],
+            Self::Imix => &[(64, 7), (570, 4), (1_420, 1)],
+            Self::Large => &[(1_420, 12)],
+        }
+    }
+
+    /// Returns the Gbit/s of inner packets at a packet rate.
+    pub(crate) fn gbps(self, pps: f64) -> f64 {
+        let bytes: usize = self.mix().iter().map(|(length, share)| length * share).sum();
+        pps * bytes as f64 / 12.0 * 8e-9
+    }
+}
+
+/// The traffic of a case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Load {
+    pub(crate) direction: Direction,
+    pub(crate) size: Size,
+    pub(crate) tunnels: usize,
+}
+
+/// One measurement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Case {
+    pub(crate) kind: Kind,
+    pub(crate) load: Load,
+    /// The least time that a flush of the log takes.
+    pub(crate) commit_us: u64,
+}
+
+impl Case {
+    /// The commit time at which the rates have targets.
+    pub(crate) const USUAL_COMMIT_US: u64 = 2_000;
+
+    /// Returns the cases that the words select, with rising numbers of tunnels. Each word belongs to one property of a
+    /// case. A property that no word names has its default values.
+    pub(crate) fn select(words: &[String]) -> Result<Vec<Self>> {
+        let events = Kind::ALL[1..].iter().map(|kind| kind.name());
+        let events = events.filter(|_| words.iter().any(|word| word == "events"));
+        let words = words.iter().map(String::as_str).filter(|word| *word != "events");
+        let mut named: [Vec<&str>; 5] = Default::default();
+        let all = Self::all();
+        for word in words.chain(events) {
+            let property =
+                all.iter().find_map(|case| case.words().iter().position(|it| it == word));
+            let unknown = || format!("--only does not know \"{word}\"; --help lists the words");
+            named[property.ok_or_else(unknown)?].push(word);
+        }
+        let is_selected = |case: &Self| {
+            let mut properties = named.iter().zip(case.words()).zip(case.defaults());
+            properties.all(|((named, own), is_default)| {
+                if named.is_empty() { is_default } else { named.contains(&own.as_str()) }
+            })
+        };
+        let selected: Vec<Self> = all.into_iter().filter(is_selected).collect();
+        if selected.is_empty() {
+            return Err("--only selects no case; also name a size and a commit time".into());
+        }
+        Ok(selected)
+    }
+
+    fn all() -> Vec<Self> {
+        let mut all = Vec::new();
+        for tunnels in [1, 1_000, 100_000] {
+            for kind in Kind::ALL {
+                for direction in [Direction::Encrypt, Direction::Decrypt] {
+                    for size in [Size::Small, Size::Imix, Size::Large] {
+                        let load = Load { direction, size, tunnels };
+                        let commits = [Self::USUAL_COMMIT_US, 500, 10_000];
+                        all.extend(commits.map(|commit_us| Self { kind, load, commit_us }));
+                    }
+                }
+            }
+        }
+        all
+    }
+
+    fn words(&self) -> [String; 5] {
+        let Load { direction, size, tunnels } = self.load;
+        let [kind, direction, size] =
+            [self.kind.name(), direction.name(), size.name()].map(str::to_owned);
+        [kind, direction, size, tunnels.to_string(), self.commit()]
+    }
+
+    /// Returns for each of [`Self::words`] whether a complete run includes it. Small packets need the most sequence
+    /// numbers per commit, so they stand for all sizes in the events and at the unusual commit times.
+    fn defaults(&self) -> [bool; 5] {
+        let (is_rate, is_small) = (self.kind == Kind::Rate, self.load.size == Size::Small);
+        let commit = match self.kind {
+            _ if self.commit_us == Self::USUAL_COMMIT_US => true,
+            Kind::Rate => is_small,
+            Kind::Kill => false,
+            _ => self.commit_us > Self::USUAL_COMMIT_US,
+        };
+        [true, true, is_rate || is_small, is_rate || self.load.tunnels <= 1_000, commit]
+    }
+
+    pub(crate) fn commit(&self) -> String {
+        format!("{}ms", self.commit_us as f64 / 1e3)
+    }
+}
+
+/// Writes the case as `--only` accepts it.
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.words().join(","))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn select(words: &str) -> Result<Vec<String>> {
+        let words: Vec<String> = words.split_terminator(',').map(str::to_owned).collect();
+        Ok(Case::select(&words)?.iter().map(Case::to_string).collect())
+    }
+
+    #[test]
+    fn every_case_can_be_selected_by_its_own_name() {
+        let name = "kill,decrypt,1420,100000,0.5ms";
+        assert_eq!(select(name).unwrap(), [name]);
+        assert!(select("").unwrap().iter().all(|case| case != name));
+    }
+
+    #[test]
+    fn events_selects_the_four_events_at_the_default_size() {
+        let expected =
+            ["idle", "rekey", "switchover", "kill"].map(|kind| format!("{kind},encrypt,64,1,2ms"));
+        assert_eq!(select("events,encrypt,1,2ms").unwrap(), expected);
+    }
+
+    #[test]
+    fn an_unknown_word_is_named_in_the_error() {
+        assert!(select("rate,3ms").unwrap_err().to_string().contains("\"3ms\""));
+    }
+}

@@ -1,0 +1,151 @@
+//! The cluster benchmark: the zero-loss rate of three real members against a bare worker's, and the packets lost at a
+//! start from idle, a rekey, a switchover and a kill. `perf/README.md` describes the method.
+//!
+//! ```text
+//!   swarm ==IKE over the testbed's network==> holdfastd x 3 <==Raft==>     bare worker
+//!     | keys                                       | switch.c                  | switch.c
+//!     v                                            v                           v
+//!   harness --templates, rate--> shared file: schedule, counters, samples, forwarded frames
+//! ```
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
+
+mod case;
+mod chart;
+#[path = "../support/clock.rs"]
+#[allow(dead_code, reason = "each benchmark uses its part of what they share")]
+mod clock;
+mod measure;
+#[path = "../support/report.rs"]
+#[allow(
+    dead_code,
+    clippy::expect_used,
+    reason = "it is written for the benchmarks, which use different parts"
+)]
+mod report;
+mod results;
+mod rig;
+mod switch;
+mod traffic;
+mod trial;
+
+use case::Case;
+use clap::Parser;
+use holdfast_bed::leftovers::clean_up_orphans;
+use holdfast_bed::tool::{clean_up_on_panic, write_file};
+use holdfast_bed::wait::catch_signals;
+use measure::{Bench, Finding};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+const SECONDS: f64 = 1.0;
+const ROUNDS: u8 = 3;
+const KILLS: u8 = 3;
+/// `perf/cluster/run` reserves four times as much.
+const MEMORY_MB: u32 = 1_536;
+
+/// Measure the zero-loss rate of a three-member cluster, and its losses at a start from idle, a rekey, a switchover
+/// and a kill.
+#[derive(Debug, Parser)]
+#[command(name = "holdfast-cluster-bench", version, args_override_self = true)]
+struct Arguments {
+    /// Measure only the cases that match these comma-separated words: rate, idle, rekey, switchover, kill, events;
+    /// encrypt, decrypt; 64, imix, 1420 (bytes); 1, 1000, 100000 (tunnels); 0.5ms, 2ms, 10ms (commit time).
+    #[arg(long, value_name = "WORDS", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Run each trial of a search for this long, and three times as long with 100000 tunnels.
+    #[arg(long, default_value_t = SECONDS, value_parser = positive)]
+    seconds: f64,
+    /// Repeat each search this many times.
+    #[arg(long, default_value_t = ROUNDS, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// Kill the owner this many times under load, and as many times while it is idle.
+    #[arg(long, default_value_t = KILLS, value_parser = clap::value_parser!(u8).range(1..))]
+    kills: u8,
+    /// Base the load of the events on this zero-loss rate instead of measuring the bare worker's.
+    #[arg(long, value_parser = positive)]
+    mpps: Option<f64>,
+    /// Set dpdk.memory_mb of each member, which determines its holding buffers.
+    #[arg(long, default_value_t = MEMORY_MB, value_parser = clap::value_parser!(u32).range(64..=1 << 20))]
+    memory_mb: u32,
+    /// Print every trial.
+    #[arg(long)]
+    verbose: bool,
+    /// Also write the results as JSON to FILE.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+    /// Write the chart and the members' logs to DIR.
+    #[arg(long, value_name = "DIR")]
+    output: Option<PathBuf>,
+    /// Replace the results in perf/results, unless an option changes what is measured.
+    #[arg(long)]
+    results: bool,
+    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// Use FILE as the bare worker.
+    #[arg(long, value_name = "FILE")]
+    bare: PathBuf,
+    /// Preload FILE, which is built from perf/cluster/switch.c.
+    #[arg(long, value_name = "FILE")]
+    library: PathBuf,
+}
+
+fn positive(text: &str) -> std::result::Result<f64, &'static str> {
+    text.parse()
+        .ok()
+        .filter(|number| (0.01..=1_000.0).contains(number))
+        .ok_or("give a number from 0.01 to 1000")
+}
+
+fn main() -> ExitCode {
+    match perform(&Arguments::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("holdfast-cluster-bench: {error}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+fn perform(arguments: &Arguments) -> Result {
+    let cases = Case::select(&arguments.only)?;
+    catch_signals()?;
+    clean_up_on_panic();
+    clean_up_orphans()?;
+    let mut bench = Bench::new(arguments)?;
+    let mut findings = Vec::new();
+    let measured: Result = cases.into_iter().try_for_each(|case| {
+        let finding = bench.measure(case).map_err(|error| format!("{case}: {error}"))?;
+        println!("{}", results::line(&case, &finding));
+        findings.push((case, finding));
+        Ok(())
+    });
+    if let Some(directory) = &arguments.output {
+        bench.rig.keep_logs(directory)?;
+    }
+    drop(bench);
+    // The cases before a failure took minutes, so they are reported too.
+    publish(arguments, &findings, measured.is_ok())?;
+    measured
+}
+
+fn publish(arguments: &Arguments, findings: &[(Case, Finding)], is_finished: bool) -> Result {
+    print!("\n{}", results::verdicts(findings));
+    let Arguments { only, seconds, rounds, kills, mpps, memory_mb, .. } = arguments;
+    let is_usual =
+        (*seconds, *rounds, *kills, *mpps, *memory_mb) == (SECONDS, ROUNDS, KILLS, None, MEMORY_MB);
+    let is_complete = is_finished && is_usual && only.is_empty();
+    let rows: Vec<_> = findings.iter().flat_map(results::rows).collect();
+    report::write("cluster", &rows, is_complete, &results::tables(findings));
+    let stored = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../perf/results"));
+    let directories =
+        arguments.output.iter().chain((is_complete && arguments.results).then_some(&stored));
+    if let Some(chart) = chart::svg(findings) {
+        for directory in directories {
+            write_file(&directory.join("cluster.svg"), &chart)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,324 @@
+//! The measurements: the search for the zero-loss rate, and the events under load.
+
+use crate::case::{Case, Kind, Load};
+use crate::report::spread;
+use crate::rig::{Rig, SHORT_NAP_NS};
+use crate::switch::Setting;
+use crate::trial::{Outcome, System, Trial};
+use crate::{Arguments, Result};
+use holdfast_bed::wait::let_pass;
+use std::time::Duration;
+
+/// The shares of the zero-loss rate at which the events happen.
+pub(crate) const EVENT_LOAD: f64 = 0.7;
+pub(crate) const KILL_LOAD: f64 = 0.5;
+/// The probe rate of an idle cluster, as in the failover benchmark.
+const IDLE_PPS: f64 = 1_000.0;
+/// The time for which the worker is saturated to find the start of a search.
+const SATURATION_NS: u64 = 150_000_000;
+/// A search starts this far above the saturation rate, because the speed of the machine varies.
+const HEADROOM: f64 = 1.05;
+/// A search lowers the rate by this share after each failed trial.
+const STEP: f64 = 0.025;
+/// After this many trials, the steps of a search grow.
+const FINE_STEPS: u32 = 14;
+/// A search that falls below this share of its start reports a rate of 0.
+const FLOOR: f64 = 0.01;
+/// The most attempts at a trial that the machine disturbs, and at a search that starts too low.
+const ATTEMPTS: u32 = 4;
+/// Trials with very many tunnels are this much longer, so that every SA needs new grants.
+const MANY_TUNNELS_FACTOR: f64 = 3.0;
+/// Standbys have nothing to do during a search, and their wake-ups take time from the controllers.
+const LONG_NAP_NS: u64 = 1_000_000;
+/// A member forgets the rate of an SA after one second.
+const IDLE_TIME: Duration = Duration::from_millis(1_200);
+/// The traffic before and after an event, in seconds.
+const LEAD_S: f64 = 0.3;
+const TAIL_S: f64 = 0.5;
+/// A cluster has recovered from a kill when it loses less than a thousandth for this long.
+const RECOVERED_S: f64 = 0.25;
+/// The longest time that a recovery or the rekey of all tunnels may take.
+const EVENT_LIMIT_S: f64 = 30.0;
+
+/// The result of a case.
+#[derive(Debug, Default)]
+pub(crate) struct Finding {
+    /// The zero-loss rates of the cluster and the bare worker in each round of a search.
+    pub(crate) rates: Vec<[f64; 2]>,
+    /// The failed trials that ended the cluster's searches, or the trials of an event.
+    pub(crate) trials: Vec<Outcome>,
+    /// The kills of an idle cluster.
+    pub(crate) idle_kills: Vec<Outcome>,
+    /// The mean time from proposal to commit at the owner, unless the owner changed.
+    pub(crate) commit_ms: Option<f64>,
+    /// The time in the first trial at which the event began.
+    pub(crate) event_ms: f64,
+    /// The trials that were repeated because the machine may have caused their loss.
+    pub(crate) discarded: u32,
+    /// The number of times that the machine stalled the worker.
+    pub(crate) stalls: u64,
+    /// The duration of all trials.
+    pub(crate) seconds: f64,
+}
+
+/// Measures cases on one rig.
+#[derive(Debug)]
+pub(crate) struct Bench<'a> {
+    pub(crate) rig: Rig,
+    arguments: &'a Arguments,
+    /// The bare worker's zero-loss rates, which set the load of the events.
+    baselines: Vec<(Load, f64)>,
+    finding: Finding,
+}
+
+impl<'a> Bench<'a> {
+    pub(crate) fn new(arguments: &'a Arguments) -> Result<Self> {
+        Ok(Self {
+            rig: Rig::start(arguments)?,
+            arguments,
+            baselines: Vec::new(),
+            finding: Finding::default(),
+        })
+    }
+
+    pub(crate) fn measure(&mut self, case: Case) -> Result<Finding> {
+        self.rig.prepare(case.load, case.commit_us)?;
+        let owner = self.rig.settle()?;
+        let before = self.rig.commits(owner)?;
+        match case.kind {
+            Kind::Rate => self.compare_rates(case.load)?,
+            Kind::Kill => self.compare_kills(case.load)?,
+            kind => {
+                let pps = EVENT_LOAD * self.baseline(case.load)?;
+                let outcome = self.undisturbed(|bench| bench.event(kind, pps))?;
+                self.finding.trials.push(outcome);
+            }
+        }
+        if case.kind != Kind::Kill {
+            let after = self.rig.commits(owner)?;
+            let commits = after[0].saturating_sub(before[0]);
+            self.finding.commit_ms =
+                (commits > 0).then(|| (after[1] - before[1]) as f64 / commits as f64 / 1e3);
+        }
+        Ok(std::mem::take(&mut self.finding))
+    }
+
+    fn compare_rates(&mut self, load: Load) -> Result {
+        for _ in 0..self.arguments.rounds {
+            let rates = self.search(load, [System::Cluster, System::Bare])?;
+            self.finding.rates.push(rates);
+        }
+        let bare = spread(self.finding.rates.iter().map(|[_, bare]| *bare).collect())[1];
+        self.baselines.push((load, bare));
+        Ok(())
+    }
+
+    /// Returns the bare worker's zero-loss rate, and measures it if no earlier case has.
+    fn baseline(&mut self, load: Load) -> Result<f64> {
+        if let Some(mpps) = self.arguments.mpps {
+            return Ok(mpps * 1e6);
+        }
+        if self.baselines.iter().all(|(other, _)| *other != load) {
+            for _ in 0..self.arguments.rounds {
+                let [rate] = self.search(load, [System::Bare])?;
+                self.baselines.push((load, rate));
+            }
+        }
+        let rates =
+            self.baselines.iter().filter(|(other, _)| *other == load).map(|(_, rate)| *rate);
+        let [_, median, _] = spread(rates.collect());
+        if median == 0.0 {
+            return Err("the bare worker loses packets at every rate".into());
+        }
+        Ok(median)
+    }
+
+    /// Returns the zero-loss rate of each system. The systems take turns on a descending staircase, which is quicker than
+    /// a bisection because a trial ends at its first loss.
+    fn search<const N: usize>(&mut self, load: Load, systems: [System; N]) -> Result<[f64; N]> {
+        self.rig.switch.set(Setting::NapNs, LONG_NAP_NS)?;
+        let seconds =
+            self.arguments.seconds * if load.tunnels > 1_000 { MANY_TUNNELS_FACTOR } else { 1.0 };
+        let mut start = HEADROOM * self.saturation()?;
+        let mut attempts = 1..=ATTEMPTS;
+        loop {
+            let mut stairs = systems.map(|system| Staircase::new(system, start));
+            while stairs.iter().any(|stair| !stair.is_over) {
+                for stair in stairs.iter_mut().filter(|stair| !stair.is_over) {
+                    let (system, pps) = (stair.system, stair.pps);
+                    stair.step(
+                        self.undisturbed(|bench| bench.rate_trial(system, pps, seconds))?,
+                        start,
+                    );
+                }
+            }
+            // A system that passed its first trial might have passed a faster one too.
+            if stairs.iter().all(|stair| stair.failures > 0) || attempts.next() == Some(ATTEMPTS) {
+                let of_cluster = stairs.iter_mut().filter(|stair| stair.system == System::Cluster);
+                self.finding
+                    .trials
+                    .extend(of_cluster.filter_map(|stair| stair.last_failure.take()));
+                self.rig.switch.set(Setting::NapNs, SHORT_NAP_NS)?;
+                return Ok(stairs.map(|stair| stair.pps));
+            }
+            start *= HEADROOM * HEADROOM;
+        }
+    }
+
+    /// Returns the packets per second of its own time that the bare worker handles with full bursts.
+    fn saturation(&mut self) -> Result<f64> {
+        let trial = Trial::start(&mut self.rig, System::Bare, 0.0)?;
+        // The first packets of each tunnel create its flow.
+        let warm = trial.run(&self.rig, 0.0, |counts| counts.elapsed_ns >= SATURATION_NS)?;
+        let end = trial
+            .run(&self.rig, 0.0, |counts| counts.elapsed_ns >= warm.elapsed_ns + SATURATION_NS)?;
+        let lost = trial.finish(&self.rig)?.lost();
+        if lost > 0 {
+            return Err(format!("the bare worker dropped {lost} packets").into());
+        }
+        let running_ns =
+            (end.elapsed_ns - warm.elapsed_ns).saturating_sub(end.stalled_ns - warm.stalled_ns);
+        Ok((end.received - warm.received) as f64 * 1e9 / running_ns.max(1) as f64)
+    }
+
+    fn rate_trial(&mut self, system: System, pps: f64, seconds: f64) -> Result<Outcome> {
+        let buffers = self.rig.switch.buffers()?;
+        let trial = Trial::start(&mut self.rig, system, pps)?;
+        trial.run(&self.rig, seconds, |counts| {
+            counts.missed > 0 || counts.inside_members() > buffers
+        })?;
+        let outcome = self.finish(trial, &format!("{system:?}"))?;
+        if outcome.counts.inside_members() > 0 {
+            // The owner may have lost its lease, and the next trial must not pay for the recovery.
+            self.rig.settle()?;
+        }
+        Ok(outcome)
+    }
+
+    fn compare_kills(&mut self, load: Load) -> Result {
+        let pps = KILL_LOAD * self.baseline(load)?;
+        for _ in 0..self.arguments.kills {
+            let idle = self.undisturbed(|bench| bench.event(Kind::Kill, IDLE_PPS))?;
+            self.finding.idle_kills.push(idle);
+            let loaded = self.undisturbed(|bench| bench.event(Kind::Kill, pps))?;
+            self.finding.trials.push(loaded);
+        }
+        Ok(())
+    }
+
+    fn event(&mut self, kind: Kind, pps: f64) -> Result<Outcome> {
+        let owner = self.rig.settle()?;
+        if kind == Kind::Idle {
+            // Earlier traffic leaves large grants behind. The successor of an idle SA has none.
+            let_pass(IDLE_TIME)?;
+            self.rig.swarm.rekey_all(Duration::from_secs_f64(EVENT_LIMIT_S))?;
+            self.rig.settle()?;
+        } else {
+            // What the start of the traffic loses must not count against the event.
+            let lead_in = Trial::start(&mut self.rig, System::Cluster, pps)?;
+            lead_in.run(&self.rig, LEAD_S, |_| false)?;
+            self.finish(lead_in, "Lead-in")?;
+        }
+        let trial = Trial::start(&mut self.rig, System::Cluster, pps)?;
+        let lead = trial.run(&self.rig, LEAD_S, |_| false)?;
+        if self.finding.trials.is_empty() && kind != Kind::Idle {
+            self.finding.event_ms = lead.elapsed_ns as f64 / 1e6;
+        }
+        match kind {
+            Kind::Rate | Kind::Idle => {}
+            Kind::Rekey => {
+                self.rig.swarm.rekey_all(Duration::from_secs_f64(EVENT_LIMIT_S))?;
+            }
+            Kind::Switchover => {
+                self.rig.cluster.ask(owner, &["handover"])?;
+            }
+            Kind::Kill => {
+                self.rig.switch.set(Setting::Killed, owner.into())?;
+                self.rig.cluster.kill(owner)?;
+                self.run_until_recovered(&trial)?;
+                self.rig.cluster.bury(owner)?;
+            }
+        }
+        trial.run(&self.rig, TAIL_S, |_| false)?;
+        let outcome = self.finish(trial, kind.name())?;
+        if kind == Kind::Kill {
+            self.rig.start_member(owner)?;
+        }
+        if self.rig.settle()? == owner && kind == Kind::Switchover {
+            return Err("the owner is the same after a switchover".into());
+        }
+        Ok(outcome)
+    }
+
+    fn run_until_recovered(&self, trial: &Trial) -> Result {
+        let mut before = trial.run(&self.rig, EVENT_LIMIT_S, |counts| counts.unreachable > 0)?;
+        for _ in 0..(EVENT_LIMIT_S / RECOVERED_S) as u32 {
+            let after = trial.run(&self.rig, RECOVERED_S, |_| false)?;
+            if after.outstanding().saturating_sub(before.outstanding()) * 1_000
+                < after.sent - before.sent
+            {
+                return Ok(());
+            }
+            before = after;
+        }
+        Err(format!("the cluster still loses packets {EVENT_LIMIT_S} s after a kill").into())
+    }
+
+    fn finish(&mut self, trial: Trial, name: &str) -> Result<Outcome> {
+        let outcome = trial.finish(&self.rig)?;
+        self.finding.stalls += outcome.counts.stalls;
+        self.finding.seconds += outcome.counts.elapsed_ns as f64 / 1e9;
+        if self.arguments.verbose {
+            println!("  {name:10} {}", outcome.details());
+        }
+        Ok(outcome)
+    }
+
+    /// Repeats a trial whose loss the machine may have caused. The last attempt counts in any case.
+    fn undisturbed(&mut self, trial: impl Fn(&mut Self) -> Result<Outcome>) -> Result<Outcome> {
+        for _ in 1..ATTEMPTS {
+            let outcome = trial(self)?;
+            if !outcome.is_disturbed() {
+                return Ok(outcome);
+            }
+            self.finding.discarded += 1;
+            if self.arguments.verbose {
+                println!("  The machine may have caused that loss, so the trial is repeated.");
+            }
+        }
+        trial(self)
+    }
+}
+
+/// One system's descent to its zero-loss rate.
+#[derive(Debug)]
+struct Staircase {
+    system: System,
+    pps: f64,
+    is_over: bool,
+    failures: u32,
+    /// The failures in which a member dropped packets. They take a whole trial, so each one makes the steps larger.
+    drops: u32,
+    last_failure: Option<Outcome>,
+}
+
+impl Staircase {
+    const fn new(system: System, pps: f64) -> Self {
+        Self { system, pps, is_over: false, failures: 0, drops: 0, last_failure: None }
+    }
+
+    fn step(&mut self, outcome: Outcome, start: f64) {
+        if outcome.lost() == 0 {
+            self.is_over = true;
+            return;
+        }
+        self.failures += 1;
+        self.drops += u32::from(outcome.counts.missed == 0);
+        let steps = (1 + self.failures.saturating_sub(FINE_STEPS)) << self.drops.saturating_sub(1);
+        self.pps *= (1.0 - STEP * f64::from(steps)).max(0.5);
+        self.last_failure = Some(outcome);
+        if self.pps < FLOOR * start {
+            (self.pps, self.is_over) = (0.0, true);
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! The processes under test: three members, the peers and the bare worker, and the CPUs that they run on.
+
+use crate::case::Load;
+use crate::switch::{BARE_WORKER, Setting, Switch};
+use crate::traffic::Traffic;
+use crate::{Arguments, Result};
+use holdfast_bed::bed::{Bed, BedOptions};
+use holdfast_bed::error::BedError;
+use holdfast_bed::member::{Cluster, ClusterOptions, Profile, Programs};
+use holdfast_bed::namespace::Namespace;
+use holdfast_bed::process::{Process, run};
+use holdfast_bed::swarm::{Pace, Swarm, connection_table};
+use holdfast_bed::topology::{Size, member_inside_mac, member_outside_mac};
+use holdfast_bed::wait::wait_until;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The time in which a cluster with the most tunnels must be ready for a failover.
+const SETTLE_LIMIT: Duration = Duration::from_secs(180);
+/// With more negotiations at once, the gateway would demand cookies.
+const AT_ONCE: usize = 24;
+/// The time for which an idle worker sleeps while it may be needed at any moment.
+pub(crate) const SHORT_NAP_NS: u64 = 200_000;
+
+/// The bare worker, and the value of [`Traffic::negotiated`] when it got its SAs.
+#[derive(Debug)]
+struct Bare {
+    _process: Process,
+    negotiated: u64,
+}
+
+/// Everything that runs. The fields are dropped in order, so the processes end before their namespaces.
+#[derive(Debug)]
+pub(crate) struct Rig {
+    pub(crate) switch: Arc<Switch>,
+    pub(crate) swarm: Swarm,
+    pub(crate) cluster: Cluster,
+    /// The number of the last trial.
+    pub(crate) trials: u64,
+    traffic: Arc<Mutex<Traffic>>,
+    bare: Option<Bare>,
+    bare_program: PathBuf,
+    library: PathBuf,
+    memory_mb: u32,
+    cpus: usize,
+    bare_namespace: Namespace,
+    bed: Bed,
+}
+
+impl Rig {
+    pub(crate) fn start(arguments: &Arguments) -> Result<Self> {
+        let cpus = std::thread::available_parallelism()?.get();
+        if cpus < 2 {
+            return Err("the benchmark needs at least two CPUs".into());
+        }
+        let memory_mb = arguments.memory_mb;
+        let free_mb =
+            2 * fs::read_to_string("/sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages")?
+                .trim()
+                .parse::<u32>()?;
+        if free_mb < 4 * memory_mb {
+            return Err(format!("four workers need {memory_mb} MiB of hugepages each, but only {free_mb} MiB are free; lower --memory-mb").into());
+        }
+        let size = Size { members: 3, targets: 1 };
+        let bed = Bed::build(&BedOptions {
+            size,
+            large_file_bytes: 1 << 10,
+            limit_bytes_per_s: 1 << 20,
+        })?;
+        let switch = Arc::new(Switch::create(bed.memory_path("switch"))?);
+        switch.set(Setting::NapNs, SHORT_NAP_NS)?;
+        let options = ClusterOptions {
+            programs: Programs::in_folder_or_found(arguments.programs.as_deref())?,
+            profile: Profile::Default,
+            connection_settings: connection_table()
+                + "esp_proposals = [\"aes128gcm16\"]\nesn = \"require\"\n",
+        };
+        let cluster = Cluster::prepare(&bed, options)?;
+        // Busy polling and unfinished checksums are the defaults with a NIC.
+        let dpdk = format!(
+            "memory_mb = {memory_mb}\nidle = \"busy\"\n\n[tunnel]\nfinish_checksums = false"
+        );
+        cluster
+            .change_settings(|text| text.replace("memory_mb = 64\nidle = \"adaptive\"", &dpdk))?;
+        let traffic = Arc::new(Mutex::new(Traffic::new(Arc::clone(&switch))));
+        let of_swarm = Arc::clone(&traffic);
+        let pace = Pace { at_once: AT_ONCE, nice: 0 };
+        let swarm = Swarm::join_observed(&bed.topology, pace, move |peer, sa| {
+            lock(&of_swarm).use_sa(peer, sa)
+        })?;
+        let mut rig = Self {
+            switch,
+            swarm,
+            cluster,
+            trials: 0,
+            traffic,
+            bare: None,
+            bare_program: arguments.bare.clone(),
+            library: fs::canonicalize(&arguments.library)?,
+            memory_mb,
+            cpus,
+            bare_namespace: bare_namespace(&bed)?,
+            bed,
+        };
+        rig.cluster.numbers().into_iter().try_for_each(|member| rig.start_member(member))?;
+        rig.cluster.wait_for_owner(SETTLE_LIMIT)?;
+        Ok(rig)
+    }
+
+    /// Starts a member, which inherits the CPUs of this process.
+    pub(crate) fn start_member(&mut self, member: u8) -> Result {
+        let launcher = self.switch.launcher(&self.library, member);
+        Ok(self.cluster.start_under(&self.bed, member, &launcher.each_ref().map(String::as_str))?)
+    }
+
+    pub(crate) fn traffic(&self) -> MutexGuard<'_, Traffic> {
+        lock(&self.traffic)
+    }
+
+    /// Negotiates the tunnels that are missing, writes the templates and sets the commit time.
+    pub(crate) fn prepare(&mut self, load: Load, commit_us: u64) -> Result {
+        self.switch.set(Setting::NapNs, SHORT_NAP_NS)?;
+        if self.swarm.established() < load.tunnels {
+            self.bare = None;
+            self.switch.set(Setting::SyncNs, 0)?;
+            self.confine_to(self.cpus)?;
+            self.swarm.grow_to(load.tunnels)?;
+            // The last CPU belongs to the worker that carries the traffic, which `switch.c` moves there.
+            self.confine_to(self.cpus - 1)?;
+        }
+        self.traffic().load(load)?;
+        self.switch.set(Setting::SyncNs, commit_us * 1_000)?;
+        self.settle().map(drop)
+    }
+
+    /// Waits until every member could take over, and returns the owner.
+    pub(crate) fn settle(&mut self) -> Result<u8> {
+        let owner = self.cluster.wait_until_warm(SETTLE_LIMIT)?;
+        self.cluster.numbers().into_iter().try_for_each(|member| self.wait_until_mapped(member))?;
+        Ok(owner)
+    }
+
+    /// Makes sure that the bare worker runs with the current SAs and with a pool as large as a member's.
+    pub(crate) fn prepare_bare(&mut self) -> Result {
+        let negotiated = self.traffic().negotiated;
+        if self.bare.as_ref().is_none_or(|bare| bare.negotiated != negotiated) {
+            self.bare = None;
+            let (sas, log) = (self.bed.memory_path("bare.sas"), self.bed.memory_path("bare.log"));
+            fs::write(&sas, self.traffic().sa_list()?)?;
+            fs::write(&log, "")?;
+            let mut words = self.switch.launcher(&self.library, BARE_WORKER).to_vec();
+            words.extend([&self.bare_program, &sas].map(|path| path.display().to_string()));
+            words.extend([self.memory_mb.to_string(), self.switch.buffers()?.to_string()]);
+            let mut process =
+                Process::start(&self.bare_namespace, "the bare worker", &log, &[], &words)?;
+            wait_until("the bare worker", SETTLE_LIMIT, || {
+                process.expect_running()?;
+                Ok((process.last_words(1) == "ready").then_some(()))
+            })?;
+            self.bare = Some(Bare { _process: process, negotiated });
+        }
+        self.wait_until_mapped(BARE_WORKER)
+    }
+
+    fn wait_until_mapped(&self, member: u8) -> Result {
+        let is_mapped = || self.switch.is_mapped_by(member).unwrap_or(false);
+        Ok(wait_until("a worker to map the templates", SETTLE_LIMIT, || {
+            Ok(is_mapped().then_some(()))
+        })?)
+    }
+
+    /// Restricts all threads of the members and of this process to the first `cpus` CPUs.
+    fn confine_to(&mut self, cpus: usize) -> Result {
+        let members =
+            self.cluster.numbers().into_iter().filter_map(|member| self.cluster.process_id(member));
+        for process in members.chain([std::process::id()]) {
+            run("taskset", &["-a", "-c", "-p", &format!("0-{}", cpus - 1), &process.to_string()])?;
+        }
+        Ok(())
+    }
+
+    /// Returns the packets that each running member has dropped, by reason.
+    pub(crate) fn drops(&self) -> Result<BTreeMap<(u8, String), u64>> {
+        let mut drops = BTreeMap::new();
+        for member in self.cluster.running() {
+            let answer = self.cluster.ask(member, &["drop-reasons"])?;
+            for reason in
+                answer["reasons"].as_array().ok_or("holdfast drop-reasons lists no reasons")?
+            {
+                let name = reason["name"].as_str().unwrap_or_default().to_owned();
+                drops.insert((member, name), reason["packets"].as_u64().unwrap_or(0));
+            }
+        }
+        Ok(drops)
+    }
+
+    /// Returns the number of entries that a member has seen committed, and their total latency in microseconds.
+    pub(crate) fn commits(&self, member: u8) -> Result<[u64; 2]> {
+        let status = self.cluster.status(member)?.0;
+        Ok(["commits", "commits_us"]
+            .map(|name| status.get(name).and_then(Value::as_u64).unwrap_or(0)))
+    }
+
+    /// Copies the members' logs to a directory.
+    pub(crate) fn keep_logs(&self, directory: &std::path::Path) -> Result {
+        Ok(self.bed.keep_files(directory).map(drop)?)
+    }
+}
+
+fn lock(traffic: &Mutex<Traffic>) -> MutexGuard<'_, Traffic> {
+    traffic.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Creates two ports like a member's, which lead nowhere.
+fn bare_namespace(bed: &Bed) -> std::result::Result<Namespace, BedError> {
+    let namespace = Namespace::create(&format!("{}-bare", bed.topology.wires.name()))?;
+    let [outside, inside] = [member_outside_mac(BARE_WORKER), member_inside_mac(BARE_WORKER)]
+        .map(holdfast_packet::MacAddr);
+    namespace.links(&format!(
+        "link add outside address {outside} type veth peer name inside address {inside}\n\
+         link set outside up\nlink set inside up\n"
+    ))?;
+    Ok(namespace)
+}

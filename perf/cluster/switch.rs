@@ -1,0 +1,206 @@
+//! The harness's side of the file that it shares with `switch.c`, which describes the fields.
+
+use crate::Result;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+/// The number under which the bare worker is attached to the switch.
+pub(crate) const BARE_WORKER: u8 = 4;
+/// The size of a worker's receive ring.
+pub(crate) const RX_DESCRIPTORS: u64 = 4_096;
+/// The packets after which the order of sizes repeats.
+pub(crate) const SIZE_PATTERN: usize = 240;
+
+const COUNTS: u64 = 256;
+const COUNTS_BYTES: usize = 256;
+const BUFFERS: u64 = 512;
+const MAPPED: u64 = BUFFERS + 8;
+const PATTERN: u64 = 4_096;
+const TIMELINE: u64 = 8_192;
+const TIMELINE_MS: usize = 32_768;
+const SAMPLE: u64 = 1 << 18;
+const SAMPLES: u64 = 64;
+const SAMPLE_BYTES: usize = 1_600;
+const TUNNEL: u64 = 1 << 23;
+const TUNNEL_BYTES: u64 = 32;
+const TEMPLATES: u64 = 12 << 20;
+/// Two banks of IMIX templates for the most tunnels fit. Only the pages in use take memory.
+const FILE_BYTES: u64 = 1 << 30;
+
+/// The offset of a template within a tunnel's templates, and the length of its frame.
+pub(crate) type Place = (usize, usize);
+
+/// The words that the harness writes, in their order in the file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Setting {
+    Trial,
+    Packets,
+    Pps,
+    Ingress,
+    IsBare,
+    Killed,
+    NapNs,
+    SyncNs,
+    Tunnels,
+    Stride,
+}
+
+/// The switch's counters for the current trial.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Counts {
+    pub(crate) sent: u64,
+    pub(crate) received: u64,
+    /// Packets that found the receive ring full.
+    pub(crate) missed: u64,
+    /// Packets that the switch sent to a killed member.
+    pub(crate) unreachable: u64,
+    /// ESP packets whose sequence number did not exceed that of the preceding packet of the same SA.
+    pub(crate) misnumbered: u64,
+    pub(crate) longest_gap_ns: u64,
+    /// The number of times that the machine took the CPU from the worker.
+    pub(crate) stalls: u64,
+    pub(crate) stalled_ns: u64,
+    pub(crate) longest_poll_ns: u64,
+    pub(crate) slowest_sync_ns: u64,
+    samples: u64,
+    /// The time from the start of the trial to the last packet received.
+    pub(crate) elapsed_ns: u64,
+    /// The page faults of the worker.
+    pub(crate) page_faults: u64,
+    /// The time in the trial at which the receive ring first overflowed, or 0.
+    pub(crate) first_miss_ns: u64,
+    /// The time in the trial at which another member announced the address, or 0.
+    pub(crate) moved_ns: u64,
+}
+
+impl Counts {
+    /// Returns the packets that are lost or still inside a member.
+    pub(crate) const fn outstanding(&self) -> u64 {
+        self.sent.saturating_sub(self.received)
+    }
+
+    /// Returns the packets that a member took from its port and has not sent.
+    pub(crate) const fn inside_members(&self) -> u64 {
+        self.outstanding().saturating_sub(self.missed + self.unreachable)
+    }
+}
+
+/// The shared file.
+#[derive(Debug)]
+pub(crate) struct Switch {
+    file: File,
+    path: PathBuf,
+}
+
+impl Switch {
+    pub(crate) fn create(path: PathBuf) -> Result<Self> {
+        let file = File::create_new(&path)?;
+        file.set_len(FILE_BYTES)?;
+        Ok(Self { file, path })
+    }
+
+    /// Returns the words that start a program attached to the switch as `member`.
+    pub(crate) fn launcher(&self, library: &Path, member: u8) -> [String; 4] {
+        [
+            "env".to_owned(),
+            format!("LD_PRELOAD={}", library.display()),
+            format!("HOLDFAST_SWITCH={member} {}", self.path.display()),
+            // The daemon's systemd unit sets this too.
+            "GLIBC_TUNABLES=glibc.malloc.hugetlb=1".to_owned(),
+        ]
+    }
+
+    pub(crate) fn set(&self, setting: Setting, value: u64) -> Result {
+        self.write_word(setting as u64 * 8, value)
+    }
+
+    pub(crate) fn clear_counts(&self) -> Result {
+        self.file.write_all_at(&[0; COUNTS_BYTES], COUNTS)?;
+        Ok(self.file.write_all_at(&vec![0; TIMELINE_MS * 4], TIMELINE)?)
+    }
+
+    pub(crate) fn counts(&self) -> Result<Counts> {
+        let words: [u64; 16] = self.read_words(COUNTS)?;
+        Ok(Counts {
+            sent: words[0],
+            received: words[1],
+            missed: words[2],
+            unreachable: words[3],
+            misnumbered: words[4],
+            longest_gap_ns: words[5],
+            stalls: words[6],
+            stalled_ns: words[7],
+            longest_poll_ns: words[8],
+            slowest_sync_ns: words[9],
+            samples: words[10],
+            elapsed_ns: words[12].saturating_sub(words[11]),
+            page_faults: words[13],
+            first_miss_ns: words[14],
+            moved_ns: words[15],
+        })
+    }
+
+    /// Returns the size of the packet pool of the process that started last.
+    pub(crate) fn buffers(&self) -> Result<u64> {
+        self.read_words(BUFFERS).map(|[buffers]| buffers)
+    }
+
+    /// Returns whether a member has mapped all templates.
+    pub(crate) fn is_mapped_by(&self, member: u8) -> Result<bool> {
+        let [tunnels, stride] = self.read_words(Setting::Tunnels as u64 * 8)?;
+        let [mapped] = self.read_words(MAPPED + u64::from(member) * 8)?;
+        Ok(mapped >= TEMPLATES + 2 * tunnels * stride)
+    }
+
+    /// Selects the template for each packet of the pattern of sizes.
+    pub(crate) fn set_pattern(&self, pattern: &[Place]) -> Result {
+        let numbers = pattern.iter().flat_map(|&(offset, length)| [offset as u32, length as u32]);
+        let bytes: Vec<u8> = numbers.flat_map(u32::to_ne_bytes).collect();
+        Ok(self.file.write_all_at(&bytes, PATTERN)?)
+    }
+
+    /// Writes the templates of the tunnel at `position`. Those of a new SA replace the old ones at once, also while a
+    /// trial runs, and start at sequence number 1.
+    pub(crate) fn set_templates(&self, position: usize, bytes: &[u8], is_new_sa: bool) -> Result {
+        let tunnel = TUNNEL + position as u64 * TUNNEL_BYTES;
+        let [tunnels, stride] = self.read_words(Setting::Tunnels as u64 * 8)?;
+        let [bank] = self.read_words(tunnel)?;
+        let bank = bank ^ u64::from(is_new_sa);
+        self.file.write_all_at(bytes, TEMPLATES + (bank * tunnels + position as u64) * stride)?;
+        if is_new_sa {
+            self.write_word(tunnel + 8 + bank * 8, 0)?;
+            self.write_word(tunnel, bank)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the packets received in each millisecond of the trial.
+    pub(crate) fn timeline(&self, counts: &Counts) -> Result<Vec<u32>> {
+        let mut bytes = vec![0; TIMELINE_MS.min((counts.elapsed_ns / 1_000_000) as usize) * 4];
+        self.file.read_exact_at(&mut bytes, TIMELINE)?;
+        Ok(bytes.as_chunks().0.iter().copied().map(u32::from_ne_bytes).collect())
+    }
+
+    /// Returns the last frames that the sink has sampled, oldest first.
+    pub(crate) fn samples(&self, counts: &Counts) -> Result<Vec<Vec<u8>>> {
+        let read = |number: u64| {
+            let at = SAMPLE + number % SAMPLES * SAMPLE_BYTES as u64;
+            let [length] = self.read_words(at)?;
+            let mut frame = vec![0; length as usize];
+            self.file.read_exact_at(&mut frame, at + 8)?;
+            Ok(frame)
+        };
+        (counts.samples.saturating_sub(SAMPLES)..counts.samples).map(read).collect()
+    }
+
+    fn write_word(&self, at: u64, value: u64) -> Result {
+        Ok(self.file.write_all_at(&value.to_ne_bytes(), at)?)
+    }
+
+    fn read_words<const N: usize>(&self, at: u64) -> Result<[u64; N]> {
+        let mut words = [[0; 8]; N];
+        self.file.read_exact_at(words.as_flattened_mut(), at)?;
+        Ok(words.map(u64::from_ne_bytes))
+    }
+}
