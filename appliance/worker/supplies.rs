@@ -38,6 +38,11 @@ impl<P: Port> Polled for Worker<P> {
         Self::poll(self, now)
     }
 
+    #[inline]
+    fn sent_at(&self) -> Option<Nanos> {
+        Self::sent_at(self)
+    }
+
     fn watched_until(&mut self, time: Nanos) {
         Self::watched_until(self, time);
     }

@@ -36,6 +36,8 @@ pub(super) struct ThreadOptions {
 /// What a thread polls.
 pub(super) trait Polled {
     fn poll(&mut self, now: Nanos) -> PollResult;
+    /// See [`holdfast_datapath::Worker::sent_at`].
+    fn sent_at(&self) -> Option<Nanos>;
     /// A frame that came since the last poll and before this time would have been treated at once.
     fn watched_until(&mut self, time: Nanos);
 }
@@ -230,8 +232,9 @@ fn run(
     let mut idle = Idle::new(policy, clock::now());
     let usual = if sleep.has_ports() { Ports::Waking } else { Ports::Mute };
     let mut ports = usual;
+    let mut recent = None;
     while !stop.load(Ordering::Relaxed) {
-        let now = clock::now();
+        let now = recent.take().unwrap_or_else(clock::now);
         let result = worker.poll(now);
         if result.events_pushed {
             bells.events.ring();
@@ -240,7 +243,10 @@ fn run(
             bells.punts.ring();
         }
         let (time, watching) = match idle.after_poll(now, result, replace(&mut ports, usual)) {
-            Pause::None => continue,
+            Pause::None => {
+                recent = worker.sent_at();
+                continue;
+            }
             Pause::Relax => {
                 std::hint::spin_loop();
                 continue;
@@ -268,6 +274,10 @@ mod tests {
     impl<F: FnMut(Nanos) -> PollResult> Polled for F {
         fn poll(&mut self, now: Nanos) -> PollResult {
             self(now)
+        }
+
+        fn sent_at(&self) -> Option<Nanos> {
+            None
         }
 
         fn watched_until(&mut self, _: Nanos) {}

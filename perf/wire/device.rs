@@ -3,10 +3,10 @@
 //! The loop is that of the daemon's busy workers: read the clock, then poll. The ports, the buffers and the cipher are
 //! the daemon's too.
 
+use crate::boot_time;
 use crate::case::Case;
 use crate::pace::{self, Program, Replay, SINK};
 use crate::support::setup::{self, Direction};
-use holdfast::clock;
 use holdfast_crypto::Engine;
 use holdfast_datapath::Worker;
 use holdfast_dpdk_wrap::{
@@ -70,15 +70,15 @@ fn work(Case { direction, load }: Case, from: QueuePair, to: QueuePair) -> ! {
         Direction::Decrypt => (from, to),
     };
     let (mut parts, controls) = setup::parts(outside, inside, &load, Box::new(Engine));
-    parts.clock = clock::now;
+    parts.clock = boot_time::now;
     let mut worker = Worker::new(parts);
     // `pace.c` delivers nothing during these first polls.
     for sa in 0..load.sas {
         controls.commands.push(direction.installation(&load, sa)).expect("the ring has room");
-        worker.poll(clock::now());
+        worker.poll(boot_time::now());
     }
     loop {
-        if worker.poll(clock::now()).events_pushed {
+        if worker.poll(worker.sent_at().unwrap_or_else(boot_time::now)).events_pushed {
             while controls.events.pop().is_some() {}
         }
     }

@@ -8,6 +8,8 @@
 #![allow(clippy::expect_used, reason = "a bench has nobody to report an impossible setup to")]
 #![allow(clippy::panic, reason = "as above")]
 
+#[path = "../support/boot_time.rs"]
+mod boot_time;
 mod capture;
 mod case;
 mod cipher;

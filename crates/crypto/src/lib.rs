@@ -84,6 +84,16 @@ pub fn prefetch<T>(value: &T, lines: usize) {
     let _ = (value, lines);
 }
 
+/// Prefetches the first cache lines of a value into the L1 cache. Packet data needs this rather than [`prefetch`], which
+/// did not speed up uncached frames at all on Zen 4.
+#[inline(always)]
+pub fn prefetch_near<T>(value: &T, lines: usize) {
+    #[cfg(target_arch = "x86_64")]
+    simd::ask_for(value, lines);
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = (value, lines);
+}
+
 /// Asks for the cache line so many octets from a value, which another processor has and this one is about to change: read
 /// first, it would cross between them twice.
 #[inline(always)]

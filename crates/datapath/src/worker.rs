@@ -238,7 +238,8 @@ impl<P: Port> Worker<P> {
     ///
     /// The tables are looked at before the commands: so an SA whose installation was pushed before
     /// a table naming it was published is there when the table is. The lease is looked at after
-    /// both, and compared with `now`, which the caller must have read after the previous round.
+    /// both, and compared with `now`, which the caller must have read after the previous round or taken from
+    /// [`Self::sent_at`].
     pub fn poll(&mut self, now: Nanos) -> PollResult {
         self.tables.refresh();
         let Self { commands, lease, tables, counters, nodes } = self;
@@ -279,6 +280,12 @@ impl<P: Port> Worker<P> {
         }
         let (events_pushed, punts_pushed) = (nodes.events.pushed(), nodes.events.punted());
         PollResult { packets, events_pushed, punts_pushed, is_on_duty }
+    }
+
+    /// Returns the time at which the last poll sent its last burst under the lease, if it sent any. A caller that polls
+    /// again at once may pass it as `now` and save a reading of the clock: the next burst is checked again anyway.
+    pub fn sent_at(&self) -> Option<Nanos> {
+        self.nodes.io.sent_at()
     }
 
     /// Tells that a frame which came since the last poll and before `time` would have been treated at once: so the next

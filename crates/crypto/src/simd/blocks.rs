@@ -57,8 +57,14 @@ pub(super) fn store_block(into: &mut [u8; 16], block: __m128i) {
 
 /// Asks for the first lines of a value.
 #[inline(always)]
-pub(super) fn ask_for<T>(value: &T, lines: usize) {
-    let first = std::ptr::from_ref(value).cast::<i8>();
+pub(crate) fn ask_for<T>(value: &T, lines: usize) {
+    ask_for_address(std::ptr::from_ref(value).cast(), lines);
+}
+
+/// Prefetches cache lines from any address on into the L1 cache.
+#[inline(always)]
+pub(super) fn ask_for_address(first: *const u8, lines: usize) {
+    let first = first.cast::<i8>();
     for line in 0..lines {
         // SAFETY: every x86-64 processor has SSE, and asking for a line changes nothing, wherever it is.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(first.wrapping_add(64 * line)) }

@@ -9,6 +9,7 @@ use std::mem;
 use super::alike::Alike;
 use super::job::{Expanded, Job, Keyed};
 use super::schedule::{Schedule, Size};
+use super::upcoming::{Upcoming, prefetch_head};
 use super::wide::halves::{self, Room};
 use super::width::{HalfKey, Lanes, Width};
 use crate::algorithm::DATA_LEN_MAX;
@@ -44,7 +45,7 @@ pub(super) trait Lockstep: Width {
     ///
     /// # Safety
     /// As above.
-    unsafe fn run_one<J: Job>(job: &mut J);
+    unsafe fn run_one<J: Job>(job: &mut J, upcoming: Upcoming);
 }
 
 /// Keys of one size for each packet of a lockstep.
@@ -63,7 +64,7 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
     let room = &mut Room::new();
     if jobs.len() < LOCKSTEP {
         // SAFETY: the caller says that the instructions are there.
-        return jobs.iter_mut().for_each(|job| unsafe { alone::<W, J>(room, job) });
+        return jobs.iter_mut().for_each(|job| unsafe { alone::<W, J>(room, job, None) });
     }
     let mut last = None;
     for job in jobs.iter().take(PREFETCH_JOBS) {
@@ -97,8 +98,11 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
                 if let Some(ahead) = rest.get(PREFETCH_JOBS - 1) {
                     prefetch::<W, J>(ahead, &mut last);
                 }
+                // The kernel of the next packet would begin too early for lines that this one's kernel prefetches.
+                let upcoming = Upcoming::during(job.data(), rest.get(1).map(Job::data));
+                let waiting = waiting.get_or_insert_with(Waiting::new);
                 // SAFETY: as above.
-                unsafe { waiting.get_or_insert_with(Waiting::new).take::<W>(room, class, job) };
+                unsafe { waiting.take::<W>(room, class, job, upcoming) };
                 rest
             }
             (_, []) => break,
@@ -126,9 +130,10 @@ fn are_four<W: Lockstep, J: Job>(first: Class, jobs: &[J]) -> bool {
     is_alike(b) && is_alike(c) && is_alike(d)
 }
 
-/// Asks for a job's key, unless that was done for the job before.
+/// Prefetches the head of a job's data, and its key unless the previous job has the same.
 #[inline(always)]
 fn prefetch<W: Lockstep, J: Job>(job: &J, last: &mut Option<*const J::Key>) {
+    prefetch_head(job.data());
     let key = job.key();
     if *last == Some(std::ptr::from_ref(key)) {
         return;
@@ -219,19 +224,20 @@ impl<'a, J: Job> Waiting<'a, J> {
         room: &mut Room,
         class: Option<Class>,
         job: &'a mut J,
+        upcoming: Upcoming,
     ) where
         J: Keyed<'k>,
     {
         let Some(class) = class else {
             // SAFETY: the caller says that the instructions are there.
-            return unsafe { alone::<W, J>(room, job) };
+            return unsafe { alone::<W, J>(room, job, Some(upcoming)) };
         };
         let index = class.size as usize * LAYOUTS + usize::from(class.layout);
         let (Some(waiting), Some(count)) =
             (self.classes.get_mut(index), self.counts.get_mut(index))
         else {
             // SAFETY: as above.
-            return unsafe { alone::<W, J>(room, job) };
+            return unsafe { alone::<W, J>(room, job, None) };
         };
         if let Some(place) = waiting.get_mut(usize::from(*count)) {
             *place = Some(job);
@@ -261,7 +267,7 @@ impl<'a, J: Job> Waiting<'a, J> {
             }
             for job in jobs.iter_mut().flatten() {
                 // SAFETY: the caller says that the instructions are there.
-                unsafe { alone::<W, J>(room, job) };
+                unsafe { alone::<W, J>(room, job, None) };
             }
         }
     }
@@ -272,15 +278,20 @@ impl<'a, J: Job> Waiting<'a, J> {
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
-unsafe fn alone<'k, W: Lockstep, J: Keyed<'k>>(room: &mut Room, job: &mut J) {
+unsafe fn alone<'k, W: Lockstep, J: Keyed<'k>>(
+    room: &mut Room,
+    job: &mut J,
+    upcoming: Option<Upcoming>,
+) {
+    let upcoming = upcoming.unwrap_or(Upcoming::none(job.data()));
     if job.data_len() as u64 > DATA_LEN_MAX {
         job.run_alone();
     } else if job.key().vectors::<W>().is_some() {
         // SAFETY: the caller says that the instructions are there.
-        unsafe { W::run_one(job) }
+        unsafe { W::run_one(job, upcoming) }
     } else if let Some(half) = half::<W>(job.lasting_key()) {
         // SAFETY: there is a half, so the instructions of its kernels are there.
-        unsafe { halves::run_one(room, half, job) }
+        unsafe { halves::run_one(room, half, job, upcoming) }
     } else {
         job.run_alone();
     }
@@ -308,7 +319,7 @@ unsafe fn together<'k, W: Lockstep, J: Keyed<'k>>(
             return unsafe { halves::run_four(room, (class.size, class.layout), jobs) };
         }
         // SAFETY: the caller says that the instructions are there.
-        return jobs.into_iter().for_each(|job| unsafe { alone::<W, J>(room, job) });
+        return jobs.into_iter().for_each(|job| unsafe { alone::<W, J>(room, job, None) });
     };
     let schedules = [a.schedule, b.schedule, c.schedule, d.schedule];
     // SAFETY: as above.

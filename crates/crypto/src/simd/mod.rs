@@ -35,11 +35,12 @@ mod narrow;
 mod own_key;
 mod schedule;
 mod single;
+mod upcoming;
 mod wide;
 mod width;
 mod words;
 
-pub(crate) use blocks::{ask_for_later, ask_to_write};
+pub(crate) use blocks::{ask_for, ask_for_later, ask_to_write};
 pub(crate) use chacha::ChaChaKey;
 pub(crate) use composed::{CbcHmac, Vectors, run as run_composed};
 pub(crate) use job::{Expanded, Job, Keyed};

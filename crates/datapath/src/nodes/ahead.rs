@@ -27,7 +27,7 @@ use crate::state::sad::Sad;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
-use holdfast_crypto::prefetch;
+use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::{AeadShape, DropReason, ICV_LEN, Spi};
 use holdfast_packet::{BURST, Nanos, PacketBuf, Port};
 
@@ -125,8 +125,8 @@ impl<B: PacketBuf> Ahead<B> {
         for esp in bufs.by_ref().take(RELEASED_TOGETHER).map(PacketBuf::bytes) {
             // The inner headers follow the ESP header, and the trailer precedes the ICV.
             let trailer = esp.get(esp.len().wrapping_sub(ICV_LEN + 1));
-            esp.first().into_iter().for_each(|first| prefetch(first, 2));
-            trailer.into_iter().for_each(|trailer| prefetch(trailer, 1));
+            esp.first().into_iter().for_each(|first| prefetch_near(first, 2));
+            trailer.into_iter().for_each(|trailer| prefetch_near(trailer, 1));
         }
         bufs.take(RELEASED_TOGETHER).for_each(PacketBuf::approach);
     }

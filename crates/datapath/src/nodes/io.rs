@@ -5,11 +5,13 @@ use crate::control::counters::{Counters, Metric};
 use crate::control::lease::LeaseCell;
 use crate::worker::Context;
 use arrayvec::ArrayVec;
+use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::fragment::{Piece, Pieces};
 use holdfast_packet::{
     BURST, MacAddr, Nanos, PacketBuf, Port, Side, TAILROOM, ethernet, ipv4, offload,
 };
+use std::cell::Cell;
 use std::sync::Arc;
 
 /// The length from which a burst counts as [`Metric::LongBursts`]. Some drivers deliver at most 32 frames at once,
@@ -29,15 +31,21 @@ pub(crate) struct Guard {
     clock: fn() -> Nanos,
     /// The frames being collected were made under the lease.
     leased: bool,
+    /// The last reading of the clock in this poll.
+    read_at: Cell<Option<Nanos>>,
 }
 
 impl Guard {
     pub(crate) fn new(lease: LeaseCell, clock: fn() -> Nanos) -> Self {
-        Self { lease, clock, leased: false }
+        Self { lease, clock, leased: false, read_at: Cell::new(None) }
     }
 
     fn allows(&self) -> bool {
-        !self.leased || self.lease.valid((self.clock)())
+        !self.leased || {
+            let now = (self.clock)();
+            self.read_at.set(Some(now));
+            self.lease.valid(now)
+        }
     }
 }
 
@@ -118,6 +126,19 @@ impl<P: Port> Queue<P> {
 
 fn byte_count<B: PacketBuf>(burst: &[B]) -> u64 {
     burst.iter().map(|buf| buf.packet_len() as u64).sum()
+}
+
+/// Prefetches the headers of a frame that a NIC has written to memory, and returns its length. A short packet is then
+/// there in full, and the cipher prefetches the rest of a longer one.
+#[inline(always)]
+fn prefetch_received<B: PacketBuf>(buf: &B) -> u64 {
+    if let Some(first) = buf.bytes().first() {
+        prefetch_near(first, 2);
+    }
+    if let Some(last) = buf.bytes().last() {
+        prefetch_near(last, 1);
+    }
+    buf.packet_len() as u64
 }
 
 /// The way to the target on this member's own host.
@@ -237,6 +258,12 @@ impl<P: Port> Io<P> {
     /// Begins a poll. Only frames that wait for a retry are left from the previous one, and they need the lease.
     pub(crate) fn begin(&mut self) {
         self.guard.leased = self.is_retrying();
+        self.guard.read_at.set(None);
+    }
+
+    /// Returns the time of the last lease check before a transmission in this poll, if there was one.
+    pub(crate) fn sent_at(&self) -> Option<Nanos> {
+        self.guard.read_at.get()
     }
 
     /// Sets whether frames for the targets that a port refuses stay for the next flush instead of being dropped, and
@@ -277,7 +304,7 @@ impl<P: Port> Io<P> {
         let (packets, bytes) = Metric::rx(side);
         if received > 0 {
             self.counters.add(packets, received as u64);
-            self.counters.add(bytes, byte_count(into));
+            self.counters.add(bytes, into.iter().map(prefetch_received).sum());
             if received >= LONG_BURST {
                 self.counters.add(Metric::LongBursts, 1);
             }

@@ -39,7 +39,10 @@ pub(super) fn run<const ROUNDS: usize, const SEALS: bool>(packet: &mut Packet<'_
     };
     let (mask, mut pending) = stream.first(head, start, aad);
     let (groups, rest) = full.as_chunks_mut();
+    let mut upcoming = packet.upcoming;
+    upcoming.fetch(2);
     for group in groups {
+        upcoming.fetch(1);
         pending = stream.next(group, pending);
     }
     match rest.len() {

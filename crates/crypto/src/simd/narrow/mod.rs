@@ -33,6 +33,7 @@ use super::job::{Expanded, Job, Keyed, finish};
 use super::schedule::Size;
 use super::width::{Key, Lanes, Narrow, Width, has_vector_aes};
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
+use crate::simd::upcoming::Upcoming;
 
 impl Width for Narrow {
     const LANES: Lanes = Lanes::Narrow;
@@ -105,9 +106,9 @@ impl Lockstep for Narrow {
     }
 
     #[inline(always)]
-    unsafe fn run_one<J: Job>(job: &mut J) {
+    unsafe fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
         // SAFETY: the caller says that the instructions are there.
-        unsafe { run_one(job) };
+        unsafe { run_one(job, upcoming) };
     }
 }
 
@@ -138,10 +139,10 @@ fn run_four<J: Job, const OWN: usize, const SHARED: usize>(
 }
 
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
-fn run_one<J: Job>(job: &mut J) {
+fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
     let (key, nonce, aad, data) = job.parts();
     let Some(key) = key.vectors::<Narrow>() else { return };
-    let packet = &mut Packet { key: key.schedule, nonce, aad, data };
+    let packet = &mut Packet { key: key.schedule, nonce, aad, data, upcoming };
     let size = key.size;
     let tag =
         if J::SEALS { dispatch::<true>(size, packet) } else { dispatch::<false>(size, packet) };
@@ -156,7 +157,8 @@ fn one<const SEALS: bool>(
     data: &mut [u8],
 ) -> [u8; TAG_LEN] {
     let mut tag = [0; TAG_LEN];
-    let packet = &mut Packet { key: key.schedule, nonce, aad, data };
+    let upcoming = Upcoming::none(data);
+    let packet = &mut Packet { key: key.schedule, nonce, aad, data, upcoming };
     store_block(&mut tag, dispatch::<SEALS>(key.size, packet));
     tag
 }

@@ -5,6 +5,7 @@ use std::arch::x86_64::*;
 use crate::algorithm::NONCE_LEN;
 use crate::simd::header::{last_aad_block, lengths};
 use crate::simd::schedule::Schedule;
+use crate::simd::upcoming::Upcoming;
 
 /// A packet that is to be sealed or opened in place.
 pub(super) struct Packet<'a> {
@@ -12,6 +13,7 @@ pub(super) struct Packet<'a> {
     pub(super) nonce: &'a [u8; NONCE_LEN],
     pub(super) aad: &'a [u8],
     pub(super) data: &'a mut [u8],
+    pub(super) upcoming: Upcoming,
 }
 
 impl Packet<'_> {

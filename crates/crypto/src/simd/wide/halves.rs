@@ -22,6 +22,7 @@ use crate::simd::alike::Alike;
 use crate::simd::burst::{self, LOCKSTEP, Lockstep};
 use crate::simd::job::{Expanded, Job, Keyed};
 use crate::simd::schedule::{HALF_POWERS, HalfSchedule, POWERS, Schedule, Size};
+use crate::simd::upcoming::Upcoming;
 use crate::simd::width::{HalfKey, Key, Wide};
 
 /// A schedule that is made of a half, as far as packets need it. Wiped when dropped.
@@ -104,10 +105,15 @@ impl Drop for Unfolded {
 /// Runs one job of any length that GCM allows, whose key is this half.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(in crate::simd) fn run_one<J: Job>(room: &mut Room, half: HalfKey<'_>, job: &mut J) {
+pub(in crate::simd) fn run_one<J: Job>(
+    room: &mut Room,
+    half: HalfKey<'_>,
+    job: &mut J,
+    upcoming: Upcoming,
+) {
     let [room] = room.first();
     let key = room.key(half, job.data_len());
-    super::run_under(&key, job);
+    super::run_under(&key, job, upcoming);
 }
 
 /// Runs the first jobs as long as four are alike, whose key is this half, and says how many that were.

@@ -21,6 +21,7 @@ use super::job::{Expanded, Job, Keyed, finish};
 use super::schedule::{Schedule, Size};
 use super::width::{Key, Lanes, Wide, Width, has_vector_aes};
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
+use crate::simd::upcoming::Upcoming;
 
 impl Width for Wide {
     const LANES: Lanes = Lanes::Wide;
@@ -126,9 +127,9 @@ impl Lockstep for Wide {
     }
 
     #[inline(always)]
-    unsafe fn run_one<J: Job>(job: &mut J) {
+    unsafe fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
         // SAFETY: the caller says that the instructions are there.
-        unsafe { run_one(job) };
+        unsafe { run_one(job, upcoming) };
     }
 }
 
@@ -160,19 +161,19 @@ fn run_four<J: Job, const OWN: usize, const SHARED: usize, const PART: bool>(
 }
 
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-fn run_one<J: Job>(job: &mut J) {
+fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
     let (key, nonce, aad, data) = job.parts();
     let Some(key) = key.vectors::<Wide>() else { return };
-    let tag = run_parts::<J>(&key, nonce, aad, data);
+    let tag = run_parts::<J>(&key, nonce, aad, data, upcoming);
     finish(job, tag);
 }
 
 /// Runs a job under another form of its key.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-fn run_under<J: Job>(key: &Key<'_, Wide>, job: &mut J) {
+fn run_under<J: Job>(key: &Key<'_, Wide>, job: &mut J, upcoming: Upcoming) {
     let (_, nonce, aad, data) = job.parts();
-    let tag = run_parts::<J>(key, nonce, aad, data);
+    let tag = run_parts::<J>(key, nonce, aad, data, upcoming);
     finish(job, tag);
 }
 
@@ -183,11 +184,12 @@ fn run_parts<J: Job>(
     nonce: &[u8; NONCE_LEN],
     aad: &[u8],
     data: &mut [u8],
+    upcoming: Upcoming,
 ) -> __m128i {
     if J::SEALS {
-        dispatch::<true>(key, nonce, aad, data)
+        dispatch::<true>(key, nonce, aad, data, upcoming)
     } else {
-        dispatch::<false>(key, nonce, aad, data)
+        dispatch::<false>(key, nonce, aad, data, upcoming)
     }
 }
 
@@ -199,7 +201,8 @@ fn one<const SEALS: bool>(
     data: &mut [u8],
 ) -> [u8; TAG_LEN] {
     let mut tag = [0; TAG_LEN];
-    store_block(&mut tag, dispatch::<SEALS>(key, nonce, aad, data));
+    let upcoming = Upcoming::none(data);
+    store_block(&mut tag, dispatch::<SEALS>(key, nonce, aad, data, upcoming));
     tag
 }
 
@@ -210,9 +213,14 @@ fn dispatch<const SEALS: bool>(
     nonce: &[u8; NONCE_LEN],
     aad: &[u8],
     data: &mut [u8],
+    upcoming: Upcoming,
 ) -> __m128i {
-    let header =
-        Header { nonce, aad: last_aad_block(key.schedule, aad), lengths: lengths(aad, data) };
+    let header = Header {
+        nonce,
+        aad: last_aad_block(key.schedule, aad),
+        lengths: lengths(aad, data),
+        upcoming,
+    };
     match key.size {
         Size::Aes128 => whole::run::<10, SEALS>(key.schedule, &header, data),
         Size::Aes192 => whole::run::<12, SEALS>(key.schedule, &header, data),

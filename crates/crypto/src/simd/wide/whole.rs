@@ -25,9 +25,12 @@ use super::vector::{
 };
 use crate::simd::blocks::{inner_rounds, load_block, reverse_block};
 use crate::simd::schedule::Schedule;
+use crate::simd::upcoming::Upcoming;
 
 /// Vectors of a group: enough that AES's latency is hidden, few enough for the registers.
 const GROUP: usize = 4;
+/// The cache lines of a later packet that are prefetched with each group: half as many as a group has.
+const PREFETCHED_PER_GROUP: usize = 2;
 /// Octets of data in the stream's first vector.
 const HEAD: usize = VECTOR - 16;
 /// Vectors whose products are summed up with the powers of their places.
@@ -40,6 +43,7 @@ pub(super) struct Header<'a> {
     pub(super) aad: __m128i,
     /// Lengths of AAD and data in bits, octets reversed.
     pub(super) lengths: __m128i,
+    pub(super) upcoming: Upcoming,
 }
 
 /// Seals or opens `data` in place; gives the tag.
@@ -56,6 +60,7 @@ pub(super) fn run<const ROUNDS: usize, const SEALS: bool>(
         aad: header.aad,
         lengths: _mm512_broadcast_i32x4(header.lengths),
         mask: _mm_setzero_si128(),
+        upcoming: header.upcoming,
     };
     packet.stream(data);
     let hash = reverse_block(packet.sum.reduced_sum());
@@ -94,6 +99,7 @@ struct Packet<'a, const ROUNDS: usize, const SEALS: bool> {
     lengths: __m512i,
     /// What hides the tag.
     mask: __m128i,
+    upcoming: Upcoming,
 }
 
 impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
@@ -157,6 +163,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         let Some((first, full)) = full.split_first_chunk_mut() else {
             return;
         };
+        self.upcoming.fetch(PREFETCHED_PER_GROUP);
         let mut pending = self.first(head, first);
         let mut blocks_left = blocks - 4 * GROUP;
         // How many groups are summed up place by place.
@@ -165,9 +172,11 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         for group in groups {
             // All but the last of the groups before this one are among them.
             by_place = by_place.wrapping_sub(1);
+            self.upcoming.fetch(PREFETCHED_PER_GROUP);
             pending = self.next(group, pending, by_place);
             blocks_left = blocks_left.wrapping_sub(4 * GROUP);
         }
+        self.upcoming.fetch(PREFETCHED_PER_GROUP);
         let is_by_place = by_place != 0;
         match rest.len() {
             0 => self.last::<1>(rest, tail, pending, is_by_place, blocks_left),
