@@ -152,8 +152,8 @@ impl<'a> Demand<'a> {
     pub(crate) fn held_wanted(&self) -> usize {
         let [_, switchover_ms] = self.holding_times_ms();
         let packets = (u64::from(self.peak_pps().unwrap_or(0)) * switchover_ms).div_ceil(1_000);
-        // The frames of a switchover count as one peer, and a peer gets half of the buffers.
-        2 * packets as usize
+        // The frames of a switchover get four fifths of the buffers.
+        (5 * packets as usize).div_ceil(4)
     }
 
     /// Returns whether no amount of memory provides [`Self::held_wanted`] buffers.
@@ -164,14 +164,15 @@ impl<'a> Demand<'a> {
     /// Returns the packet rates that `held` buffers cover: of a tunnel that starts from idle, and of a worker during a
     /// switchover.
     pub(crate) fn covered_pps(&self, held: usize) -> [u64; 2] {
-        let share = (held.max(HELD_PACKETS_MIN) / 2) as u64;
-        self.holding_times_ms().map(|time_ms| share * 1_000 / time_ms)
+        let (held, [idle_ms, switchover_ms]) =
+            (held.max(HELD_PACKETS_MIN) as u64, self.holding_times_ms());
+        [held / 2 * 1_000 / idle_ms, (held - held / 5) * 1_000 / switchover_ms]
     }
 
     /// Returns how long packets are held when a tunnel starts from idle, and during a switchover.
     fn holding_times_ms(&self) -> [u64; 2] {
         let commit_ms = u64::from(self.dpdk.commit_time_ms);
-        [commit_ms + 5, 3 * commit_ms + 10]
+        [commit_ms + 5, 6 * commit_ms + 10]
     }
 
     /// Returns the MiB of hugepages that provide full-sized rings and the wanted holding buffers.

@@ -75,8 +75,8 @@ fn holding_buffers_follow_the_rate_and_the_commit_time() {
     let dpdk =
         config::Dpdk { peak_pps_per_worker: Some(4_000_000), commit_time_ms: 10, ..automatic() };
     let demand = demand(VIRTUAL, 1, &dpdk);
-    assert_eq!(demand.held_wanted(), 2 * 4_000 * 40);
-    assert_eq!(demand.covered_pps(300_000), [10_000_000, 3_750_000]);
+    assert_eq!(demand.held_wanted(), 4_000 * 70 / 4 * 5);
+    assert_eq!(demand.covered_pps(300_000), [10_000_000, 3_428_571]);
     assert!(with_free(&demand, u32::MAX).1.held >= demand.held_wanted());
 }
 
@@ -130,7 +130,7 @@ fn memory_that_the_queues_do_not_need_becomes_holding_buffers() {
     };
     assert_eq!([16, 64, 128].map(|memory_mb| held(memory_mb, 0, VIRTUAL)), [1_024, 7_808, 16_384]);
     assert!(held(64, 64, VIRTUAL) > 16_000, "a buffer in hugepages is charged its real size");
-    assert_eq!(held(8_192, 8_192, VIRTUAL), HELD_PACKETS_MAX);
+    assert_eq!(held(16_384, 16_384, VIRTUAL), HELD_PACKETS_MAX);
     assert_eq!(held(8_192, 8_192, ["net_af_xdp0,iface=a", "net_af_xdp1,iface=b"]), 16_384);
 }
 

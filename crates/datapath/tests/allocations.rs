@@ -90,20 +90,17 @@ fn nor_do_orders_questions_fragments_captures_and_packets_of_other_workers() {
         let reply = &bench.replies[0];
         other.worker.port_mut(Side::Inside).deliver(reply);
         memory.watch(|| {
-            // The outer fragments hash to the other worker, which hands the whole packet back.
-            for _ in 0..2 {
-                other.poll(n);
-                bench.poll(n);
-            }
+            other.poll(n);
+            bench.poll(n);
         });
         bench.listen();
         other.listen();
     }
     assert_eq!(memory, Memory::default(), "in {SELDOM_POLLS} polls");
     let counters = bench.worker.counters();
-    assert_eq!(counters.metric(Metric::HandoffsReceived), 3 * SELDOM_POLLS);
+    assert_eq!(counters.metric(Metric::HandoffsReceived), 2 * SELDOM_POLLS);
     assert_eq!(counters.metric(Metric::Opened), 4 * SELDOM_POLLS, "one was whole");
-    assert_eq!(other.worker.counters().metric(Metric::Reassembled), SELDOM_POLLS);
+    assert_eq!(counters.metric(Metric::Reassembled), SELDOM_POLLS);
     assert_eq!(counters.metric(Metric::Fragmented), SELDOM_POLLS);
     assert!(bench.heard >= 6 * SELDOM_POLLS, "it did answer: {}", bench.heard);
 }

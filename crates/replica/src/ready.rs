@@ -59,7 +59,7 @@ impl Writes {
         self.last_number
     }
 
-    fn vote_pending(&self) -> bool {
+    pub(crate) fn vote_pending(&self) -> bool {
         self.pending.iter().any(|write| write.changes_vote)
     }
 

@@ -379,6 +379,9 @@ impl Replica {
         // Nor is one that elects itself, without its log.
         let elects_itself = self.configuration.voters.len() == 1 && !self.is_leader();
         let waits = elects_itself && self.writes.are_pending();
+        // An election takes the candidate's sync and then a voter's. If both counted against one timeout, disks that are
+        // fast enough for commits could be too slow for elections.
+        let waits = waits || self.writes.vote_pending() && self.leader().is_none();
         if !self.writes.snapshot_pending() && !waits {
             for _ in 0..overdue.min(OVERDUE_TICKS_MAX) {
                 self.tick();

@@ -68,6 +68,7 @@ mod campaign;
 mod configure;
 mod draw;
 mod drill;
+pub mod line_rate;
 mod outage;
 mod plan;
 mod run;

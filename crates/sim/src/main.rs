@@ -4,6 +4,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "what a command line is for")]
 
 use clap::Parser;
+use holdfast_sim::line_rate::{DISKS_US, ManySas, OneTunnel, Row};
 use holdfast_sim::{Campaign, Mutation, Plan, Report, campaign, first_catch, shrink, tell};
 use serde::Serialize;
 use std::path::PathBuf;
@@ -38,6 +39,18 @@ struct Arguments {
     /// Break each invariant in turn, and fail unless one of the seeds notices it.
     #[arg(long, conflicts_with_all = ["seed", "mutation", "json", "jobs"])]
     each_mutation: bool,
+    /// Run one tunnel at 10 Mpps and many SAs at 1000 packets per second each, and fail if a packet is lost.
+    #[arg(long, conflicts_with_all = ["seeds", "first", "seed", "mutation", "each_mutation", "json", "jobs"])]
+    line_rate: bool,
+    /// The sync times of the disks for `--line-rate`, in microseconds.
+    #[arg(long, requires = "line_rate", value_delimiter = ',', default_values_t = DISKS_US)]
+    disk_us: Vec<u64>,
+    /// The number of SAs for `--line-rate`; 0 runs only the single tunnel.
+    #[arg(long, requires = "line_rate", default_value_t = ManySas::FULL.sas, value_parser = clap::value_parser!(u32).range(..=250_000))]
+    sas: u32,
+    /// The packets that one simulated frame of these SAs stands for. A larger number is faster and coarser.
+    #[arg(long, requires = "line_rate", default_value_t = ManySas::FULL.frame_packets, value_parser = clap::value_parser!(u16).range(1..=64))]
+    frame_packets: u16,
 }
 
 fn mutation(name: &str) -> Result<Mutation, String> {
@@ -69,9 +82,29 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match arguments.seed {
         Some(seed) => one(seed, &arguments),
+        None if arguments.line_rate => line_rate(&arguments),
         None if arguments.each_mutation => each_mutation(&arguments),
         None => many(&arguments),
     }
+}
+
+fn line_rate(Arguments { disk_us, sas, frame_packets, .. }: &Arguments) -> ExitCode {
+    println!("{}", Row::HEADING);
+    let mut code = ExitCode::SUCCESS;
+    let mut report = |row: Row| {
+        println!("{row}");
+        if !row.faults.is_empty() {
+            code = ExitCode::FAILURE;
+        }
+    };
+    for scenario in OneTunnel::ALL {
+        disk_us.iter().for_each(|disk_us| report(scenario.run(*disk_us)));
+    }
+    if *sas > 0 {
+        let many = ManySas { sas: *sas, frame_packets: *frame_packets, ..ManySas::FULL };
+        disk_us.iter().for_each(|disk_us| many.run(*disk_us, &mut report));
+    }
+    code
 }
 
 fn each_mutation(&Arguments { first, seeds, .. }: &Arguments) -> ExitCode {

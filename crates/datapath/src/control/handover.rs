@@ -141,6 +141,7 @@ impl<B> Handover<B> {
     /// Keeps frames.
     pub(crate) fn hold(&mut self, until: Nanos) {
         self.kept.release_all();
+        self.kept.is_planned = true;
         self.stance = Stance::Holding { until };
     }
 
@@ -161,6 +162,7 @@ impl<B> Handover<B> {
     pub(crate) fn serve(&mut self) {
         self.reporting = None;
         self.kept.release_all();
+        self.kept.is_planned &= !self.kept.is_empty();
         self.stance = if self.kept.is_empty() { Stance::Serving } else { Stance::Releasing };
     }
 
@@ -168,7 +170,9 @@ impl<B> Handover<B> {
     pub(crate) fn judge(&self, lease: LeaseState) -> (LeaseState, LeaseState) {
         match self.stance {
             Stance::Serving => (lease, lease),
-            Stance::Filling { .. } if !self.kept.has_arrived() => (lease, lease),
+            Stance::Filling { .. } if !self.kept.has_arrived() && !self.kept.is_stalled() => {
+                (lease, lease)
+            }
             Stance::Forwarding { .. } => (LeaseState::None, LeaseState::None),
             Stance::Filling { .. } | Stance::Holding { .. } | Stance::Releasing => {
                 (LeaseState::None, lease)
@@ -230,13 +234,17 @@ impl<P: Port> Nodes<P> {
         }
         self.plan_retries(context);
         for _ in 0..RELEASED_BURSTS_PER_POLL {
-            if !self.handover.kept.has_arrived() || !self.may_release(context) {
+            if !self.handover.kept.has_arrived()
+                || !self.may_release(context)
+                || self.handover.kept.is_stalled()
+            {
                 break;
             }
             let Some((side, mut burst)) = self.handover.kept.next_burst() else { break };
             self.dispatch(context, side, &mut burst, Origin::Port);
         }
-        self.handover.treating = self.handover.kept.has_arrived();
+        self.handover.treating =
+            self.handover.kept.has_arrived() && !self.handover.kept.is_stalled();
     }
 
     fn treat_kept(&mut self, mut treat: impl FnMut(&mut Self, Side, P::Buf)) {

@@ -2,8 +2,8 @@
 //!
 //! A worker has one budget of holding buffers ([`WorkerLimits::held`](crate::WorkerLimits::held)). Each peer may take
 //! another buffer only while it holds fewer than are free. A single peer therefore gets half of the budget, and it
-//! always leaves buffers for the others, however many SAs it has. The frames that a worker keeps during a change of
-//! owner count as one more peer.
+//! always leaves buffers for the others, however many SAs it has. The frames that a worker keeps after a failover count as
+//! one more peer. During a switchover they are all of the worker's traffic, and may take four fifths of the budget.
 //!
 //! Each SA has its own queue, so the work for one SA does not depend on how many packets of other SAs wait.
 
@@ -18,8 +18,8 @@ use std::net::IpAddr;
 /// as far as the buffers go.
 pub const HELD_PACKETS_MIN: usize = 1 << 11;
 
-/// The largest budget of holding buffers. Half of it lasts for 50 ms at 10 million packets a second.
-pub const HELD_PACKETS_MAX: usize = 1 << 20;
+/// The largest budget of holding buffers. It covers a switchover with 25 ms commits at 20 million packets a second.
+pub const HELD_PACKETS_MAX: usize = 1 << 22;
 
 /// The packets at the front of a reordered queue that are searched for ready ones. It bounds the work of a poll.
 const SEARCHED_PACKETS_MAX: usize = 1 << 14;

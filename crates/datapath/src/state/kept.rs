@@ -18,7 +18,7 @@ use crate::control::aggregation::frame_packets;
 use crate::state::holding::{room, touch};
 use crate::state::sad::Sad;
 use arrayvec::ArrayVec;
-use holdfast_crypto::prefetch;
+use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::Spi;
 use holdfast_packet::{BURST, Nanos, PacketBuf, Side};
 use std::collections::VecDeque;
@@ -82,13 +82,19 @@ pub(crate) struct Kept<B> {
     /// Some of `waiting` were not asked for.
     unasked: bool,
     asked: [Option<Spi>; ASKED_SLOTS],
+    /// The frames are those of a switchover, which must not lose any.
+    pub(crate) is_planned: bool,
+    /// The holding buffers that a switchover leaves to packets that wait for a horizon.
+    spared: usize,
 }
 
 impl<B> Kept<B> {
     /// Allocates room for the share that these frames can get of `budget` holding buffers.
     pub(crate) fn new(budget: usize) -> Self {
         Self {
-            arrived: VecDeque::with_capacity(budget.div_ceil(2)),
+            arrived: VecDeque::with_capacity(budget - budget / 5),
+            is_planned: false,
+            spared: budget / 5,
             waiting: VecDeque::with_capacity(AWAITING_FRAMES_MAX.min(budget)),
             installed: false,
             unasked: false,
@@ -116,7 +122,7 @@ impl<B> Kept<B> {
 
     /// Returns how many further frames may be kept while `free` holding buffers are free.
     pub(crate) fn room(&self, free: usize) -> usize {
-        room(self.len(), free)
+        if self.is_planned { free.saturating_sub(self.spared) } else { room(self.len(), free) }
     }
 
     /// Touches the memory for the frames; see [`touch`].
@@ -128,7 +134,15 @@ impl<B> Kept<B> {
 
     /// Returns whether a further frame may wait for its SA while `free` holding buffers are free.
     pub(crate) fn may_await(&self, free: usize) -> bool {
-        !self.is_full(free) && self.waiting.len() * frame_packets() < AWAITING_FRAMES_MAX
+        // A switchover is stalled long before the limit, so the simulator's large frames need not be scaled there.
+        let scale = if self.is_planned { 1 } else { frame_packets() };
+        !self.is_full(free) && self.waiting.len() * scale < AWAITING_FRAMES_MAX
+    }
+
+    /// Returns whether all frames must wait until more SAs are loaded, because further ones might find no room among
+    /// those that wait for an SA. After a failover, the SAs that are loaded take precedence instead.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.is_planned && self.waiting.len() * frame_packets() >= AWAITING_FRAMES_MAX / 2
     }
 
     /// Forgets what was asked for.
@@ -268,7 +282,7 @@ impl<B> Kept<B> {
         // The frames have left the caches. A buffer's metadata says where its frame lies, so it is fetched a burst earlier.
         let mut bufs = self.arrived.iter().map(|frame| &frame.buf);
         let headers = bufs.by_ref().take(BURST).filter_map(|buf| buf.bytes().first());
-        headers.for_each(|first| prefetch(first, 2));
+        headers.for_each(|first| prefetch_near(first, 2));
         bufs.take(BURST).for_each(PacketBuf::approach);
         Some((side, burst))
     }

@@ -2,6 +2,7 @@
 
 use super::bench::*;
 use crate::{DropReason, MemberAddresses, Metric, WorkerCommand};
+use holdfast_ipsec::Encapsulation;
 use holdfast_packet::{BURST, Nanos, Side, frame};
 use std::net::Ipv4Addr;
 use std::ops::Range;
@@ -74,6 +75,21 @@ fn a_worker_that_cannot_catch_up_gives_its_backlog_precedence() {
     deliver(&mut bench, KEPT..KEPT + 256);
     bench.poll();
     assert_eq!(bench.worker.port(Side::Inside).waiting(), 256 - BURST);
+}
+
+#[test]
+fn a_switchover_keeps_more_frames_than_can_wait_for_their_sa() {
+    let mut bench = Bench::with_holding_buffers(16_384);
+    let pair = parameters(0, Encapsulation::Esp);
+    bench.add_policy(&pair, 0);
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    bench.command(WorkerCommand::Fill { keep_ms: 1_000 });
+    for first in (0..5_000).step_by(50) {
+        deliver(&mut bench, first..first + 50);
+        bench.poll();
+    }
+    bench.install(&pair);
+    assert_delivered(&mut bench, 0..5_000);
 }
 
 #[test]

@@ -25,6 +25,8 @@ const HELD_PACKETS: usize = crate::HELD_PACKETS_MIN;
 pub(super) const AHEAD_PACKETS_MAX: usize = HELD_PACKETS / 2;
 /// The share of the holding buffers that frames can get during a change of owner.
 pub(super) const HELD_FRAMES_MAX: usize = HELD_PACKETS / 2;
+/// The frames that a worker keeps during a switchover.
+pub(super) const SWITCHOVER_FRAMES_MAX: usize = HELD_PACKETS - HELD_PACKETS / 5;
 
 pub(super) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 pub(super) const PEER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
@@ -302,7 +304,21 @@ impl Bench {
         Self::assemble(handoff, event_ring, || Nanos::ZERO)
     }
 
+    /// Returns an owner without SAs that has `held` holding buffers.
+    pub(super) fn with_holding_buffers(held: usize) -> Self {
+        Self::assemble_with(Handoff::mesh(1).remove(0), 256, || Nanos::ZERO, held)
+    }
+
     fn assemble(handoff: Handoff<HeapBuf>, event_ring: usize, clock: fn() -> Nanos) -> Self {
+        Self::assemble_with(handoff, event_ring, clock, HELD_PACKETS)
+    }
+
+    fn assemble_with(
+        handoff: Handoff<HeapBuf>,
+        event_ring: usize,
+        clock: fn() -> Nanos,
+        held: usize,
+    ) -> Self {
         let (commands, command_receiver) = ring(256);
         let (event_sender, events) = event_rings(event_ring, 1);
         let mut publisher = TablesPublisher::new();
@@ -318,7 +334,7 @@ impl Bench {
             counters: Arc::new(Counters::new()),
             handoff,
             aead: Box::new(Portable),
-            limits: WorkerLimits { sas: 64, flows: 1024, held: HELD_PACKETS },
+            limits: WorkerLimits { sas: 64, flows: 1024, held },
         });
         lease.set(Nanos::from_secs(1_000));
         let peer = Peer::new(&parameters(0, Encapsulation::Esp));

@@ -118,7 +118,7 @@ const SCENARIOS: &[Scenario] = &[
     }),
     (DropReason::HoldFull, |bench| {
         bench.command(WorkerCommand::Hold { until: Nanos::MAX });
-        for _ in 0..HELD_FRAMES_MAX {
+        for _ in 0..SWITCHOVER_FRAMES_MAX {
             outside_udp(bench, 500, &[0; 40]);
             bench.poll();
         }

@@ -253,14 +253,14 @@ fn kept_frames_are_bounded_in_number_and_time() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: bench.now.plus_ms(50) });
-    for _ in 0..=HELD_FRAMES_MAX {
+    for _ in 0..=SWITCHOVER_FRAMES_MAX {
         bench.receive(Side::Inside, &from_target(&reply(1)));
         bench.poll();
     }
     assert_eq!(bench.dropped(DropReason::HoldFull), 1);
     bench.now = bench.now.plus_ms(50);
     bench.poll();
-    assert_eq!(bench.dropped(DropReason::HoldExpired), HELD_FRAMES_MAX as u64);
+    assert_eq!(bench.dropped(DropReason::HoldExpired), SWITCHOVER_FRAMES_MAX as u64);
     bench.receive(Side::Inside, &from_target(&reply(1)));
     bench.poll();
     assert_eq!(bench.dropped(DropReason::NotOwner), 1);

@@ -523,7 +523,7 @@ fn esp(packet: &[u8]) -> Option<Kind> {
 }
 
 /// Whether a frame goes from a member's port to another member's.
-fn passed_on(frame: &[u8]) -> bool {
+pub(super) fn passed_on(frame: &[u8]) -> bool {
     let is_members = |mac: MacAddr| matches!(mac.0, [2, 0, 0, _, 0, _]);
     ethernet::View::parse(frame).is_ok_and(|view| is_members(view.destination()))
 }

@@ -70,7 +70,7 @@ fn apply(stored: &mut Recovered, batch: WriteBatch) {
 
 /// An entry replaces the one of its index and everything behind it.
 fn append(entries: &mut Vec<LogEntry>, entry: LogEntry) {
-    entries.retain(|kept| kept.index < entry.index);
+    entries.truncate(entries.partition_point(|kept| kept.index < entry.index));
     entries.push(entry);
 }
 

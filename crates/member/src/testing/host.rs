@@ -70,6 +70,11 @@ impl Target {
         self.gateway_mac.map(|mac| frame::ethernet_frame(mac, self.mac, &call))
     }
 
+    /// Returns the MAC address that it sends its answers to.
+    pub(crate) const fn gateway_mac(&self) -> Option<MacAddr> {
+        self.gateway_mac
+    }
+
     /// Requests received so far.
     #[must_use]
     pub fn received(&self) -> u64 {

@@ -20,8 +20,11 @@
 //!
 //! Deterministic: a [`World`] is a function of its [`Setup`], whose seed every test prints.
 
+mod aggregation;
 mod checks;
 mod clock;
+mod controller;
+mod crowd;
 mod directory;
 mod disk;
 mod guardian;
@@ -30,6 +33,7 @@ mod host;
 mod impairment;
 mod lan;
 mod login;
+pub(crate) mod nic;
 mod node;
 mod peer;
 mod random;
@@ -40,13 +44,17 @@ mod world;
 
 pub use checks::{Checks, Violation};
 pub use clock::Clock;
+pub use controller::ControllerWork;
+pub use crowd::CrowdCounts;
 pub use directory::INTERIM_S;
 pub use disk::Disk;
 pub use hazards::DiskHealth;
+pub use holdfast_datapath::{DropReason, HELD_PACKETS_MAX};
 pub use host::Target;
 pub use impairment::{Damage, Directions, Impairment};
 pub use lan::{Attachment, Lan};
 pub use login::Login;
+pub use nic::{Driver, KeyUpdate, SpiRules};
 pub use node::{Life, Node};
 pub use peer::Peer;
 pub use random::Random;

@@ -1,21 +1,25 @@
 //! One appliance: a member, its workers, and what the shell does between them.
 
+use super::aggregation::Aggregation;
 use super::checks::member_mac;
 use super::clock::Clock;
+use super::controller::{ControllerTime, ControllerWork};
+use super::crowd::CrowdCipher;
 use super::directory::Directory;
 use super::disk::Disk;
 use super::hazards::DiskHealth;
+use super::nic::{Driver, Nic};
 use super::random::Random;
+use super::world::Setup;
 use crate::{
     Input, Member, MemberConfig, MemberError, MemberEvent, OperatorReply, Output, OwnerNotice,
     ThreadSight, Traffic, WorkerWatch,
 };
 use holdfast_cluster::{Command, MemberId, StateChange, TargetId};
-use holdfast_crypto::Portable;
 use holdfast_datapath::{
     COMMAND_RING, Counters, EVENT_RING, EventReceiver, HELD_PACKETS_MIN, Handoff, LeaseCell,
     MemberAddresses, Metric, RingSender, Stations, TablesPublisher, Worker, WorkerCommand,
-    WorkerLimits, WorkerParts, event_rings, ring,
+    WorkerLimits, WorkerParts, event_rings, ring, set_frame_packets,
 };
 use holdfast_eap::radius::Accounting;
 use holdfast_ike::testing::certificates;
@@ -34,6 +38,15 @@ const MTU: u16 = 1_500;
 
 /// Rounds without time passing after which a controller and its workers keep each other busy for nothing.
 const ROUNDS_AT_ONE_MOMENT_MAX: u32 = 100_000;
+
+/// The time for which a controller takes worker events before it looks at its messages and timers again.
+const EVENT_TURN_US: u64 = 200;
+
+/// The longest pause of an idle worker in a node with many workers, whose empty polls would take most of a run's time.
+const REST_US: u64 = 500;
+
+/// The number of workers from which idle ones pause.
+const RESTING_WORKERS_MIN: usize = 16;
 
 /// What runs of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,10 +67,19 @@ struct WorkerSlot {
     watch: WorkerWatch,
     /// What the member was told of that.
     told_stuck: bool,
+    polled: Nanos,
     worker: Worker<MemoryPort>,
     commands: RingSender<WorkerCommand>,
     backlog: VecDeque<WorkerCommand>,
     events: EventReceiver,
+}
+
+impl WorkerSlot {
+    /// Returns whether a poll would find no frame and no command, and the last poll was recent.
+    fn may_rest(&self, now: Nanos) -> bool {
+        let has_frames = Side::ALL.into_iter().any(|side| self.worker.port(side).waiting() > 0);
+        now < self.polled.plus_us(REST_US) && !has_frames && !self.worker.has_work()
+    }
 }
 
 /// What a node wants of the world.
@@ -88,6 +110,8 @@ pub struct Node {
     lease: LeaseCell,
     publisher: TablesPublisher,
     workers: Vec<WorkerSlot>,
+    /// The outside NIC, if it spreads frames over the workers.
+    nic: Option<Nic>,
     disk: Disk,
     limits: WorkerLimits,
     /// Its disk takes nothing any more.
@@ -95,9 +119,10 @@ pub struct Node {
     disk_health: DiskHealth,
     /// The last batch whose sync a stuck disk holds up.
     unsynced: Option<u64>,
-    /// What handing one SA to a worker takes of the controller's time, and until when that takes it.
-    load_us: u64,
-    busy_until: Nanos,
+    controller: ControllerTime,
+    /// The worker whose ring the controller looks at next, while events may wait in the rings.
+    next_ring: Option<usize>,
+    aggregation: Aggregation,
     /// Since when its whole machine is paused, its clock too.
     paused: Option<Nanos>,
     /// Inputs that arrived while nothing read them.
@@ -120,18 +145,27 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// Boots a node for the first time, from a disk that holds so many Child SAs. Each worker gets `held` holding buffers.
+    /// Boots a node for the first time, from a disk that holds so many Child SAs.
     pub(crate) fn boot(
         config: &MemberConfig,
         (mut disk, children): (Disk, usize),
-        held: usize,
+        setup: &Setup,
         random: &mut Random,
         now: Nanos,
     ) -> Result<Self, MemberError> {
         let clock = Clock::any(random);
         let recovered = disk.crash();
-        let limits = WorkerLimits { sas: LIMITS.sas + children, held, ..LIMITS };
-        Self::start(config, (disk, limits), recovered, random, (clock, now), 1)
+        let crowd = setup.crowd_sas.div_ceil(setup.workers.max(1)) as usize;
+        let limits = WorkerLimits {
+            sas: LIMITS.sas + children + crowd,
+            flows: LIMITS.flows + 4 * crowd,
+            held: setup.held_packets / usize::from(setup.frame_packets),
+        };
+        let mut node = Self::start(config, (disk, limits), recovered, random, (clock, now), 1)?;
+        node.controller = ControllerTime::new(setup);
+        node.set_nic(setup.nic);
+        node.aggregation = Aggregation { packets: setup.frame_packets };
+        Ok(node)
     }
 
     /// What it told the RADIUS server of sessions.
@@ -165,7 +199,9 @@ impl Node {
         node.events = self.events;
         node.accounting = self.accounting;
         node.disk_health = self.disk_health;
-        node.load_us = self.load_us;
+        node.set_nic(self.nic.map(|nic| nic.driver));
+        node.controller = self.controller.restarted();
+        node.aggregation = self.aggregation;
         Ok(node)
     }
 
@@ -203,13 +239,15 @@ impl Node {
             lease,
             publisher,
             workers,
+            nic: None,
             disk,
             limits,
             disk_failed: false,
             disk_health: DiskHealth::Good,
             unsynced: None,
-            load_us: 0,
-            busy_until: Nanos::ZERO,
+            controller: ControllerTime::default(),
+            next_ring: None,
+            aggregation: Aggregation::NONE,
             paused: None,
             inbox: VecDeque::new(),
             events: Vec::new(),
@@ -305,18 +343,34 @@ impl Node {
         }
         let due = self.member_due.map(|local| self.clock.when(local));
         // What arrived while it was busy is looked at as soon as it is not.
-        let read = (self.load_us > 0 && !self.inbox.is_empty()).then_some(self.busy_until);
-        due.into_iter().chain(read).min().map(|at| at.max(self.busy_until))
+        let busy_until = self.controller.busy_until;
+        let has_input = !self.inbox.is_empty() || self.next_ring.is_some();
+        let read = (self.controller.has_costs() && has_input).then_some(busy_until);
+        due.into_iter().chain(read).min().map(|at| at.max(busy_until))
     }
 
-    /// From now on each SA that is handed to a worker keeps the controller busy for so long.
-    pub(crate) fn set_load_us(&mut self, load_us: u64) {
-        self.load_us = load_us;
+    /// Returns the work of its controller since the last boot.
+    #[must_use]
+    pub fn controller_work(&self) -> ControllerWork {
+        self.controller.work
+    }
+
+    /// Proposes changes to the records as the owner's IKE would. Returns `None` if the log does not take them.
+    pub(crate) fn propose(&mut self, now: Nanos, changes: Vec<StateChange>) -> Option<()> {
+        let (local, owner) = (self.clock.read(now), self.member.ownership.owner()?);
+        self.member.replica.propose(local, &Command::Ike { owner, changes }).ok()?;
+        self.member_due = Some(local);
+        Some(())
+    }
+
+    /// Gives the node an outside NIC with this driver and one queue for each worker.
+    fn set_nic(&mut self, driver: Option<Driver>) {
+        self.nic = driver.map(|driver| Nic::start(driver, self.config.workers()).0);
     }
 
     /// Whether the controller gets to anything at `now`.
     fn is_free(&self, now: Nanos) -> bool {
-        self.life == Life::Running && self.busy_until <= now
+        self.life == Life::Running && self.controller.busy_until <= now
     }
 
     pub(crate) fn input(&mut self, input: Input) {
@@ -396,9 +450,18 @@ impl Node {
     /// A frame arrives at one of its ports.
     pub(crate) fn deliver(&mut self, side: Side, frame: &[u8]) {
         // Without receive-side scaling everything arrives at the first worker.
+        let nic = self.nic.as_ref().filter(|_| side == Side::Outside);
         if self.life != Life::Dead
-            && let Some(slot) = self.workers.first_mut()
+            && let Some(slot) = self.workers.get_mut(nic.map_or(0, |nic| nic.queue_of(frame)))
         {
+            slot.worker.port_mut(side).deliver(frame);
+        }
+    }
+
+    /// Delivers a frame to the worker that the low bits of `queue` name.
+    pub(crate) fn deliver_steered(&mut self, side: Side, queue: u32, frame: &[u8]) {
+        let worker = queue as usize & self.workers.len().saturating_sub(1);
+        if let Some(slot) = self.workers.get_mut(worker).filter(|_| self.life != Life::Dead) {
             slot.worker.port_mut(side).deliver(frame);
         }
     }
@@ -425,6 +488,9 @@ impl Node {
                     self.member_due = self.member.next_deadline();
                 }
                 self.carry_out(now, wishes);
+                if self.is_free(now) {
+                    self.take_events(now, wishes);
+                }
             }
             if matches!(self.life, Life::Running | Life::ControllerStalled) {
                 idle &= !self.poll_workers(now, wishes);
@@ -432,6 +498,28 @@ impl Node {
             if idle {
                 break;
             }
+        }
+    }
+
+    /// Takes events from the workers' rings in rotation, until the rings are empty or the turn is over.
+    fn take_events(&mut self, now: Nanos, wishes: &mut Wishes) {
+        let mut empty_rings = 0;
+        while let Some(ring) = self.next_ring
+            && self.controller.busy_until < now.plus_us(EVENT_TURN_US)
+        {
+            if let Some(mut event) = self.workers.get(ring).and_then(|slot| slot.events.pop()) {
+                empty_rings = 0;
+                self.aggregation.convert_event(&mut event, self.member.state());
+                self.controller.charge_event(now);
+                let input = Input::Worker { worker: ring as u32, event };
+                self.member.handle(self.clock.read(now), input);
+                self.member_due = self.member.next_deadline();
+                self.carry_out(now, wishes);
+            } else {
+                empty_rings += 1;
+            }
+            let rings = self.workers.len();
+            self.next_ring = (empty_rings < rings).then(|| (ring + 1) % rings);
         }
     }
 
@@ -447,11 +535,12 @@ impl Node {
                     self.note_deletions(&batch, wishes);
                     self.disk.write(batch);
                 }
-                Output::Worker { worker, command } => {
+                Output::Worker { worker, mut command } => {
                     if let WorkerCommand::InstallOutbound { id, sa } = &command {
                         wishes.named.push((sa.spi(), *id));
-                        self.busy_until = self.busy_until.max(now).plus_us(self.load_us);
                     }
+                    self.controller.charge_command(now, &command);
+                    self.aggregation.convert_command(&mut command);
                     if let Some(slot) = self.workers.get_mut(worker as usize) {
                         slot.backlog.push_back(command);
                     }
@@ -511,7 +600,8 @@ impl Node {
 
     fn fill_rings(&mut self) {
         for slot in &mut self.workers {
-            while slot.commands.room() > 0
+            while !slot.backlog.is_empty()
+                && slot.commands.room() > 0
                 && let Some(command) = slot.backlog.pop_front()
             {
                 // There was room, and nobody else pushes.
@@ -524,14 +614,28 @@ impl Node {
     fn poll_workers(&mut self, now: Nanos, wishes: &mut Wishes) -> bool {
         let mut busy = false;
         let has_lease = self.has_lease(now);
+        set_frame_packets(self.aggregation.packets);
+        let rests = self.workers.len() >= RESTING_WORKERS_MIN;
         let polling = (0..).zip(&mut self.workers).filter(|(_, slot)| !slot.stalled);
         for (number, slot) in polling {
-            busy |= slot.worker.poll(self.clock.read(now)).packets > 0;
+            if rests && slot.may_rest(now) {
+                continue;
+            }
+            slot.polled = now;
+            let polled = slot.worker.poll(self.clock.read(now));
+            busy |= polled.packets > 0;
             for side in Side::ALL {
                 let sent = slot.worker.port_mut(side).take_sent();
                 wishes.frames.extend(sent.into_iter().map(|frame| (side, has_lease, frame)));
             }
-            while let Some(event) = slot.events.pop() {
+            if self.controller.meters_events() {
+                if polled.events_pushed || polled.punts_pushed {
+                    self.next_ring.get_or_insert(number as usize);
+                }
+                continue;
+            }
+            while let Some(mut event) = slot.events.pop() {
+                self.aggregation.convert_event(&mut event, self.member.state());
                 busy |= self.life == Life::Running;
                 self.inbox.push_back(Input::Worker { worker: number, event });
             }
@@ -575,13 +679,14 @@ fn start_workers(
             tables: publisher.reader(),
             counters: Arc::new(Counters::new()),
             handoff,
-            aead: Box::new(Portable),
+            aead: Box::new(CrowdCipher),
             limits,
         });
         WorkerSlot {
             stalled: false,
             watch: WorkerWatch::new(config.timing),
             told_stuck: false,
+            polled: Nanos::ZERO,
             worker,
             commands,
             backlog: VecDeque::new(),

@@ -1,5 +1,6 @@
 //! The event heap, and everything that can happen.
 
+mod crowding;
 mod setup;
 mod spin;
 mod verbs;
@@ -8,6 +9,7 @@ pub(super) use setup::PASSWORD;
 pub use setup::{BEYOND, GATEWAY, HOST, PEERS_MAX, SERVICE, Setup};
 
 use super::checks::{Checks, Violation};
+use super::crowd::Crowd;
 use super::disk::Disk;
 use super::host::Target;
 use super::impairment::{Crossing, Impairment};
@@ -66,6 +68,8 @@ pub(super) enum Event {
         to: MemberId,
     },
     Housekeeping,
+    /// The next frames of the crowd are due.
+    Crowd,
 }
 
 /// A cluster, a peer, targets, and the networks between them.
@@ -88,6 +92,7 @@ pub struct World {
     leaving: BTreeSet<MemberId>,
     pub(super) peers: Vec<Peer>,
     targets: Vec<Target>,
+    crowd: Option<Crowd>,
     outside: Lan,
     inside: Lan,
     /// Directions of the management network that carry nothing.
@@ -138,6 +143,7 @@ impl World {
                 .map(|number| Peer::new(&peer_setup(&setup, number)))
                 .collect(),
             targets: targets(&setup),
+            crowd: None,
             outside: Lan::default(),
             inside: Lan::default(),
             cut: BTreeSet::new(),
@@ -171,9 +177,7 @@ impl World {
             }
             let config = world.config_of(id);
             let disk = (Disk::holding(stored.clone()), children);
-            let mut node =
-                Node::boot(&config, disk, world.setup.held_packets, &mut world.random, world.now)?;
-            node.set_load_us(world.setup.load_us);
+            let node = Node::boot(&config, disk, &world.setup, &mut world.random, world.now)?;
             world.nodes.insert(id, node);
         }
         world.schedule(HOUSEKEEPING_US, Event::Housekeeping);
@@ -385,6 +389,7 @@ impl World {
                 }
             }
             Event::Broken { from, to } => self.break_connection(from, to),
+            Event::Crowd => self.run_crowd(),
             Event::Housekeeping => {
                 if self.now.ms().is_multiple_of(FIGURES_MS) {
                     self.nodes.values_mut().for_each(Node::tell_traffic);
@@ -452,7 +457,8 @@ impl World {
         for (outbound, pair) in wishes.named {
             self.checks.named(id, outbound, pair);
         }
-        for (side, has_lease, frame) in wishes.frames {
+        for sent in wishes.frames {
+            let Some((side, has_lease, frame)) = self.pass_crowd(id, sent) else { continue };
             self.checks.sent(self.now, id, (side, has_lease), &frame);
             self.forward(side, Attachment::Member(id), frame);
         }

@@ -2,6 +2,7 @@
 
 use crate::testing::host::{Target, TargetAddresses};
 use crate::testing::login::{Login, admit};
+use crate::testing::nic::{Driver, Nic};
 use crate::testing::peer::PeerSetup;
 use crate::testing::random::Random;
 use crate::testing::settings::settings_of;
@@ -58,6 +59,8 @@ pub struct Setup {
     pub witnesses: u64,
     /// Workers of each member; a power of two.
     pub workers: u32,
+    /// The driver of each member's outside NIC. Without one, every frame arrives at the first worker.
+    pub nic: Option<Driver>,
     /// The holding buffers of each worker.
     pub held_packets: usize,
     /// How many peers, at most [`PEERS_MAX`].
@@ -101,6 +104,15 @@ pub struct Setup {
     pub small_numbers: bool,
     /// What handing one SA to a worker takes of the controller's time.
     pub load_us: u64,
+    /// The controller's time for one event of a worker. Unless it is 0, events wait in their rings for their turn.
+    pub event_ns: u64,
+    /// The controller's time for one committed horizon or range.
+    pub grant_ns: u64,
+    /// The packets that one frame stands for. Peers, targets and workers count frames; members count packets. A worker's
+    /// budget has a minimum, so `held_packets` should be at least [`HELD_PACKETS_MIN`] times this number.
+    pub frame_packets: u16,
+    /// The SAs that [`World::add_crowd`](super::World::add_crowd) adds.
+    pub crowd_sas: u32,
     /// Whether the peers' clients call over IPv6; their SAs carry both versions of IP then.
     pub ipv6: bool,
     /// Whether peers reach the cluster over IPv6.
@@ -144,6 +156,7 @@ impl Default for Setup {
             members: 3,
             witnesses: 0,
             workers: 1,
+            nic: None,
             held_packets: HELD_PACKETS_MIN,
             peers: 1,
             targets: 3,
@@ -165,6 +178,10 @@ impl Default for Setup {
             ike_proposal: "",
             small_numbers: false,
             load_us: 0,
+            event_ns: 0,
+            grant_ns: 0,
+            frame_packets: 1,
+            crowd_sas: 0,
             ipv6: false,
             outside_v6: false,
             nat: false,
@@ -337,6 +354,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
     }
     ike.local_v6 = setup.outside_v6.then(|| v6_of(COMMON));
     ike.workers = setup.workers;
+    ike.hashed_esp = setup.nic.map(|nic| Nic::start(nic, setup.workers).1).unwrap_or_default();
     let config = MemberConfig {
         id: MemberId(1),
         incarnation: Incarnation(0),

@@ -59,9 +59,8 @@ impl World {
         for lan in [&mut self.outside, &mut self.inside] {
             lan.attach(Attachment::Member(id));
         }
-        let (disk, held) = ((Disk::default(), 0), self.setup.held_packets);
-        let mut node = Node::boot(&config, disk, held, &mut self.random, self.now)?;
-        node.set_load_us(self.setup.load_us);
+        let disk = (Disk::default(), 0);
+        let node = Node::boot(&config, disk, &self.setup, &mut self.random, self.now)?;
         self.nodes.insert(id, node);
         Ok(())
     }

@@ -1,0 +1,121 @@
+//! Aggregated traffic: one simulated frame stands for a burst of consecutive packets of one SA.
+//!
+//! ```text
+//!   Member, Raft: packet numbers  --commands, divided by N-->  Worker, peers, checkers: frame numbers
+//!                                 <--events, multiplied by N--
+//! ```
+//!
+//! Frame `k` stands for the packets `(k - 1) * N + 1 ..= k * N`, and it may pass only if packet `k * N` may. The numbers
+//! are converted at the rings, so the member and the worker both run unchanged. The conversion is monotonic: ranges that
+//! touch still touch, disjoint ranges stay disjoint, and ranges that share a frame show as a repeated nonce.
+
+use holdfast_cluster::State;
+use holdfast_datapath::{WorkerCommand, WorkerEvent};
+use holdfast_ipsec::{ReplayEdge, SequenceRange};
+
+/// The conversion between packet numbers and frame numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Aggregation {
+    /// The packets that one frame stands for; at least 1.
+    pub(super) packets: u16,
+}
+
+impl Aggregation {
+    pub(super) const NONE: Self = Self { packets: 1 };
+
+    /// Returns the last frame that lies entirely at or below a packet number.
+    fn frame(self, packet: u64) -> u64 {
+        packet / u64::from(self.packets)
+    }
+
+    /// Returns the last packet of a frame, or the packets in a number of frames.
+    fn last(self, frame: u64) -> u64 {
+        frame.saturating_mul(self.packets.into())
+    }
+
+    /// Returns the first packet of a frame.
+    fn first(self, frame: u64) -> u64 {
+        self.last(frame.saturating_sub(1)).saturating_add(1)
+    }
+
+    /// Returns the frames whose last packets are in a range.
+    fn frames(self, range: &SequenceRange) -> SequenceRange {
+        let packets = u64::from(self.packets);
+        SequenceRange::new(range.next().div_ceil(packets), range.end().div_ceil(packets))
+    }
+
+    /// Converts the numbers in a command from packets to frames.
+    pub(super) fn convert_command(self, command: &mut WorkerCommand) {
+        match command {
+            _ if self == Self::NONE => {}
+            WorkerCommand::InstallInbound(sa) => {
+                let mut edge = sa.replay_edge();
+                edge.right_edge = self.frame(edge.right_edge);
+                for (first, last) in &mut edge.unseen {
+                    (*first, *last) = (first.div_ceil(self.packets.into()), self.frame(*last));
+                }
+                let (floor, horizon) = (self.frame(sa.floor()), self.frame(sa.horizon()));
+                sa.restart(floor, &edge, horizon);
+            }
+            WorkerCommand::InstallOutbound { sa, .. } => {
+                let range = self.frames(sa.range());
+                sa.restart(range);
+                sa.set_reserve(sa.reserve() / u32::from(self.packets));
+            }
+            WorkerCommand::Grant { range, .. } => *range = self.frames(range),
+            WorkerCommand::Horizon { horizon, .. } => *horizon = self.frame(*horizon),
+            _ => {}
+        }
+    }
+
+    /// Converts the numbers in an event from frames to packets.
+    pub(super) fn convert_event(self, event: &mut WorkerEvent, state: &State) {
+        let multiply = |numbers: &mut [&mut u64]| {
+            numbers.iter_mut().for_each(|number| **number = self.last(**number));
+        };
+        match event {
+            _ if self == Self::NONE => {}
+            WorkerEvent::RangeLow { next, remaining, bytes, rate_pps, .. } => {
+                *next = self.first(*next);
+                multiply(&mut [remaining, bytes, rate_pps]);
+            }
+            WorkerEvent::HorizonLow { right_edge, horizon, waiting, bytes, rate_pps, .. } => {
+                *waiting = waiting.saturating_mul(self.packets.into());
+                multiply(&mut [right_edge, horizon, bytes, rate_pps]);
+            }
+            WorkerEvent::Ambiguous { sequence, .. } => *sequence = self.last(*sequence),
+            WorkerEvent::Stopped { sas, .. } => {
+                for sa in sas {
+                    let Some(child) = state.child(sa.id) else { continue };
+                    // A worker that used nothing stopped where it began, which may be in the middle of a frame.
+                    let next = |next| self.first(next).max(child.outbound_start);
+                    sa.outbound_next = sa.outbound_next.map(next);
+                    if let Some(ReplayEdge { right_edge, unseen }) = &mut sa.edge {
+                        *right_edge = self.last(*right_edge).max(child.edge.right_edge);
+                        for (first, last) in unseen {
+                            (*first, *last) = (self.first(*first), self.last(*last));
+                        }
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adjacent_ranges_stay_adjacent_and_a_stop_resumes_at_the_same_frame() {
+        let aggregation = Aggregation { packets: 16 };
+        for middle in 1..100 {
+            let before = aggregation.frames(&SequenceRange::new(1, middle));
+            let after = aggregation.frames(&SequenceRange::new(middle, 200));
+            assert_eq!((before.next(), before.end(), after.end()), (1, after.next(), 13));
+            let resumed = SequenceRange::new(aggregation.first(middle), u64::MAX);
+            assert_eq!(aggregation.frames(&resumed).next(), middle);
+        }
+    }
+}
