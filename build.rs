@@ -1,13 +1,13 @@
-//! What only the package that owns the binaries can say.
+//! Build settings that must come from the package that contains the binaries.
 //!
-//! `cfg(dpdk)` where DPDK is installed, the run path to libraries outside the system's folders
-//! (link arguments do not cross packages), and the version stamp. Bindings are made in
-//! `crates/dpdk-sys`.
+//! This script sets `cfg(dpdk)` if DPDK is installed, the rpath for libraries outside the system
+//! directories (link arguments do not propagate between packages), and the version string. The
+//! bindings are generated in `crates/dpdk-sys`.
 
 use std::env;
 use std::process::Command;
 
-/// Folders the dynamic linker searches by itself.
+/// The directories that the dynamic linker searches by default.
 const SYSTEM_FOLDERS: &[&str] = &["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
 
 fn main() {
@@ -23,14 +23,16 @@ fn main() {
     println!("cargo::rustc-env=HOLDFAST_VERSION={}", version());
 }
 
-/// Debian's multiarch folders, such as /usr/lib/x86_64-linux-gnu, are the system's, too.
+/// Returns whether the dynamic linker searches `folder` by default, which includes Debian's
+/// multiarch directories such as /usr/lib/x86_64-linux-gnu.
 fn is_system_folder(folder: &str) -> bool {
     let parent = folder.rsplit_once('/').map_or("", |(parent, _)| parent);
     let multiarch = folder.ends_with("-linux-gnu") && SYSTEM_FOLDERS.contains(&parent);
     multiarch || SYSTEM_FOLDERS.contains(&folder)
 }
 
-/// `0.1.0 (1a2b3c4d5e6f)`. A debug build carries no commit: each one would rebuild it.
+/// Returns a version such as `0.1.0 (1a2b3c4d5e6f)`. Debug builds omit the commit, because every
+/// commit would otherwise cause a rebuild.
 fn version() -> String {
     let number = env::var("CARGO_PKG_VERSION").unwrap_or_default();
     if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {

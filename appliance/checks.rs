@@ -1,14 +1,15 @@
-//! Whether targets serve, as this member finds by asking them itself, beside what `holdfast-target` says.
+//! Active health checks of targets (backends), in addition to the health that `holdfast-target`
+//! reports.
 //!
 //! ```text
 //!   thread for each target: connect from this member's inside address --> Judge --> changed? --> channel, wake
 //! ```
 //!
-//! The questions go through the kernel's interface on the inside port, which has that address. Every member asks, so a
-//! successor knows before it owns.
+//! Checks are sent through the kernel interface of the inside port, which has this member's inside
+//! address. Every member runs the checks, so a standby knows the results before it takes over.
 //!
-//! A check that cannot be run on this member says nothing about its target. The target keeps its last result, and
-//! [`Checker::local_fault`] has the reason.
+//! A check that cannot be run on this member says nothing about its target. The target keeps its
+//! last result, and [`Checker::local_fault`] returns the reason.
 
 use crate::config::Traffic;
 use crate::deadline::DeadlineStream;
@@ -30,31 +31,33 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Pause between two questions, and how long an answer may take.
+/// The pause between two checks. `LIMIT` is the timeout for connecting and for each read or write.
 const PAUSE: Duration = Duration::from_secs(1);
 const LIMIT: Duration = Duration::from_secs(1);
-/// The time for the whole exchange after connecting, so that a target cannot keep its check open by answering slowly.
+/// The time for the whole exchange after connecting, so that a target cannot keep its check open by
+/// answering slowly.
 const EXCHANGE_LIMIT: Duration = Duration::from_secs(2);
 /// The maximum number of threads that the controller restarts in one turn.
 const RESTARTS_PER_TURN: usize = 4;
-/// Answers in a row that change what is believed of a target: one lost segment is no outage.
+/// The number of consecutive results that change a target's health, so that one lost segment is not
+/// an outage.
 const FAILURES: u8 = 3;
 const SUCCESSES: u8 = 2;
-/// Octets of an answer that tell its status.
+/// The number of bytes of an HTTP response up to the end of its status code.
 const STATUS_LEN: usize = 12;
 /// The maximum number of bytes that are read to find the final status behind interim responses.
 const RESPONSE_BYTES_MAX: u64 = 64 * 1_024;
 
-/// Whether a target serves, as its thread found.
+/// A target, and whether its health check passes.
 type Finding = (TargetId, bool);
 
-/// What wakes the one who asks for findings.
+/// A callback that wakes the thread that calls [`Checker::poll`].
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
 /// A function that starts a thread. Tests replace it.
 type Spawn = fn(Box<dyn FnOnce() + Send>) -> io::Result<()>;
 
-/// Asks targets, each in a thread of its own.
+/// The runner of health checks, with one thread per target.
 pub struct Checker {
     own: Option<Ipv4Addr>,
     /// The targets that have a check. A thread ends when its token is dropped.
@@ -104,7 +107,8 @@ impl fmt::Debug for Checker {
 }
 
 impl Checker {
-    /// One that asks from this member's inside address, if the kernel has it; `wake` is called with news.
+    /// Creates a checker that connects from this member's inside address, if a kernel interface has
+    /// that address. `wake` is called whenever there is something to poll.
     pub fn new(traffic: Option<&Traffic>, wake: Wake) -> Self {
         let inside = traffic.map(|traffic| &traffic.inside);
         let own = inside.and_then(|inside| inside.address.filter(|_| inside.kernel.is_some()));
@@ -123,7 +127,7 @@ impl Checker {
         new
     }
 
-    /// Asks these targets, and no others.
+    /// Replaces the set of targets to check.
     pub fn set_targets(&mut self, targets: &[TargetConfig]) {
         self.asked.retain(|_, (known, _)| targets.contains(known));
         self.faults.retain(|id, _| self.asked.contains_key(id));
@@ -135,8 +139,8 @@ impl Checker {
         }
     }
 
-    /// Returns the next change in whether a target serves. Call this in every turn: it also keeps
-    /// [`Self::local_fault`] current and restarts threads.
+    /// Returns the next change in a target's health. Call this in every iteration of the event
+    /// loop: it also updates [`Self::local_fault`] and restarts threads.
     pub fn poll(&mut self) -> Option<Finding> {
         while let Ok((id, token, news)) = self.news.1.try_recv() {
             // A report from a check that has been changed or removed is out of date.
@@ -162,7 +166,8 @@ impl Checker {
         None
     }
 
-    /// Returns the reason while a health check cannot be run on this member, as of the last [`Self::poll`].
+    /// Returns the reason while a health check cannot be run on this member, as of the last
+    /// [`Self::poll`].
     #[must_use]
     pub fn local_fault(&self) -> Option<String> {
         let (id, reason) = self.faults.first_key_value()?;
@@ -171,7 +176,8 @@ impl Checker {
     }
 
     fn start(&mut self, target: TargetConfig) {
-        // The configuration allows no check of an IPv6 target: the kernel's interface has no IPv6 address.
+        // The configuration allows no check of an IPv6 target: the kernel's interface has no IPv6
+        // address.
         let (Some(check), IpAddr::V4(address)) = (target.check.clone(), target.address) else {
             return;
         };
@@ -214,7 +220,8 @@ impl Checker {
     }
 }
 
-/// A thread's link to the [`Checker`]. Dropping it reports the thread's end, also after a panic or a failed start.
+/// A thread's link to the [`Checker`]. Dropping it reports the thread's end, also after a panic or
+/// a failed start.
 struct Reporter {
     id: TargetId,
     token: Weak<()>,
@@ -271,7 +278,7 @@ impl Watch {
     }
 }
 
-/// What is believed of a target, and what was heard since that does not fit.
+/// A target's current health, and the number of consecutive results that contradict it.
 #[derive(Debug, Default)]
 struct Judge {
     serves: Option<bool>,
@@ -279,7 +286,7 @@ struct Judge {
 }
 
 impl Judge {
-    /// Takes an answer; gives what is believed from now on if that is new.
+    /// Records the result of a check, and returns the target's health if it has changed.
     fn hear(&mut self, served: bool) -> Option<bool> {
         if self.serves == Some(served) {
             self.others = 0;
@@ -287,7 +294,8 @@ impl Judge {
         }
         self.others = self.others.saturating_add(1);
         let needed = if served { SUCCESSES } else { FAILURES };
-        // A target that nothing is known of serves until it is shown that it does not.
+        // The first result is reported at once if it is a success; failures must reach the
+        // threshold.
         let is_new = self.others >= needed || served && self.serves.is_none();
         if !is_new {
             return None;
@@ -310,7 +318,8 @@ fn ask(own: Ipv4Addr, target: Ipv4Addr, check: &Check) -> Result<(), Failure> {
     }
 }
 
-/// Sends the SYN. Whatever fails before that is local: no descriptor, no source address or port, no route.
+/// Sends the SYN. Whatever fails before that is local: no descriptor, no source address or port, no
+/// route.
 fn begin_connecting(own: Ipv4Addr, target: SocketAddr) -> Result<Socket, Failure> {
     let local = |what: String, error: io::Error| {
         Failure::Local(io::Error::new(error.kind(), format!("cannot {what}: {error}")))
@@ -342,7 +351,8 @@ fn finish_connecting(socket: Socket) -> io::Result<TcpStream> {
 }
 
 fn ask_for_page(mut stream: DeadlineStream<'_>, host: Ipv4Addr, path: &str) -> io::Result<()> {
-    // In one piece: a server may answer the first segment and close, and what follows would reset the connection.
+    // Send the request in one write: a server may answer the first segment and close, and further
+    // segments would then reset the connection.
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: holdfast\r\nConnection: close\r\n\r\n"
     );
@@ -353,14 +363,15 @@ fn ask_for_page(mut stream: DeadlineStream<'_>, host: Ipv4Addr, path: &str) -> i
     }
 }
 
-/// Reads the status of the final response. Interim responses such as 103 may precede it (RFC 9110 section 15.2).
+/// Reads the status of the final response. Interim responses such as 103 may precede it (RFC 9110
+/// section 15.2).
 fn final_status(stream: impl Read) -> io::Result<u16> {
     let mut reader = BufReader::new(stream.take(RESPONSE_BYTES_MAX));
     loop {
         let mut answer = [0; STATUS_LEN];
         reader.read_exact(&mut answer)?;
         let status = str::from_utf8(&answer).ok().and_then(|line| line.strip_prefix("HTTP/1."));
-        // The version's last digit and a blank stand before it.
+        // The last digit of the HTTP version and a space precede the status code.
         let status = status.and_then(|rest| rest.get(2..)?.parse::<u16>().ok());
         match status {
             // After 101 the connection no longer speaks HTTP.
@@ -384,7 +395,8 @@ fn skip_headers(reader: &mut impl BufRead) -> io::Result<()> {
     Err(io::Error::other("the target's interim (1xx) HTTP response is incomplete or too long"))
 }
 
-/// A whole handshake, in which the server shows a certificate with this name. Who has signed that is for clients to know.
+/// Completes a TLS handshake and checks that the server's certificate is for `name`. Verifying the
+/// issuer is left to the target's clients.
 fn ask_for_certificate(mut stream: DeadlineStream<'_>, name: &str) -> io::Result<()> {
     let provider = Arc::new(ring::default_provider());
     let verifier = Arc::new(NameAlone { provider: Arc::clone(&provider) });
@@ -402,7 +414,7 @@ fn ask_for_certificate(mut stream: DeadlineStream<'_>, name: &str) -> io::Result
     Ok(())
 }
 
-/// Takes a certificate that is of the right name, whoever signed it.
+/// A verifier that accepts any certificate with the expected name, regardless of its issuer.
 #[derive(Debug)]
 struct NameAlone {
     provider: Arc<CryptoProvider>,
@@ -455,7 +467,7 @@ mod tests {
     const HERE: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
     #[test]
-    fn one_answer_changes_nothing_but_the_first() {
+    fn target_health_changes_only_after_consecutive_results_or_a_first_success() {
         let mut judge = Judge::default();
         let answers = [true, false, false, true, false, false, false, true, false, true, true];
         let told: Vec<_> =
@@ -469,7 +481,7 @@ mod tests {
         );
     }
 
-    /// Answers one connection with these octets.
+    /// Answers one connection with `answer`, and returns the listening port.
     fn serve(answer: &'static str) -> u16 {
         let listener = TcpListener::bind((HERE, 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -481,7 +493,8 @@ mod tests {
         port
     }
 
-    /// Shakes hands with one client, as the server of these names, and speaks only `version` of TLS.
+    /// Serves one TLS handshake of `version` with a certificate for `names`, and returns the
+    /// listening port.
     fn serve_tls(names: &[&str], version: &'static rustls::SupportedProtocolVersion) -> u16 {
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();
         let made = rcgen::generate_simple_self_signed(names).unwrap();
@@ -504,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_well_if_its_certificate_has_the_name() {
+    fn tls_check_passes_only_if_the_certificate_matches_the_name() {
         for version in rustls::ALL_VERSIONS {
             for (name, is_well) in [
                 ("www.example.org", true),
@@ -520,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_well_by_its_status() {
+    fn http_check_passes_only_on_a_final_2xx_or_3xx_status() {
         for (answer, is_well) in [
             ("HTTP/1.1 200 OK\r\n\r\n", true),
             ("HTTP/1.0 302 Found\r\n\r\n", true),
@@ -536,7 +549,7 @@ mod tests {
             let check = Check::Http { port: serve(answer), path: "/health".into() };
             assert_eq!(ask(HERE, HERE, &check).is_ok(), is_well, "{answer:?}");
         }
-        // Kept bound, or the check itself may be given the port and reach itself.
+        // Keep the port bound, or the check could get it as its source port and connect to itself.
         let closed = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         closed.bind(&SocketAddr::from((HERE, 0)).into()).unwrap();
         let port = closed.local_addr().unwrap().as_socket().unwrap().port();
@@ -589,7 +602,8 @@ mod tests {
         }
     }
 
-    /// Returns a checker with this source address, and a function that waits until its threads have news.
+    /// Returns a checker with this source address, and a function that waits until its threads have
+    /// news.
     fn checker(own: Option<Ipv4Addr>) -> (Checker, impl Fn()) {
         let (wake, woken) = channel();
         let mut checker = Checker::new(None, Arc::new(move || wake.send(()).unwrap_or(())));

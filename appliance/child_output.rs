@@ -5,11 +5,11 @@ use std::io::{self, Read};
 use std::process::{Child, Output};
 use std::thread;
 
-/// The size limit of each of a program's two outputs: twice the largest answer of a member.
+/// The size limit for each of stdout and stderr: twice the largest response of the control API.
 const OUTPUT_BYTES_MAX: u64 = 2 * holdfast_api::FRAME_BYTES_MAX as u64;
 
-/// Waits for a program like [`Child::wait_with_output`]. An output that exceeds the limit is closed, which ends the
-/// program.
+/// Waits for a program like [`Child::wait_with_output`]. An output that exceeds the limit is
+/// closed, which ends the program.
 ///
 /// # Errors
 /// Returns the system's error, or [`io::ErrorKind::FileTooLarge`] with the limit.

@@ -1,10 +1,12 @@
-//! What happened of late, for whoever asks the member: every line of the log that has an `event`.
+//! The in-memory event log: recent log lines that have an `event` field, kept for
+//! `holdfast events`.
 //!
 //! ```text
 //!   any thread --tracing--> Recorder --> queue --> Chronicle (the controller's) --> `holdfast events`
 //! ```
 //!
-//! Contract: whoever writes never waits. What finds the queue full is left out here; the log has it.
+//! Logging never blocks. If the queue is full, the event is omitted here but still goes to the
+//! process log.
 
 use crossbeam::queue::ArrayQueue;
 use holdfast_api::{Event, Events, EventsRequest};
@@ -18,16 +20,18 @@ use tracing_subscriber::layer::Context;
 
 use crate::clock;
 
-/// Events between two looks of the controller, which takes some a second.
+/// The number of events that can be queued until the controller drains the queue, which it does
+/// several times a second.
 const QUEUE_LEN: usize = 2_048;
-/// Places that stay free, more than there are threads: who pushes to a full queue may spin.
+/// The number of slots that stay free, because a push to a full queue may spin. It exceeds the
+/// number of threads.
 const SPARE: usize = 64;
-/// Events that are kept: days of a quiet cluster, and the whole of a storm's beginning and end.
+/// The number of events kept: enough for days of a quiet cluster, or for a burst from start to end.
 const KEPT: usize = 8_192;
-/// Events of one answer.
+/// The maximum number of events in one response.
 const PAGE: usize = 512;
 
-/// Takes events out of the stream of the log.
+/// A `tracing` layer that queues every log line with an `event` field.
 #[derive(Debug, Clone)]
 pub struct Recorder(Arc<ArrayQueue<Event>>);
 
@@ -62,7 +66,7 @@ const fn level_name(level: Level) -> &'static str {
     }
 }
 
-/// Reads the fields of one line.
+/// A visitor that collects the fields of one log line.
 #[derive(Debug, Default)]
 struct Reader {
     name: Option<String>,
@@ -90,7 +94,7 @@ impl Visit for Reader {
     }
 }
 
-/// The events that are kept, numbered from the start of the daemon.
+/// The most recent events, numbered from the start of the daemon.
 #[derive(Debug)]
 pub struct Chronicle {
     recorder: Recorder,
@@ -99,13 +103,14 @@ pub struct Chronicle {
 }
 
 impl Chronicle {
-    /// Keeps what `recorder` takes.
+    /// Creates an event log that stores the events queued by `recorder`.
     #[must_use]
     pub const fn new(recorder: Recorder) -> Self {
         Self { recorder, kept: VecDeque::new(), last: 0 }
     }
 
-    /// Takes what came since the last time, under the owner of `epoch`.
+    /// Stores the events queued since the last call, and tags them with the current owner's
+    /// `epoch`.
     pub fn take(&mut self, epoch: u64) {
         while let Some(event) = self.recorder.0.pop() {
             self.last = self.last.saturating_add(1);
@@ -116,10 +121,11 @@ impl Chronicle {
         }
     }
 
-    /// One page of what is asked for.
+    /// Returns one page of the events that match `request`.
     #[must_use]
     pub fn page(&self, request: &EventsRequest, started_unix_ms: u64) -> Events {
-        // A number of an earlier start: everything is new to whoever names it.
+        // A number beyond the last event is from before a restart, so all events are new to the
+        // client.
         let after = if request.after > self.last { 0 } else { request.after };
         let fits = |event: &&Event| event.number > after && event.unix_ms >= request.since_unix_ms;
         let mut found = self.kept.iter().filter(fits);
@@ -151,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_a_name_is_kept_with_its_particulars() {
+    fn log_lines_with_an_event_field_are_stored_and_can_be_filtered() {
         let chronicle = happened(2);
         let page = chronicle.page(&EventsRequest::default(), 5);
         let [first, second] = page.events.as_slice() else { panic!("{page:?}") };
@@ -168,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_earliest_make_room_and_pages_follow_each_other() {
+    fn oldest_events_are_evicted_and_paging_returns_the_rest_in_order() {
         let chronicle = happened(KEPT as u64 + 3);
         let mut after = 0;
         let mut numbers = Vec::new();

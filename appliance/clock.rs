@@ -1,14 +1,14 @@
-//! The one clock of the process.
+//! The clock that all threads of the process share.
 
 use holdfast_packet::Nanos;
 use rustix::time::{ClockId, clock_gettime};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Nanoseconds since the boot of the machine, suspended time included.
+/// Returns the nanoseconds since boot, including time spent suspended.
 ///
-/// `CLOCK_BOOTTIME`, because a lease must not outlive a suspend: it goes on while the machine sleeps.
-/// A hypervisor that holds the whole machine may hold this clock too ([`stops_with_the_machine`]).
-/// Controller and workers compare times of this clock only. It is read without entering the kernel.
+/// This uses `CLOCK_BOOTTIME`, so that the ownership lease expires during a suspend. A hypervisor
+/// that pauses the machine may also pause this clock (see [`stops_with_the_machine`]). The
+/// controller and the workers compare only times of this clock. Reading it needs no system call.
 #[must_use]
 pub fn now() -> Nanos {
     let time = clock_gettime(ClockId::Boottime);
@@ -17,35 +17,36 @@ pub fn now() -> Nanos {
     Nanos(seconds.saturating_mul(1_000_000_000).saturating_add(nanoseconds))
 }
 
-/// Where Linux says what it counts time by.
+/// The sysfs file that names the kernel's current clock source.
 const SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
 
-/// Whether [`now`] stands still while a hypervisor holds this machine, so that an owner which was paused
-/// finds its lease as it left it, though another member owns by then.
+/// Returns whether [`now`] stops while the hypervisor pauses this machine. If so, a resumed owner
+/// considers its lease valid even though another member has taken over.
 #[must_use]
 pub fn stops_with_the_machine() -> bool {
     std::fs::read_to_string(SOURCE).is_ok_and(|source| is_set_back(&source))
 }
 
-/// QEMU keeps `kvm-clock` over a stop and sets it to what it was; a processor's counter goes on.
+/// Returns whether the clock source is `kvm-clock`, which QEMU saves on pause and restores on
+/// resume. The CPU's own counter keeps running.
 fn is_set_back(source: &str) -> bool {
     source.trim_end() == "kvm-clock"
 }
 
-/// The wall clock in Unix milliseconds: for people, and for epochs that are to follow those of a history the log
-/// has lost. Nothing else depends on it.
+/// Returns the wall-clock time in Unix milliseconds. It is used for display, and to keep epochs
+/// increasing after the replicated log has been lost, but never for leases.
 #[must_use]
 pub fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// By how much the wall clock may leave the other one before it counts as set: far more than two
-/// readings lie apart, far less than an operator would notice.
+/// The difference between the wall clock and [`now`] at which the wall clock counts as stepped. It
+/// is far more than the delay between two readings, and far less than an operator would notice.
 const WALL_CLOCK_SET_MS: u64 = 500;
 
-/// Turns moments of [`now`] into Unix milliseconds, the same moment into the same number each time,
-/// until somebody sets the wall clock.
+/// A converter from times of [`now`] to Unix milliseconds. The same time always gives the same
+/// result, until the wall clock is stepped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Calendar {
     anchor: Nanos,
@@ -53,20 +54,20 @@ pub struct Calendar {
 }
 
 impl Calendar {
-    /// A calendar by which `anchor` is `unix_ms`.
+    /// Creates a converter in which `anchor` corresponds to `unix_ms`.
     #[must_use]
     pub const fn new(anchor: Nanos, unix_ms: u64) -> Self {
         Self { anchor, anchor_unix_ms: unix_ms }
     }
 
-    /// Follows the wall clock if it was set since.
+    /// Moves the anchor if the wall clock has been stepped.
     pub const fn follow(&mut self, now: Nanos, unix_ms: u64) {
         if self.unix_ms(now).abs_diff(unix_ms) >= WALL_CLOCK_SET_MS {
             *self = Self::new(now, unix_ms);
         }
     }
 
-    /// `moment` in Unix milliseconds.
+    /// Returns `moment` in Unix milliseconds.
     #[must_use]
     pub const fn unix_ms(&self, moment: Nanos) -> u64 {
         let after_ms = moment.ms_since(self.anchor);
@@ -80,11 +81,11 @@ mod tests {
     use super::{Calendar, Nanos};
 
     #[test]
-    fn a_moment_keeps_its_date_until_the_wall_clock_is_set() {
+    fn unix_time_conversion_is_stable_until_the_wall_clock_is_stepped() {
         let mut calendar = Calendar::new(Nanos::from_ms(1_000), 50_000);
         let moment = Nanos::from_ms(400);
         assert_eq!(calendar.unix_ms(moment), 49_400);
-        // Two readings never fall together exactly.
+        // The two clocks are never read at exactly the same time.
         calendar.follow(Nanos::from_ms(2_000), 51_001);
         assert_eq!(calendar.unix_ms(moment), 49_400);
         assert_eq!(calendar.unix_ms(Nanos::from_ms(2_000)), 51_000);
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_the_hypervisor_sets_is_known_by_its_name() {
+    fn kvm_clock_is_detected_as_stopping_while_the_vm_is_paused() {
         assert!(super::is_set_back("kvm-clock\n"));
         assert!(!super::is_set_back("tsc\n"));
     }

@@ -1,4 +1,4 @@
-//! Starting a member, step by step, each one a condition of the next.
+//! Startup of the daemon. Each step runs only if the previous step succeeded.
 
 use crate::checks::Checker;
 use crate::config::shared::Document;
@@ -30,13 +30,13 @@ use std::path::Path;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// Why the daemon did not start, or ended other than by request.
+/// An error that prevented the daemon from starting, or that ended it unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
-    /// The cryptography does not compute what it should.
+    /// The cryptographic self-test failed.
     #[error("the cryptographic self-test failed: {0}")]
     SelfTest(CryptoError),
-    /// The member's file cannot be read a second time.
+    /// The member's configuration file could not be read again during startup.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The data directory cannot be used.
@@ -48,24 +48,25 @@ pub enum DaemonError {
     /// DPDK, its ports or its threads did not start.
     #[error(transparent)]
     Workers(#[from] WorkerError),
-    /// Configuration or log are not usable for a member.
+    /// The member cannot start with this configuration or replicated log.
     #[error(transparent)]
     Member(#[from] MemberError),
-    /// A socket or a thread could not be had.
+    /// A socket, thread or other system resource could not be created.
     #[error("{what}: {source}")]
     Io {
-        /// What for.
+        /// A description of the operation that failed.
         what: String,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It ran and could not go on.
+    /// The controller failed after startup.
     #[error(transparent)]
     Controller(#[from] ControllerError),
 }
 
 impl DaemonError {
-    /// Whether the next process would end like this one, until somebody has done what the error says.
+    /// Returns whether the error is permanent: a restart would fail in the same way until an
+    /// operator fixes the cause.
     #[must_use]
     pub const fn is_for_good(&self) -> bool {
         matches!(self, Self::Member(_) | Self::Controller(ControllerError::HaltedForGood(_)))
@@ -77,11 +78,11 @@ fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> DaemonError {
     move |source| DaemonError::Io { what, source }
 }
 
-/// Runs the member of the file at `path`, which says `config`, until it is asked to stop. What all members share it
-/// takes from the replicated log, once that has it.
+/// Runs the member until it is asked to stop. `config` is the content of the file at `path`. The
+/// cluster-wide configuration comes from the replicated log, once the log contains one.
 ///
 /// # Errors
-/// [`DaemonError`] says what the daemon could not do without.
+/// Returns a [`DaemonError`] if startup fails or the daemon cannot continue.
 pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError> {
     choose_aead(config.traffic.as_ref().and_then(|traffic| traffic.dpdk.aead))
         .map_err(DaemonError::SelfTest)?;
@@ -91,7 +92,8 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
     if let Some(demand) = config.traffic.as_ref().and_then(worker::Demand::of) {
         vacate_worker_cpus(demand.cpus());
     }
-    // Before anything else that another member could hear of: who starts is somebody new.
+    // Opening the store starts a new incarnation, which must happen before this member contacts any
+    // other.
     let cluster = &config.cluster;
     let credentials = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key)?;
     let store = open_store(&config, &credentials)?;
@@ -108,7 +110,8 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
     Ok(())
 }
 
-/// Moves the threads that exist so far, and thereby all later ones except the workers, off the workers' CPUs.
+/// Moves the threads that exist so far, and thereby all later ones except the workers, off the
+/// workers' CPUs.
 fn vacate_worker_cpus(cpus: &[usize]) {
     if cpus.is_empty() {
         return;
@@ -124,7 +127,7 @@ fn vacate_worker_cpus(cpus: &[usize]) {
     }
 }
 
-/// Settles on an implementation of AES-GCM, before the first key is expanded.
+/// Selects the AES-GCM implementation. This must run before the first key is expanded.
 fn choose_aead(configured: Option<Level>) -> Result<(), CryptoError> {
     let (fastest, _) = Level::fastest();
     for (level, error) in Level::broken() {
@@ -156,12 +159,12 @@ pub(crate) fn open_store(config: &Config, credentials: &Credentials) -> Result<S
     Ok(store)
 }
 
-/// What a member is started with, and where that is from.
+/// The configuration that a member starts with, and its source.
 struct Shared {
     path: std::path::PathBuf,
     config: Config,
     document: Document,
-    /// The revision of the log that it is; 0 for the file.
+    /// The revision of the configuration in the replicated log, or 0 if it comes from the file.
     generation: u64,
     settings: SettingMap,
 }
@@ -170,7 +173,7 @@ impl Shared {
     fn of(config: Config, path: &Path, store: &Store) -> Result<Self, DaemonError> {
         let whole = Config::load(path).and_then(|_| Document::load(path));
         let document = whole.or_else(|error| Document::load_own(path).ok_or(error))?;
-        // A log that cannot be read ends the member later, and says more.
+        // An unreadable log stops the member later, with a more detailed error.
         let logged = store.recovered.settings().unwrap_or_default();
         let generation = logged.generation();
         let path = path.to_owned();
@@ -190,7 +193,8 @@ impl Shared {
                 let settings = logged.in_force().clone();
                 Ok(Self { path, config, document, generation, settings })
             }
-            // It votes all the same, and says what is in the way of more.
+            // With the file's configuration the member can still vote, and reports why it cannot
+            // take over.
             Err(_) => Ok(of_file(config, document)),
         }
     }
@@ -261,7 +265,7 @@ fn assemble(
     };
     let settings = SettingsReader::start(origin, foundation.wake())
         .map_err(io("cannot start the configuration thread"))?;
-    // A routing daemon can speak on the outside network only through the kernel's interface there.
+    // A routing daemon can reach the outside network only through that port's kernel interface.
     let outside = config.traffic.as_ref().map(|traffic| &traffic.outside);
     let speaker = outside.filter(|port| port.kernel.is_some()).and_then(|port| port.address);
     let host_watch =
@@ -298,7 +302,8 @@ fn assemble(
     })
 }
 
-/// What the guardian of this process needs. Its death is noticed without, a lease later.
+/// Sets up the state that the guardian (crash monitor) needs. Without it, a crash is detected only
+/// when the lease expires.
 fn ward(config: &Config, process: u64) -> Option<Ward> {
     let config::Cluster { ca, certificate, key, .. } = config.cluster.clone();
     let ward =
@@ -343,7 +348,7 @@ fn start_workers(
     worker::start(&plan, tables)
 }
 
-/// The operator's configuration in the replica's words.
+/// Converts the operator's configuration to the replica's configuration.
 #[must_use]
 pub fn replica_config(config: &Config, incarnation: u64) -> holdfast_replica::Config {
     let peers = &config.cluster.members;
@@ -361,7 +366,7 @@ pub fn replica_config(config: &Config, incarnation: u64) -> holdfast_replica::Co
     replica
 }
 
-/// The operator's configuration in the member's words.
+/// Converts the operator's configuration to a [`MemberConfig`].
 fn member_config(
     config: &Config,
     incarnation: u64,
@@ -411,7 +416,7 @@ fn member_config(
     }
 }
 
-/// What a running member can go by without a restart.
+/// Returns the settings that a running member can apply without a restart.
 pub(crate) fn shared_config(
     cluster: &config::Cluster,
     config: &config::Traffic,
@@ -447,7 +452,8 @@ fn addresses_of(traffic: &config::Traffic) -> Addresses {
         address: prefix.address().into(),
         length: prefix.length(),
     };
-    // Where every member is in a network of its own.
+    // The port's own network and gateway take precedence, because each member may be in a different
+    // subnet.
     let outside_prefix = network(own.network.unwrap_or(addresses.outside_prefix));
     let gateway = own.gateway.or(addresses.outside_gateway);
     let way_v6 = addresses.outside_ipv6.map(|own| (own.prefix, own.gateway.map(IpAddr::from)));

@@ -1,13 +1,14 @@
 //! A TCP stream with one deadline for all of its reads and writes.
 //!
-//! A socket's own timeout starts again with every byte, and rustls makes many reads within one call. A limit on a whole
-//! exchange must therefore be enforced below TLS.
+//! A socket's own timeout starts again with every byte, and rustls makes many reads within one
+//! call. A limit on a whole exchange must therefore be enforced below TLS.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// A blocking stream that fails with [`ErrorKind::TimedOut`] at a deadline, or after a silence.
+/// A blocking stream that fails with [`ErrorKind::TimedOut`] at a deadline or after an idle
+/// timeout.
 #[derive(Debug)]
 pub(crate) struct DeadlineStream<'a> {
     stream: &'a TcpStream,

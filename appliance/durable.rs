@@ -1,15 +1,16 @@
-//! Files that a crash or a power failure leaves with either the old content or the new.
+//! Atomic file replacement: after a crash or power failure, a file has either its old or its new
+//! content.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Writes `content` to `unfinished`, with the permissions `mode` if there was none, and puts that in the place of `path`
-/// once the disk has it. Both lie in one folder.
+/// Writes `content` to the temporary file `unfinished`, syncs it and renames it to `path`. Both
+/// paths must be in the same directory. `mode` applies only if `unfinished` does not exist yet.
 ///
 /// # Errors
-/// What the system says. `path` is as it was then, or new.
+/// Returns any I/O error. `path` then has either its old or its new content.
 pub(crate) fn replace(path: &Path, unfinished: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).mode(mode).open(unfinished)?;
@@ -19,10 +20,10 @@ pub(crate) fn replace(path: &Path, unfinished: &Path, content: &[u8], mode: u32)
     path.parent().map_or(Ok(()), sync_folder)
 }
 
-/// Returns once the disk has the names in a folder.
+/// Syncs a directory's entries to disk.
 ///
 /// # Errors
-/// What the system says.
+/// Fails if the directory cannot be opened or synced.
 pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }

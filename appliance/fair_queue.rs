@@ -1,12 +1,13 @@
 //! Scheduling of the work that other processes cause on the controller thread.
 //!
-//! The controller runs under `SCHED_FIFO`. It must return to its heartbeats within a fraction of a tick, and it must not
-//! stay busy either, because Linux suspends real-time threads that use more than 95 % of a second. A listener therefore
-//! does no work when a socket becomes ready. It puts the socket into a [`FairQueue`] and serves the queue in small steps:
+//! The controller runs under `SCHED_FIFO`. It must return to its heartbeats within a fraction of a
+//! tick, and it must not stay busy either, because Linux suspends real-time threads that use more
+//! than 95 % of a second. A listener therefore does no work when a socket becomes ready. It puts
+//! the socket into a [`FairQueue`] and serves the queue in small steps:
 //!
 //! * [`Turn`] limits the steps in one turn of the controller;
-//! * [`FairQueue`] limits the share of the controller's time, and serves its sources in rotation, so that a source gains
-//!   nothing by opening more connections.
+//! * [`FairQueue`] limits the share of the controller's time, and serves its sources in rotation,
+//!   so that a source gains nothing by opening more connections.
 
 use holdfast_packet::Nanos;
 use mio::Token;
@@ -24,7 +25,8 @@ const STEP_COST_MIN_NS: u64 = 25_000;
 /// An idle queue saves up its share of this much time, so that occasional work is not delayed.
 const SAVINGS_MS: u64 = 500;
 
-/// The longest pause after a step. A step only seems to cost more when the whole process was suspended during it.
+/// The longest pause after a step. A step only seems to cost more when the whole process was
+/// suspended during it.
 const PAUSE_MS_MAX: u64 = 1_000;
 
 /// The work of one listener in one turn of the controller.
@@ -46,7 +48,7 @@ impl Turn {
 #[derive(Debug)]
 pub(crate) struct FairQueue<S> {
     percent: u64,
-    /// The time at which the share has paid for all steps so far.
+    /// The time at which this queue's share of CPU time covers all steps so far.
     paid_at: Nanos,
     /// The sources in the order of their turns. Each has at least one socket.
     sources: VecDeque<(S, VecDeque<Token>)>,
@@ -84,12 +86,14 @@ impl<S: PartialEq> FairQueue<S> {
         });
     }
 
-    /// Returns the time from which [`Self::pop`] yields a socket, or `None` if no socket is waiting.
+    /// Returns the time from which [`Self::pop`] yields a socket, or `None` if no socket is
+    /// waiting.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.sources.is_empty()).then(|| self.paid_at.minus_ms(SAVINGS_MS))
     }
 
-    /// Takes the next socket, if the share allows another step. The caller must [`charge`](Self::charge) that step.
+    /// Takes the next socket, if the share allows another step. The caller must
+    /// [`charge`](Self::charge) that step.
     pub(crate) fn pop(&mut self, now: Nanos) -> Option<Token> {
         if self.due()? > now {
             return None;

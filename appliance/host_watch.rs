@@ -1,5 +1,6 @@
-//! A thread that monitors the host resources that the member needs to serve: file descriptors, and a BGP session if the
-//! common address is routed. The controller only reads the results, because reading `/proc` can block.
+//! A thread that monitors the host resources that the member needs to serve: file descriptors, and
+//! a BGP session if the common address is routed. The controller only reads the results, because
+//! reading `/proc` can block.
 
 use std::fs;
 use std::io;
@@ -23,7 +24,7 @@ struct Findings {
     is_out_of_descriptors: AtomicBool,
 }
 
-/// The latest findings. The thread ends once this is dropped.
+/// A handle to the monitoring thread's latest results. The thread ends once this is dropped.
 #[derive(Debug)]
 pub struct HostWatch(Arc<Findings>);
 
@@ -80,9 +81,11 @@ fn watch(findings: &Weak<Findings>, speaker: Option<Ipv4Addr>) {
     }
 }
 
-/// Returns both ends of each established BGP connection of `speaker` in the kernel's table of TCP connections.
+/// Returns both ends of each established BGP connection of `speaker` in the kernel's table of TCP
+/// connections.
 fn bgp_sessions(table: &str, speaker: Ipv4Addr) -> Vec<String> {
-    // The kernel prints an address as a number in the host's byte order; IPv4 in IPv6 is the last such number.
+    // The kernel prints an address as a number in the host's byte order; IPv4 in IPv6 is the last
+    // such number.
     let own = format!("{:08X}:", u32::from_ne_bytes(speaker.octets()));
     let port = format!(":{BGP_PORT:04X}");
     let session = |line: &str| {

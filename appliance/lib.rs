@@ -1,8 +1,8 @@
-//! Holdfast's shell: everything around the pure [`holdfast_member::Member`] that touches the world.
+//! The I/O layer of Holdfast, around the sans-I/O state machine [`holdfast_member::Member`].
 //!
-//! What it is: configuration, threads, sockets, log files, timers, signals, the operator's CLI.
-//! What it is not: it knows no protocol rule. Whatever decides anything lives below, where the
-//! simulator can run it.
+//! This crate contains the configuration, threads, sockets, log files, timers, signals and the
+//! operator's CLI. It contains no protocol logic: all such decisions are made in the lower crates,
+//! where the simulator can run them.
 //!
 //! ```text
 //!                      +------------------- controller thread -------------------+
@@ -19,12 +19,13 @@
 //!   workers --> statistics segment (a mapped file) --> `holdfast drop-reasons`
 //! ```
 //!
-//! Contract:
-//! * one clock ([`clock::now`]) for the controller, the workers and the lease;
-//! * the inbox is processed before timers, so that an overdue tick never precedes the message
-//!   that makes it moot;
-//! * a worker is never waited for: what does not fit its ring stays in a bounded backlog;
-//! * nothing here prints or logs key material.
+//! Guarantees:
+//! * The controller, the workers and the lease use the same clock ([`clock::now`]).
+//! * Received input is processed before timers, so an overdue tick never runs before the message
+//!   that makes it unnecessary.
+//! * The controller never waits for a worker. Commands that do not fit into a worker's ring stay in
+//!   a bounded backlog.
+//! * This crate never prints or logs key material.
 #![deny(unsafe_code)]
 
 pub mod checks;

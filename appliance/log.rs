@@ -1,13 +1,13 @@
-//! The way of log lines out of the process. Whoever writes one never waits for whoever reads it: the thread that
-//! holds the lease writes lines too, and a journal that hangs is no reason to lose the address.
+//! Non-blocking log output. The thread that renews the lease also logs, so a stalled journal must
+//! not block it and cause a failover.
 //!
 //! ```text
-//!   any thread --line--> queue --> thread of its own --> standard error output
-//!                  '---- full: left out and counted; told as soon as there is room
+//!   any thread --line--> queue --> writer thread --> standard error
+//!                  '---- full: the line is dropped; the count is logged once there is room
 //! ```
 //!
-//! Contract: a line is written whole or left out; each carries its priority where the journal reads
-//! (sd-daemon(3)); at the end of the process, and in a panic, the last lines get a moment to leave.
+//! Each line is either written completely or dropped. Lines for the journal carry a priority prefix
+//! (sd-daemon(3)). On exit and on panic, the process waits briefly for queued lines to be written.
 
 use crate::chronicle::Recorder;
 use crate::config::{self, LogFormat};
@@ -31,21 +31,22 @@ use tracing_subscriber::reload::{self, Handle};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 
-/// Lines that may wait: some seconds of everything a busy member says.
+/// The maximum number of queued lines: a few seconds of output of a busy member.
 const LINES_MAX: usize = 8_192;
-/// Places that stay free, more than there are threads that write lines. Who pushes to a full queue may meet an
-/// element that its reader is in the middle of taking, and spins until that is done; with real-time priority on
-/// the reader's processor it would spin for ever.
+/// The number of slots that stay free; it exceeds the number of threads that log. A push to a full
+/// queue may spin until the reader has finished taking an element. A real-time thread on the
+/// reader's CPU would spin forever.
 const SPARE: usize = 64;
 
-/// How long the end of the process waits for whoever reads the log.
+/// The maximum time to wait for queued lines on exit.
 const LAST_LINES: Duration = Duration::from_secs(1);
-/// How long a panic waits for whoever reads the log: the process is to end, so that another member sees it.
+/// The maximum time to wait for queued lines on panic. It is short because the other members must
+/// see the process exit.
 const LAST_LINES_OF_A_PANIC: Duration = Duration::from_millis(50);
-/// Pause between two looks whether the last lines have left. After a panic it counts towards the outage.
+/// The polling interval while waiting for queued lines. After a panic it adds to the outage.
 const LOOK_PAUSE: Duration = Duration::from_micros(100);
 
-/// The log of the process. At its end the last lines get a moment to leave.
+/// The log of the process. Dropping it waits briefly for queued lines to be written.
 #[derive(Debug)]
 #[must_use = "the last lines leave when it is dropped"]
 pub struct Log {
@@ -53,20 +54,20 @@ pub struct Log {
     control: Control,
 }
 
-/// What the running program does with its log: it changes how much is told, and keeps what happened.
+/// A handle for changing the log level at run time and for collecting events.
 #[derive(Debug, Clone)]
 pub struct Control {
     filter: Handle<EnvFilter, Registry>,
     configured: String,
-    /// Takes the events.
+    /// The queue of events for `holdfast events`.
     pub recorder: Recorder,
 }
 
 impl Control {
-    /// Has the log tell what passes `filter`; `None` for what the configuration says.
+    /// Sets the log filter. `None` restores the configured filter.
     ///
     /// # Errors
-    /// What is wrong with the filter.
+    /// Returns a message if the filter is invalid or cannot be applied.
     pub fn tell(&self, filter: Option<&str>) -> Result<(), String> {
         let filter = EnvFilter::try_new(filter.unwrap_or(&self.configured));
         let filter = filter.map_err(|error| error.to_string())?;
@@ -75,7 +76,7 @@ impl Control {
 }
 
 impl Log {
-    /// Sends log lines to the standard error output, as the configuration says.
+    /// Starts logging to standard error with the configured level and format.
     pub fn start(log: &config::Log) -> Self {
         let report = |lines| {
             tracing::warn!(
@@ -109,13 +110,13 @@ impl Log {
         Self { outlet, control }
     }
 
-    /// What the program does with it while it runs.
+    /// Returns a handle for controlling the log at run time.
     #[must_use]
     pub fn control(&self) -> Control {
         self.control.clone()
     }
 
-    /// Writes a line that is not the log's, behind all that are.
+    /// Queues an unformatted line after all log lines so far.
     pub fn say(&self, line: &str) {
         self.outlet.push(&Level::ERROR, format!("{line}\n").as_bytes());
     }
@@ -127,7 +128,7 @@ impl Drop for Log {
     }
 }
 
-/// What a thread says when it panics.
+/// Formats the panic message, with a backtrace if backtraces are enabled.
 fn last_words(panic: &PanicHookInfo<'_>) -> String {
     let (thread, backtrace) = (thread::current(), Backtrace::capture());
     let name = thread.name().unwrap_or("<unnamed>");
@@ -137,7 +138,7 @@ fn last_words(panic: &PanicHookInfo<'_>) -> String {
     }
 }
 
-/// The end of the queue that lines go into.
+/// The sending side of the queue of log lines.
 #[derive(Debug, Clone)]
 struct Outlet {
     shared: Arc<Shared>,
@@ -148,16 +149,16 @@ struct Outlet {
 #[derive(Debug)]
 struct Shared {
     lines: ArrayQueue<Vec<u8>>,
-    /// Lines that went into the queue.
+    /// The number of lines queued so far.
     taken: AtomicU64,
-    /// Lines that have left the process, or could not.
+    /// The number of lines whose write has finished or failed.
     written: AtomicU64,
     left_out: AtomicU64,
 }
 
 impl Outlet {
-    /// Has a thread write lines to `output`. It calls `report` with the number of those it left out, behind the
-    /// last that it did not.
+    /// Starts a thread that writes lines to `output`. After draining the queue, the thread calls
+    /// `report` with the number of dropped lines, if any.
     fn new(
         output: impl Write + Send + 'static,
         with_priority: bool,
@@ -172,12 +173,13 @@ impl Outlet {
         let own = Arc::clone(&shared);
         let thread = thread::Builder::new().name("holdfast-log".into());
         let spawned = thread.spawn(move || own.write_lines(output, report));
-        // Without a thread nobody writes: lines are left out, which is better than no member.
+        // If the thread cannot start, lines are dropped. That is better than not starting the
+        // member.
         let writer = spawned.map_or_else(|_| thread::current(), |handle| handle.thread().clone());
         Self { shared, writer, with_priority }
     }
 
-    /// Takes a line or leaves it out. Never waits.
+    /// Queues a line, or drops it if the queue is full. Never blocks.
     fn push(&self, level: &Level, text: &[u8]) {
         let shared = &*self.shared;
         let priority = if self.with_priority { priority(level) } else { "" };
@@ -190,7 +192,7 @@ impl Outlet {
         self.writer.unpark();
     }
 
-    /// Waits until everything taken so far is written, `patience` at most.
+    /// Waits at most `patience` until all lines queued so far are written.
     fn wait(&self, patience: Duration) {
         let taken = self.shared.taken.load(Ordering::Acquire);
         let begun = Instant::now();
@@ -204,7 +206,7 @@ impl Shared {
     fn write_lines(&self, mut output: impl Write, report: impl Fn(u64)) {
         loop {
             while let Some(line) = self.lines.pop() {
-                // Who closed the other end does not want to know.
+                // Ignore errors: the reader may have closed its end.
                 let _written = output.write_all(&line);
                 self.written.fetch_add(1, Ordering::Release);
             }
@@ -228,7 +230,7 @@ impl<'a> MakeWriter<'a> for Outlet {
     }
 }
 
-/// Takes one line; it comes whole.
+/// A writer for one log line, which arrives in a single write.
 struct Line<'a> {
     outlet: &'a Outlet,
     level: Level,
@@ -245,7 +247,7 @@ impl Write for Line<'_> {
     }
 }
 
-/// The priority of a line as the journal reads it (sd-daemon(3)).
+/// Returns the journal's priority prefix for a log level (sd-daemon(3)).
 const fn priority(level: &Level) -> &'static str {
     match *level {
         Level::ERROR => "<3>",
@@ -255,7 +257,8 @@ const fn priority(level: &Level) -> &'static str {
     }
 }
 
-/// The standard error output by a descriptor of its own: a program may keep the standard library's locked while it runs.
+/// Returns a duplicate descriptor of standard error, because a program may hold the standard
+/// library's lock for as long as it runs.
 fn errors_unlocked() -> Box<dyn Write + Send> {
     match io::stderr().as_fd().try_clone_to_owned() {
         Ok(own) => Box::new(File::from(own)),
@@ -263,7 +266,8 @@ fn errors_unlocked() -> Box<dyn Write + Send> {
     }
 }
 
-/// Whether the standard error output goes to the journal (systemd.exec(5), `JOURNAL_STREAM`).
+/// Returns whether standard error is connected to the journal (`JOURNAL_STREAM` in
+/// systemd.exec(5)).
 fn is_journal() -> bool {
     let Ok(stream) = env::var("JOURNAL_STREAM") else { return false };
     fstat(io::stderr()).is_ok_and(|own| stream == format!("{}:{}", own.st_dev, own.st_ino))
@@ -274,7 +278,7 @@ mod tests {
     use super::*;
     use std::sync::mpsc::{Receiver, Sender, channel};
 
-    /// Takes what is written only when it is let.
+    /// A writer that blocks until the test releases it.
     struct Gate {
         opened: Receiver<()>,
         written: Sender<String>,
@@ -282,7 +286,7 @@ mod tests {
 
     impl Write for Gate {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            // Open for good once the other end is gone.
+            // Once the sender is dropped, writes no longer block.
             let _opened = self.opened.recv();
             self.written.send(String::from_utf8(bytes.to_vec()).unwrap()).unwrap();
             Ok(bytes.len())
@@ -294,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn who_writes_never_waits_and_what_was_left_out_is_counted() {
+    fn logging_never_blocks_and_dropped_lines_are_counted() {
         let ((open, opened), (written, lines), (report, reports)) =
             (channel(), channel(), channel());
         let gate = Gate { opened, written };
@@ -309,7 +313,7 @@ mod tests {
         outlet.wait(Duration::MAX);
         let lines: Vec<String> = lines.try_iter().collect();
         assert_eq!(u64::try_from(lines.len()).unwrap() + left_out, most + 1_000);
-        // The writer may have one line in hand.
+        // The writer thread may already have taken one line.
         assert!((999..=1_000).contains(&left_out), "{left_out}");
         assert!((0..most).zip(&lines).all(|(number, line)| *line == format!("{number}\n")));
     }

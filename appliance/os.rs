@@ -1,6 +1,6 @@
-//! The doors to the system that Rust cannot check: mapping a file for reading, for counting and for
-//! reading what is being counted, opening a tun or tap device, asking an interface for its MTU, and asking for
-//! real-time scheduling. Of the rest of the shell only the locks of `guardian` are unsafe.
+//! Safe wrappers around unsafe system interfaces: memory-mapped counters, TUN and TAP devices,
+//! interface MTUs, socket options and real-time scheduling. The only other unsafe code in this
+//! crate is the locks of `guardian`.
 #![allow(unsafe_code, reason = "mmap, ioctl and sched_setscheduler have no safe interface")]
 
 use holdfast_packet::MacAddr;
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Maps a whole file for reading.
 ///
 /// # Errors
-/// What the system says.
+/// Returns the error of `mmap`.
 fn map_for_reading(file: &File) -> io::Result<Mmap> {
     // SAFETY: the file mapped here is the statistics segment, which never changes its length.
     unsafe { Mmap::map(file) }
@@ -25,10 +25,11 @@ fn map_for_reading(file: &File) -> io::Result<Mmap> {
 
 /// Returns the user id of the process at the other end of a Unix socket.
 ///
-/// rustix's `socket_peercred` cannot represent the process id 0 that a peer outside our PID namespace has.
+/// rustix's `socket_peercred` cannot represent the process id 0 that a peer outside our PID
+/// namespace has.
 ///
 /// # Errors
-/// What the system says.
+/// Returns the error of `getsockopt`.
 pub(crate) fn peer_user(socket: &impl AsRawFd) -> io::Result<u32> {
     let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
     let mut length = size_of::<libc::ucred>() as libc::socklen_t;
@@ -40,7 +41,7 @@ pub(crate) fn peer_user(socket: &impl AsRawFd) -> io::Result<u32> {
     if outcome == 0 { Ok(peer.uid) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Counters in a mapped file, shared with whoever maps it for reading.
+/// Counters in a memory-mapped file that other processes can read.
 #[derive(Debug)]
 pub struct MappedCounters {
     mapping: MmapMut,
@@ -48,10 +49,10 @@ pub struct MappedCounters {
 }
 
 impl MappedCounters {
-    /// Maps `file` and offers its 64-bit words from `offset_words` on as counters.
+    /// Maps `file` and treats its 64-bit words from `offset_words` on as counters.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the error of `mmap`.
     pub fn map(file: &File, offset_words: usize) -> io::Result<Self> {
         // SAFETY: the file was created for this purpose, has its final length, and every access
         // through this mapping after its header was written is an atomic one.
@@ -59,7 +60,7 @@ impl MappedCounters {
         Ok(Self { mapping, offset_words })
     }
 
-    /// The counters.
+    /// Returns the counters.
     #[must_use]
     pub fn counters(&self) -> &[AtomicU64] {
         let words = self.mapping.len() / size_of::<AtomicU64>();
@@ -72,10 +73,10 @@ impl MappedCounters {
     }
 }
 
-/// Copies the whole 64-bit words of a file in which another process may be counting.
+/// Copies the 64-bit words of a file whose counters another process may be updating.
 ///
 /// # Errors
-/// What the system says.
+/// Returns the error of `mmap`.
 pub fn load_words(file: &File) -> io::Result<Vec<u64>> {
     let mapping = map_for_reading(file)?;
     let words = mapping.len() / size_of::<AtomicU64>();
@@ -86,18 +87,18 @@ pub fn load_words(file: &File) -> io::Result<Vec<u64>> {
     Ok(all.iter().map(|word| word.load(Ordering::Relaxed)).collect())
 }
 
-/// Opens a tun device that carries bare IP packets and vanishes with the returned file.
+/// Creates a TUN device for raw IP packets. The device is removed when the returned file is closed.
 ///
 /// # Errors
-/// What the system says: no such feature, not permitted (`CAP_NET_ADMIN`), or the name is taken.
+/// Fails if the kernel lacks TUN support, the process lacks `CAP_NET_ADMIN`, or the name is in use.
 pub fn open_tun(name: &str) -> io::Result<File> {
     attach(name, libc::IFF_TUN)
 }
 
-/// Has a socket for IPv6 take datagrams without a checksum, as tunnels send them (RFC 6935).
+/// Makes an IPv6 UDP socket accept datagrams with a zero checksum, as tunnels send them (RFC 6935).
 ///
 /// # Errors
-/// What the system says.
+/// Returns the error of `setsockopt`.
 pub fn take_without_checksum(socket: &impl AsRawFd) -> io::Result<()> {
     /// `UDP_NO_CHECK6_RX` of `linux/udp.h`.
     const NO_CHECKSUM_NEEDED: libc::c_int = 102;
@@ -115,7 +116,7 @@ pub fn take_without_checksum(socket: &impl AsRawFd) -> io::Result<()> {
     if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// An interface of this kind that this process is the other end of. Reading and writing never wait.
+/// Creates a TUN or TAP interface, depending on `kind`, and returns its non-blocking file.
 fn attach(name: &str, kind: libc::c_int) -> io::Result<File> {
     let file = File::options().read(true).write(true).open("/dev/net/tun")?;
     rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NONBLOCK)?;
@@ -126,33 +127,35 @@ fn attach(name: &str, kind: libc::c_int) -> io::Result<File> {
     if outcome == 0 { Ok(file) } else { Err(io::Error::last_os_error()) }
 }
 
-/// An interface that carries whole frames. Reading and writing never wait.
+/// The non-blocking file of a TAP interface, which carries Ethernet frames.
 pub type Tap = File;
 
-/// What an interface of [`open_tap`] has.
+/// The settings of an interface created by [`open_tap`].
 #[derive(Debug, Clone, Copy)]
 pub struct TapAddress {
-    /// Its station address.
+    /// The MAC address.
     pub station: MacAddr,
-    /// Its address.
+    /// The IPv4 address.
     pub address: Ipv4Addr,
-    /// Leading bits of the network that is reached through it.
+    /// The prefix length of the attached subnet.
     pub length: u8,
-    /// The largest packet it takes, in bytes; `None` for the system's default.
+    /// The MTU in bytes, or `None` for the system's default.
     pub mtu: Option<u16>,
 }
 
-/// Makes an interface, gives it its addresses and switches it on. It vanishes with what is returned.
+/// Creates a TAP interface, assigns its addresses and brings it up. The interface is removed when
+/// the returned file is closed.
 ///
 /// # Errors
-/// What the system says: no such feature, not permitted (`CAP_NET_ADMIN`), or the name is taken.
+/// Fails if the kernel lacks TAP support, the process lacks `CAP_NET_ADMIN`, or the name is in use.
 pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<Tap> {
     let file = attach(name, libc::IFF_TAP)?;
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     let change = |order: libc::Ioctl, value: libc::__c_anonymous_ifr_ifru| {
         let mut request = request_for(name)?;
         request.ifr_ifru = value;
-        // SAFETY: the descriptor is open, and each of these orders reads one `ifreq`, which is alive.
+        // SAFETY: the descriptor is open, and each of these ioctls reads one `ifreq`, which is
+        // alive.
         let outcome = unsafe { libc::ioctl(socket.as_raw_fd(), order, &raw mut request) };
         if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     };
@@ -174,7 +177,7 @@ pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<Tap> {
     Ok(file)
 }
 
-/// An address of IPv4 as the system takes it: behind two octets for a port.
+/// Converts an IPv4 address to a `sockaddr`, in which it follows the two bytes of the port.
 fn internet(address: Ipv4Addr) -> libc::sockaddr {
     let mut all =
         libc::sockaddr { sa_family: libc::AF_INET as libc::sa_family_t, sa_data: [0; 14] };
@@ -184,10 +187,10 @@ fn internet(address: Ipv4Addr) -> libc::sockaddr {
     all
 }
 
-/// The largest packet that an interface takes, in bytes behind the link's header.
+/// Returns the MTU of an interface, in bytes without the link-layer header.
 ///
 /// # Errors
-/// What the system says: above all that there is no such interface.
+/// Returns the system's error, usually because the interface does not exist.
 pub fn interface_mtu(name: &str) -> io::Result<u16> {
     let any_socket = UnixDatagram::unbound()?;
     let mut request = request_for(name)?;
@@ -202,11 +205,11 @@ pub fn interface_mtu(name: &str) -> io::Result<u16> {
     Ok(u16::try_from(mtu).unwrap_or(u16::MAX))
 }
 
-/// A question or an order about an interface.
+/// Returns an `ifreq` that names the interface, for use in an ioctl.
 fn request_for(name: &str) -> io::Result<libc::ifreq> {
     // SAFETY: `ifreq` is plain data, for which all zeroes is a valid value.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    // The last byte stays zero: it ends the name.
+    // The last byte stays zero to terminate the name.
     let room = request.ifr_name.len().saturating_sub(1);
     if name.is_empty() || name.len() > room {
         let message = format!("{name:?} is not a valid interface name: use 1 to {room} bytes");
@@ -218,33 +221,33 @@ fn request_for(name: &str) -> io::Result<libc::ifreq> {
     Ok(request)
 }
 
-/// Has the system write no core dump when the process crashes, whatever its limits are: keys are in its memory.
+/// Disables core dumps regardless of resource limits, because the process's memory contains keys.
 ///
 /// # Errors
-/// What the system says.
+/// Returns the error of `prctl`.
 pub fn forbid_core_dumps() -> io::Result<()> {
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
-/// Keeps all memory of the process, once it is touched, from being written to a disk and read back: keys are in it,
-/// and the controller's lease ends while it waits for a page.
+/// Locks each page of the process into RAM once it is touched. Swapping would write keys to disk,
+/// and the lease could expire while the controller waits for a page.
 ///
 /// # Errors
-/// Usually that the process may not (`CAP_IPC_LOCK`, or a limit of memory that stays).
+/// Usually fails because the process lacks `CAP_IPC_LOCK` or cannot raise its locked-memory limit.
 pub fn stay_in_memory() -> io::Result<()> {
-    // With a limit that is met later, getting memory would fail then.
+    // Remove the limit first, or allocations would fail once it is reached.
     setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None })?;
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)
 }
 
-/// Asks the system to run the calling thread before all ordinary ones.
+/// Switches the calling thread to real-time scheduling (`SCHED_FIFO`).
 ///
-/// A tick that comes late makes a lease expire and an election start; a controller that shares its
-/// core with ordinary work should come first. Threads that the caller starts later are ordinary ones: at the caller's
-/// priority they could keep it waiting for as long as they run.
+/// A late tick can let the lease expire and start an election, so the controller must preempt other
+/// work on its core. Threads that the caller starts later get normal scheduling: at the caller's
+/// priority they could block it for as long as they run.
 ///
 /// # Errors
-/// Usually that the process may not (`CAP_SYS_NICE`, or a limit of its priority).
+/// Usually fails because the process lacks `CAP_SYS_NICE` or its priority limit is too low.
 pub fn schedule_first_in_first_out(priority: i32) -> io::Result<()> {
     let parameter = libc::sched_param { sched_priority: priority };
     let policy = libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK;
@@ -255,7 +258,8 @@ pub fn schedule_first_in_first_out(priority: i32) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    /// Returns the scheduling policy of the calling thread: field 41 of its `stat` file, see proc(5).
+    /// Returns the scheduling policy of the calling thread: field 41 of its `stat` file, see
+    /// proc(5).
     fn policy() -> i32 {
         let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
         stat.rsplit_once(") ").unwrap().1.split(' ').nth(38).unwrap().parse().unwrap()

@@ -1,17 +1,18 @@
-//! The cluster's own certificate authority and what members prove themselves with.
+//! The cluster's own CA, and the certificates with which members and targets authenticate.
 //!
-//! `holdfast cluster new` and `init` make one authority and one certificate per member. Whoever holds a
-//! certificate of this authority *is* that member; nothing else admits anybody. `holdfast target
-//! certificate` makes one for a target, which is that target and never a member: names of members
-//! and of targets cannot be mistaken for each other, and only members' certificates are for servers.
-//! The authority's key is needed to add a member or a target and for nothing else: keep it off both.
+//! `holdfast cluster new` and `init` create one CA and one certificate per member. The certificate
+//! is a member's only credential: anyone who holds it and its key *is* that member.
+//! `holdfast target certificate` issues a certificate for a target. A target can never pose as a
+//! member: the two kinds of names are distinct, and only member certificates are valid for TLS
+//! servers. The CA key is needed only to add a member or a target, so do not store it on either.
 //!
-//! Certificates do not expire in practice. An expiry would stop the cluster at a moment nobody
-//! chose; a lost key is answered by a new authority, which takes the place of the old one while everything runs:
-//! see [`ProofFiles`].
+//! Certificates are valid until 2120, because an expiry would stop the cluster at an unplanned
+//! time. If a key is compromised, the CA is replaced while the cluster keeps running: see
+//! [`ProofFiles`].
 //!
-//! What members derive alike, such as the places of connections, comes from the first certificate of `ca.pem`,
-//! or from a former one there, which proves nothing to anybody.
+//! Values that all members must derive identically, such as the seeds of the load-balancing hashes,
+//! come from the first certificate in `ca.pem`, or from a previous CA's certificate that is kept
+//! there but no longer trusted.
 
 mod credentials;
 pub(crate) mod files;
@@ -34,49 +35,49 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Why there are no certificates. The operator or the system is at fault.
+/// An error in creating or loading cluster certificates, caused by the operator or the system.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A file is not what it is taken for.
+    /// A file does not have the expected content.
     #[error("{path}: {what}")]
     Content {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What it is not.
+        /// A description of the problem.
         what: String,
     },
-    /// A certificate could not be made.
+    /// A certificate could not be generated.
     #[error("cannot create certificates: {0}")]
     Generate(#[from] rcgen::Error),
-    /// No member was named.
+    /// The list of members is empty.
     #[error("a cluster needs at least one member")]
     NoMembers,
-    /// TLS cannot use what was loaded.
+    /// The loaded certificates or key cannot be used for TLS.
     #[error("the cluster certificates cannot be used: {0}")]
     Tls(String),
 }
 
-/// Makes an authority and a certificate for each of `members` in `folder`, which is created.
-/// Returns the files, each readable by its owner only.
+/// Creates `folder`, and in it a CA and a certificate for each of `members`. Returns the paths of
+/// the files, which only their owner can read.
 ///
 /// # Errors
-/// When a file exists already (nothing is overwritten) or cannot be written.
+/// Fails if a file already exists (nothing is overwritten) or cannot be written.
 pub fn init(folder: &Path, cluster: &str, members: &[u64]) -> Result<Vec<PathBuf>, PkiError> {
     found(folder, cluster, members, "")
 }
 
-/// As [`init`], for a cluster that runs: the authority is to take the place of the one in `before`.
+/// Like [`init`], but creates a CA that is to replace the CA in `before` in a running cluster.
 ///
 /// # Errors
-/// As [`init`], and when there is no `ca.pem` in `before`.
+/// Fails like [`init`], and if there is no `ca.pem` in `before`.
 pub fn init_after(
     folder: &Path,
     cluster: &str,
@@ -86,7 +87,7 @@ pub fn init_after(
     found(folder, cluster, members, &renewal::origin_of(before)?)
 }
 
-/// Makes the files of [`init`], with `more` at the end of `ca.pem`.
+/// Creates the files of [`init`], and appends `more` to `ca.pem`.
 fn found(
     folder: &Path,
     cluster: &str,
@@ -106,11 +107,11 @@ fn found(
     Ok(files)
 }
 
-/// Makes a certificate for the target `name` under the authority that [`init`] left in `folder`.
-/// Returns the files, each readable by its owner only.
+/// Issues a certificate for the target `name` from the CA that [`init`] created in `folder`.
+/// Returns the paths of the files, which only their owner can read.
 ///
 /// # Errors
-/// When the authority's files are not there, or the target's are already.
+/// Fails if the CA's files are missing or the target's files already exist.
 pub fn issue_target(folder: &Path, cluster: &str, name: &str) -> Result<Vec<PathBuf>, PkiError> {
     let issuer = issuer_in(folder)?;
     let stem = format!("target-{name}");
@@ -131,10 +132,10 @@ fn admit_target(cluster: &str, issuer: &Issuer<'_, KeyPair>, name: &str) -> Resu
     Ok(Pair { certificate, key_pem: key.serialize_pem() })
 }
 
-/// Makes a certificate for one more member, with the authority in `folder`.
+/// Issues a certificate for an additional member from the CA in `folder`.
 ///
 /// # Errors
-/// When the authority is not there, or the member has a certificate already.
+/// Fails if the CA's files are missing or the member's files already exist.
 pub fn issue(folder: &Path, member: u64) -> Result<Vec<PathBuf>, PkiError> {
     admit(&issuer_in(folder)?, None, member)?.save(folder, &format!("member-{member}"))
 }
@@ -175,7 +176,7 @@ impl Authority {
     }
 }
 
-/// A certificate for `member`; the cluster's name in it is for people only.
+/// Issues a certificate for `member`. The cluster name in the certificate is only informational.
 fn admit(
     issuer: &Issuer<'_, KeyPair>,
     cluster: Option<&str>,
@@ -201,7 +202,7 @@ impl Pair {
         self.save_with(folder, stem, "")
     }
 
-    /// With `more` behind the certificate.
+    /// Saves the certificate, followed by `more`, and the key.
     fn save_with(&self, folder: &Path, stem: &str, more: &str) -> Result<Vec<PathBuf>, PkiError> {
         let certificate = folder.join(format!("{stem}.pem"));
         let key = folder.join(format!("{stem}.key"));
@@ -219,7 +220,7 @@ fn lasting(common_name: &str) -> CertificateParams {
     parameters
 }
 
-/// Writes a new file that only its owner may read, whole or not at all.
+/// Writes a new file that only its owner may read. The file is removed if the write fails.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<(), PkiError> {
     write_new(path, content, 0o600)
 }
@@ -239,30 +240,33 @@ fn write_new(path: &Path, content: &[u8], mode: u32) -> Result<(), PkiError> {
     write().map_err(|source| PkiError::File { path: path.to_owned(), source })
 }
 
-/// The name in a member's certificate.
+/// Returns the DNS name in a member's certificate.
 fn name_of(member: u64) -> String {
     format!("member-{member}.holdfast")
 }
 
-/// The name in a target's certificate: a digest, because an operator's names need not be host names.
+/// Returns the DNS name in a target's certificate. It contains a hash, because a target's name need
+/// not be a valid host name.
 fn name_of_target(name: &str) -> String {
     format!("target-{:016x}.holdfast", crate::config::target_id(name))
 }
 
-/// The name to expect in the certificate of `member`.
+/// Returns the name to expect in the certificate of `member`.
 #[must_use]
 pub fn expected_name(member: u64) -> Option<ServerName<'static>> {
     ServerName::try_from(name_of(member)).ok()
 }
 
-/// Whether a certificate that the authority signed is the one of `member`.
+/// Returns whether a certificate names `member`. The caller must already have verified the CA's
+/// signature.
 #[must_use]
 pub fn belongs_to(certificate: &CertificateDer<'_>, member: u64) -> bool {
     let Some(name) = expected_name(member) else { return false };
     names(certificate, &name)
 }
 
-/// Whether a certificate that the authority signed is the one of the target `name`.
+/// Returns whether a certificate names the target `name`. The caller must already have verified the
+/// CA's signature.
 #[must_use]
 pub fn belongs_to_target(certificate: &CertificateDer<'_>, name: &str) -> bool {
     ServerName::try_from(name_of_target(name)).is_ok_and(|name| names(certificate, &name))
@@ -289,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_init_makes_can_be_loaded_and_names_its_member() {
+    fn init_creates_private_loadable_certificates_that_name_their_member() {
         let folder = tempfile::tempdir().unwrap();
         let files = init(folder.path(), "home", &[1, 2, 3]).unwrap();
         assert_eq!(files.len(), 8);
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_admitted_later_has_a_certificate_of_the_same_authority() {
+    fn an_added_member_gets_a_certificate_from_the_same_ca() {
         let folder = tempfile::tempdir().unwrap();
         init(folder.path(), "home", &[1, 2, 3]).unwrap();
         let files = issue(folder.path(), 4).unwrap();
@@ -317,14 +321,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_overwritten() {
+    fn init_does_not_overwrite_existing_certificates() {
         let folder = tempfile::tempdir().unwrap();
         init(folder.path(), "home", &[1]).unwrap();
         assert!(matches!(init(folder.path(), "home", &[1]), Err(PkiError::File { .. })));
     }
 
     #[test]
-    fn a_key_of_another_member_does_not_fit() {
+    fn loading_a_certificate_with_another_members_key_fails() {
         let folder = tempfile::tempdir().unwrap();
         init(folder.path(), "home", &[1, 2]).unwrap();
         let outcome = Credentials::load(
@@ -336,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_no_member_and_a_member_no_target() {
+    fn target_and_member_certificates_are_not_interchangeable() {
         let folder = tempfile::tempdir().unwrap();
         init(folder.path(), "home", &[1]).unwrap();
         let files = issue_target(folder.path(), "home", "web 1").unwrap();
@@ -352,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn the_days_of_a_certificate_are_counted() {
+    fn days_until_certificate_expiry_are_rounded_down() {
         let folder = tempfile::tempdir().unwrap();
         init(folder.path(), "home", &[1]).unwrap();
         let credentials = load_member(folder.path(), 1).unwrap();
@@ -363,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn members_agree_on_a_seed_and_purposes_and_clusters_differ() {
+    fn cluster_seed_is_equal_across_members_and_differs_by_purpose_and_cluster() {
         let (here, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         init(here.path(), "home", &[1, 2]).unwrap();
         init(elsewhere.path(), "home", &[1]).unwrap();

@@ -1,12 +1,14 @@
-//! The two threads that do public-key work for unauthenticated peers, so that none of it delays the lease.
+//! The two threads that do public-key work for unauthenticated peers, so that none of it delays the
+//! lease.
 //!
 //! ```text
 //!   Output::RunJob ------> holdfast-pubkey  (key exchanges, certificate paths, signatures) --> Input::JobDone
 //!   Output::AskServer ---> holdfast-tls     (the handshakes of EAP-TLS) ---------------------> Input::ServerAnswered
 //! ```
 //!
-//! Contract: no method waits. IKE hands out only a few jobs at a time and [`TlsServer`] has its own queues, so both threads
-//! serve sources in turn. The threads end when [`PublicKeyThreads`] is dropped.
+//! Contract: no method waits. IKE hands out only a few jobs at a time and [`TlsServer`] has its own
+//! queues, so both threads serve sources in turn. The threads end when [`PublicKeyThreads`] is
+//! dropped.
 
 use crate::clock;
 use crate::eap_tls::TlsServer;
@@ -21,8 +23,9 @@ use std::sync::Arc;
 use std::thread::Builder;
 use std::time::Duration;
 
-/// The number of messages that the TLS thread may leave unread. Each login has at most one, and the thread reads them all
-/// between two handshake steps, so the limit is reached only if the thread gets no processor time.
+/// The number of messages that the TLS thread may leave unread. Each login has at most one, and the
+/// thread reads them all between two handshake steps, so the limit is reached only if the thread
+/// gets no processor time.
 const UNREAD_MAX: usize = 4_096;
 /// The interval at which the TLS thread looks for expired handshakes while it has any.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,8 +47,9 @@ pub struct PublicKeyThreads {
 }
 
 impl PublicKeyThreads {
-    /// Starts both threads, which call `wake` after each result. A thread inherits its creator's scheduling policy, so this
-    /// must be called before the controller switches to real-time scheduling.
+    /// Starts both threads, which call `wake` after each result. A thread inherits its creator's
+    /// scheduling policy, so this must be called before the controller switches to real-time
+    /// scheduling.
     ///
     /// # Errors
     /// Fails if the system cannot create a thread.

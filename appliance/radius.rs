@@ -1,13 +1,14 @@
-//! The sockets towards RADIUS servers: datagrams of [`Client`] out and in, and what the servers say about users.
+//! The UDP sockets of the RADIUS [`Client`], for authentication and accounting.
 //!
 //! ```text
 //!   Output::AskServer --ask--> Client --> UDP --> a server
 //!   Input::ServerAnswered <--poll_answer-- Client <-- UDP
-//!   Output::Account --> Ledger --account--> Client --> UDP --> a server        until one has written it down
+//!   Output::Account --> Ledger --account--> Client --> UDP --> a server   (until acknowledged)
 //! ```
 //!
-//! Contract: no method blocks. A request that cannot be sent is reported as unanswered. If a source has used up its
-//! share of the outstanding requests, its further requests are queued, and sources take turns when there is room.
+//! No method blocks. A request that cannot be sent is reported as unanswered. If a source has used
+//! up its share of the outstanding requests, its further requests are queued, and sources take
+//! turns when there is room.
 
 mod ledger;
 
@@ -23,33 +24,34 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Octets of the longest packet (RFC 2865 section 3).
+/// The maximum length of a RADIUS packet in bytes (RFC 2865 section 3).
 const PACKET_BYTES_MAX: usize = 4_096;
-/// Datagrams of one socket taken before others get their turn.
+/// The maximum number of datagrams read from one socket per iteration of the event loop.
 const DATAGRAMS_PER_TURN: usize = 64;
 
-/// The limit on outstanding Access-Requests, of which one source gets half. It is more than IKE has half-open SAs, because
-/// each of them may wait for a second factor. Accounting uses the other 256 identifiers.
+/// The limit on outstanding Access-Requests, of which one source gets half. It is more than IKE has
+/// half-open SAs, because each of them may wait for a second factor. Accounting uses the other 256
+/// identifiers.
 const ASKING_MAX: usize = 2_048;
 /// The number of requests that may wait for an identifier: more than IKE has half-open SAs.
 const WAITING_MAX: usize = 2_048;
 /// The time after which a request that still waits for an identifier is given up, in milliseconds.
 const WAITING_MS: u64 = 30_000;
 
-/// Sessions that the servers are told of before others get their turn.
+/// The maximum number of accounting messages sent at a time.
 const TOLD_PER_TURN: usize = 64;
 
-/// One of the client's sockets, and whether it is for servers with IPv6.
+/// The number of a client socket, and whether the socket is for IPv6 servers.
 type Key = (u8, bool);
 
-/// Everything towards RADIUS servers.
+/// The RADIUS client with its sockets and queues.
 #[derive(Debug)]
 pub struct RadiusSockets {
     client: Client,
-    /// What each server is asked in the name of.
+    /// The name by which this gateway identifies itself to the servers.
     name: String,
     servers: Vec<Server>,
-    /// Made when they are needed: most members never ask.
+    /// The sockets, which are opened on first use because most members never send a request.
     sockets: BTreeMap<Key, UdpSocket>,
     registry: Registry,
     first_token: usize,
@@ -63,7 +65,8 @@ pub struct RadiusSockets {
 }
 
 impl RadiusSockets {
-    /// Asks these servers in the name of `name`. Every token from `first_token` on belongs to it.
+    /// Creates a client that identifies itself to `servers` as `name`. It uses all poll tokens from
+    /// `first_token` on.
     #[must_use]
     pub fn new(name: String, servers: Vec<Server>, registry: Registry, first_token: usize) -> Self {
         Self {
@@ -81,7 +84,8 @@ impl RadiusSockets {
         }
     }
 
-    /// Asks these servers from now on. What others have not answered yet counts as unanswered.
+    /// Replaces the list of servers. If the list has changed, outstanding requests are reported as
+    /// unanswered.
     pub fn set_servers(&mut self, servers: Vec<Server>) {
         if servers != self.servers {
             self.unanswerable.extend(self.client.tickets());
@@ -93,9 +97,10 @@ impl RadiusSockets {
         }
     }
 
-    /// Asks about a peer that is about to log in.
+    /// Sends or queues an Access-Request for a peer that is logging in.
     pub fn ask(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, question: Question) {
-        // IKE repeats its question after it was reloaded. A second request would cause a second push notification.
+        // IKE repeats its question after it was reloaded. A second request would cause a second
+        // push notification.
         if self.asking.source_of(ike).is_some() {
             return;
         }
@@ -123,7 +128,8 @@ impl RadiusSockets {
     }
 
     fn ask_now(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, question: Question) {
-        // The record of its IKE SA has this name, so a successor tells the servers the same.
+        // The session ID is the SPI of the replicated IKE SA, so it stays the same after a
+        // failover.
         let session_id = ike.to_string();
         let origin = Origin { calling_station: peer.ip().to_string(), session_id };
         let mut random = [0; 16];
@@ -140,7 +146,7 @@ impl RadiusSockets {
         self.send();
     }
 
-    /// Tells the servers of a session; where none takes accounting, nobody.
+    /// Queues an accounting message, unless no server is configured for accounting.
     pub fn account(&mut self, now: Nanos, accounting: Accounting) {
         if self.servers.iter().any(|server| server.accounting.is_some()) {
             self.ledger.write(now, accounting);
@@ -148,7 +154,7 @@ impl RadiusSockets {
         }
     }
 
-    /// Sends what is due of the ledger.
+    /// Sends the accounting messages that are due.
     fn tell(&mut self, now: Nanos) {
         for _ in 0..TOLD_PER_TURN {
             let Some((ticket, accounting)) = self.ledger.next_due(now) else { break };
@@ -159,20 +165,20 @@ impl RadiusSockets {
         self.send();
     }
 
-    /// Reads what came to the socket of this token.
+    /// Reads datagrams from the socket that belongs to `token`.
     pub fn handle_event(&mut self, token: Token) {
         let place = token.0.saturating_sub(self.first_token);
         let key = (u8::try_from(place / 2).unwrap_or(u8::MAX), place % 2 == 1);
         self.read(key);
     }
 
-    /// Whether [`Self::handle_unread`] has something to do without any event.
+    /// Returns whether [`Self::handle_unread`] has work that no poll event will signal.
     #[must_use]
     pub const fn has_unread(&self) -> bool {
         self.unread
     }
 
-    /// Reads on where a turn ended before everything was read.
+    /// Continues reading from sockets that reached the limit of datagrams per iteration.
     pub fn handle_unread(&mut self) {
         self.unread = false;
         for key in self.sockets.keys().copied().collect::<Vec<_>>() {
@@ -190,26 +196,26 @@ impl RadiusSockets {
                     self.client.handle_datagram(&Datagram { socket: key.0, server, payload });
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // An ICMP error of a server that is away: its silence says the same.
+                // An ICMP error from an unreachable server. The request will time out anyway.
                 Err(_) => {}
             }
         }
         self.unread = true;
     }
 
-    /// When [`Self::handle_timeout`] is due.
+    /// Returns the time at which [`Self::handle_timeout`] must be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
         [self.client.poll_timeout(), self.ledger.due()].into_iter().flatten().min()
     }
 
-    /// Repeats questions, or gives them up.
+    /// Retransmits or abandons requests that have timed out.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.client.handle_timeout(now);
         self.tell(now);
     }
 
-    /// What was said about a peer next, if anything.
+    /// Returns the next answer to an Access-Request, if there is one.
     pub fn poll_answer(&mut self, now: Nanos) -> Option<(IkeSpi, Answer)> {
         loop {
             let unanswerable = self.unanswerable.pop_front().map(|ticket| (ticket, Answer::Silent));
@@ -226,7 +232,7 @@ impl RadiusSockets {
     fn send(&mut self) {
         while let Some(datagram) = self.client.poll_datagram() {
             if let Err(error) = self.send_one(&datagram) {
-                // It is repeated, perhaps to another server.
+                // The request will be retransmitted, perhaps to another server.
                 let server = datagram.server;
                 tracing::warn!(event = "radius", %server, %error, "cannot send a request to the RADIUS server");
             }

@@ -1,8 +1,8 @@
-//! Hears from the kernel that this virtual machine, with its memory, was put back or copied.
+//! Detects that this virtual machine was rolled back to a snapshot or cloned, including its memory.
 //!
-//! Such a machine goes on as if nothing had happened, with numbers that its other life has used. The hypervisor tells
-//! by another generation id. Linux keeps that to itself and draws new random numbers, which its log says; nothing
-//! else can be read of it.
+//! Such a machine keeps running as if nothing had happened, and would reuse sequence numbers. The
+//! hypervisor signals the event by changing the VM generation ID. Linux does not expose the ID, but
+//! it reseeds its random number generator and logs that, so this module reads the kernel log.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
@@ -11,19 +11,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-/// Where the kernel's log is read, a record each time (Documentation/ABI/testing/dev-kmsg).
+/// The kernel log device, which returns one record per read (Documentation/ABI/testing/dev-kmsg).
 const KERNEL_LOG: &str = "/dev/kmsg";
 
-/// What `drivers/char/random.c` says when the generation id has changed, since Linux 5.18.
+/// The message that `drivers/char/random.c` logs when the VM generation ID changes, since Linux
+/// 5.18.
 const RESEEDED: &[u8] = b"random: crng reseeded due to virtual machine fork";
 
-/// Longer than any record.
+/// A buffer size that exceeds the length of any record.
 const RECORD_LEN_MAX: usize = 8_192;
 
-/// Priorities from here on are of records that a program has written.
+/// The lowest priority value of records written by user space.
 const PROGRAMS_PRIORITY_FIRST: u32 = 8;
 
-/// Whether the machine was put back since the daemon started.
+/// A flag that is set if the machine was rolled back or cloned since the daemon started.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rewound(Arc<AtomicBool>);
 
@@ -32,14 +33,15 @@ impl Rewound {
         self.0.load(Ordering::Acquire)
     }
 
-    /// Reads the kernel's log from now on, in a thread of its own, and calls `then` once it tells.
+    /// Starts a thread that follows the kernel log and calls `then` when it reports a rollback or
+    /// clone.
     pub(crate) fn listen(&self, then: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let mut log = File::open(KERNEL_LOG)?;
         log.seek(SeekFrom::End(0))?;
         let told = Arc::clone(&self.0);
         let listen = move || {
-            // This thread ends the lease, so it needs the controller's priority. The controller logs it if that
-            // priority is refused.
+            // This thread ends the lease, so it needs the controller's priority. The controller
+            // logs it if that priority is refused.
             let _refused =
                 crate::os::schedule_first_in_first_out(crate::controller::REAL_TIME_PRIORITY);
             if wait_for_word(log).is_ok() {
@@ -80,7 +82,8 @@ impl KernelLog {
         Ok(log.next)
     }
 
-    /// Reads all new records, and returns whether one of them says that the machine was cloned or restored.
+    /// Reads all new records, and returns whether one of them says that the machine was cloned or
+    /// restored.
     ///
     /// Fails if there was no such record but some were overwritten before they could be read.
     pub(crate) fn has_notice(&mut self) -> io::Result<bool> {
@@ -122,7 +125,7 @@ impl KernelLog {
     }
 }
 
-/// Returns when the log tells.
+/// Blocks until the log reports a rollback or clone.
 fn wait_for_word(mut log: impl Read) -> io::Result<()> {
     let mut record = [0; RECORD_LEN_MAX];
     loop {
@@ -130,7 +133,7 @@ fn wait_for_word(mut log: impl Read) -> io::Result<()> {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             Ok(len) if tells(record.get(..len).unwrap_or_default()) => return Ok(()),
             Ok(_) => {}
-            // Records were lost before they were read, or one is longer.
+            // The read was interrupted, records were overwritten, or a record is too long.
             Err(error)
                 if matches!(
                     error.kind(),
@@ -141,6 +144,7 @@ fn wait_for_word(mut log: impl Read) -> io::Result<()> {
     }
 }
 
+/// Returns whether a record is the kernel's reseed message. The format is
 /// `PRIORITY,NUMBER,MICROSECONDS,FLAGS;TEXT`.
 fn tells(record: &[u8]) -> bool {
     let mut parts = record.splitn(2, |octet| *octet == b';');
@@ -158,7 +162,7 @@ mod tests {
 
     const WORD: &str = "5,812,93417000,-;random: crng reseeded due to virtual machine fork\n";
 
-    /// Yields a record each time, as the kernel does.
+    /// A reader that returns one record per read, as the kernel does.
     struct Records(Vec<io::Result<&'static str>>);
 
     impl Read for Records {
@@ -173,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernels_own_word_is_heard_among_others_and_after_lost_ones() {
+    fn vm_rollback_message_is_detected_among_other_and_lost_kernel_log_records() {
         let lost = || Err(ErrorKind::BrokenPipe.into());
         let records = vec![Ok("6,1,0,-;Linux version 6.1.0\n"), lost(), Ok(WORD)];
         assert!(wait_for_word(Records(records)).is_ok());
@@ -192,9 +196,9 @@ mod tests {
     }
 
     #[test]
-    fn what_a_program_writes_there_is_not_believed() {
+    fn vm_rollback_message_written_by_user_space_is_ignored() {
         assert!(tells(WORD.as_bytes()));
-        // "user", notice
+        // Priority 13 is facility "user", level "notice".
         assert!(!tells(WORD.replacen('5', "13", 1).as_bytes()));
         assert!(!tells(b"5,812,93417000,-;app: random: crng reseeded due to virtual machine fork"));
         assert!(!tells(b""));

@@ -1,5 +1,5 @@
-//! The routes by which this host's kernel knows the common addresses while this member owns it, for a routing daemon that
-//! tells the fabric (`redistribute kernel`).
+//! Kernel routes for the common addresses (cluster VIPs), installed while this member is the owner
+//! so that a routing daemon can advertise them (`redistribute kernel`).
 //!
 //! ```text
 //!   ownership_taken, epoch --> thread --netlink--> 198.51.100.100/32 dev hfoutside metric 2^24-1 - epoch
@@ -7,19 +7,23 @@
 //!   ownership_lost ----------> thread --netlink--> gone
 //! ```
 //!
-//! The metric becomes BGP's MED, so that the route of a later owner beats that of an owner that died and cannot withdraw
-//! its own. The metric has 24 bits and epochs follow the clock's seconds, so a metric that depends on the epoch alone
-//! wraps every 194 days. An owner therefore needs its low metric only until its predecessor's route has expired, and then
-//! changes to the worst one. Any successor beats that, whatever its epoch and its release.
+//! The metric becomes BGP's MED, so that the route of a later owner beats that of an owner that
+//! crashed and cannot withdraw its own. The metric has 24 bits and epochs follow the clock's
+//! seconds, so a metric that depends on the epoch alone wraps every 194 days. An owner therefore
+//! keeps its low metric only until its predecessor's route has expired, and then changes to the
+//! worst metric. Any successor beats that, whatever its epoch and its release.
 //!
-//! A thread of its own, because the kernel may be busy with its routes for longer than a lease lasts.
+//! Routes are changed in a separate thread, because a netlink request can take longer than a lease
+//! lasts.
 //!
-//! Another thread repeats the notification of the interface's own address during its first minute. FRR before 9.0 reads link and
-//! address notifications in different threads, and drops an address that overtakes its new interface (FRRouting/frr#13288). Without a
-//! repetition, FRR would never open the member's BGP session.
+//! Another thread repeats the notification of the interface's own address during its first minute.
+//! FRR before 9.0 reads link and address notifications in different threads, and drops an address
+//! that overtakes its new interface (FRRouting/frr#13288). Without a repetition, FRR would never
+//! open the member's BGP session.
 //!
-//! That thread also restores the address if somebody removes it, as network managers do when they restart. The kernel drops an
-//! interface's routes with its last address, so those are restored too.
+//! That thread also restores the address if another program removes it, as network managers do when
+//! they restart. The kernel drops an interface's routes with its last address, so the routes are
+//! restored too.
 
 use holdfast_cluster::Epoch;
 use rustix::net::netdevice::name_to_index;
@@ -32,11 +36,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Metrics that routing daemons pass on: FRR keeps the topmost octet for itself.
+/// The highest metric that routing daemons pass on. FRR reserves the most significant byte.
 const METRIC_MAX: u32 = (1 << 24) - 1;
 
-/// The time after which a dead predecessor's route is gone even without BFD: longer than FRR's default hold time (180 s)
-/// and stale-path time (360 s) together.
+/// The time after which a dead predecessor's route is gone even without BFD: longer than FRR's
+/// default hold time (180 s) and stale-path time (360 s) together.
 const SETTLING_TIME: Duration = Duration::from_secs(600);
 
 /// The times after the interface's creation at which its address notification is repeated.
@@ -62,7 +66,7 @@ const THROUGH: u16 = 4;
 const METRIC: u16 = 6;
 const LOCAL_ADDRESS: u16 = 2;
 
-/// Announces addresses that move with the ownership to this host's kernel.
+/// A handle to the threads that keep kernel routes for the addresses that move with the ownership.
 #[derive(Debug)]
 pub(crate) struct RouteKeeper {
     orders: Sender<Order>,
@@ -80,10 +84,11 @@ enum Order {
 }
 
 impl RouteKeeper {
-    /// Starts the thread for the `moving` addresses on a new interface, whose `own` address is given with its prefix length.
+    /// Starts the threads for the `moving` addresses on a new interface, whose `own` address is
+    /// given with its prefix length.
     ///
     /// # Errors
-    /// When no thread can be had.
+    /// Fails if a thread cannot be started.
     pub(crate) fn start(
         moving: Vec<Ipv4Addr>,
         interface: String,
@@ -111,14 +116,16 @@ impl RouteKeeper {
         Ok(Self { orders, _alive: alive })
     }
 
-    /// This member owns the addresses in this epoch, or not any more. Never waits.
+    /// Installs the routes for ownership in `epoch`, or removes them if `epoch` is `None`. Never
+    /// blocks.
     pub(crate) fn set(&self, epoch: Option<Epoch>) {
-        // Without the thread there is nobody to tell.
+        // The send fails only if the route thread has ended.
         let _told = self.orders.send(Order::Own(epoch));
     }
 }
 
-/// Restores the interface's address whenever it is missing, and repeats its notification during the first minute.
+/// Restores the interface's address whenever it is missing, and repeats its notification during the
+/// first minute.
 fn keep_address(
     interface: &str,
     own: (Ipv4Addr, u8),
@@ -152,7 +159,8 @@ fn keep_address(
     });
 }
 
-/// Calls `act` after each `pause`, and with `true` at the times of [`REPEATS_MS`], until the keeper is dropped.
+/// Calls `act` after each `pause`, and with `true` at the times of [`REPEATS_MS`], until the keeper
+/// is dropped.
 fn run_periodically(keeper: &Receiver<()>, pause: Duration, mut act: impl FnMut(bool)) {
     let created = Instant::now();
     let mut repeats = REPEATS_MS.into_iter().map(Duration::from_millis).peekable();
@@ -165,7 +173,8 @@ fn run_periodically(keeper: &Receiver<()>, pause: Duration, mut act: impl FnMut(
     }
 }
 
-/// Follows the ownership until the controller ends. `apply` adds or deletes the routes with a metric.
+/// Follows the ownership until the controller ends. `apply` adds or deletes the routes with a
+/// metric.
 fn keep(orders: &Receiver<Order>, settling_time: Duration, mut apply: impl FnMut(u16, u32)) {
     let mut standing = None;
     loop {
@@ -178,7 +187,7 @@ fn keep(orders: &Receiver<Order>, settling_time: Duration, mut apply: impl FnMut
             Err(RecvTimeoutError::Timeout) => continue,
             Err(RecvTimeoutError::Disconnected) => return,
         };
-        // The new one first: there is never none while the address is here.
+        // Add the new route first, so that an owner is never without a route.
         if let Some(metric) = wanted {
             apply(NEW_ROUTE, metric);
         }
@@ -189,21 +198,22 @@ fn keep(orders: &Receiver<Order>, settling_time: Duration, mut apply: impl FnMut
     }
 }
 
-/// Returns the metric of a new owner: lower with each epoch as in earlier releases, and always below that of a settled owner.
+/// Returns the metric of a new owner: lower with each epoch as in earlier releases, and always
+/// below that of a settled owner.
 fn metric(epoch: Epoch) -> u32 {
     METRIC_MAX - ((epoch.0 & u64::from(METRIC_MAX)) as u32).max(1)
 }
 
 /// Sends the kernel the message that `request` builds from the interface's index.
 fn change(interface: &str, request: impl FnOnce(u32) -> Vec<u8>) -> io::Result<()> {
-    // Without a protocol it is that of routes.
+    // The default netlink protocol is `NETLINK_ROUTE`.
     let kernel = socket(AddressFamily::NETLINK, SocketType::RAW, None)?;
     let index = name_to_index(&kernel, interface)?;
     sendto(&kernel, &request(index), SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
     answer(&kernel)
 }
 
-/// The kernel's answer: an errno, 0 when it did it.
+/// Reads the kernel's acknowledgement, which contains an errno or 0 for success.
 fn answer(kernel: &OwnedFd) -> io::Result<()> {
     let mut answer = [0; 4_096];
     let (len, _) = recv(kernel, &mut answer[..], RecvFlags::empty())?;
@@ -215,7 +225,7 @@ fn answer(kernel: &OwnedFd) -> io::Result<()> {
     }
 }
 
-/// A message of rtnetlink: its header, the route, and its attributes.
+/// Builds an rtnetlink message that adds or deletes a host route.
 fn request(order: u16, to: Ipv4Addr, index: u32, metric: u32) -> Vec<u8> {
     let family = AddressFamily::INET.as_raw() as u8;
     let route = [family, 32, 0, 0, MAIN_TABLE, BY_BOOT, SCOPE_LINK, UNICAST, 0, 0, 0, 0];
@@ -225,7 +235,8 @@ fn request(order: u16, to: Ipv4Addr, index: u32, metric: u32) -> Vec<u8> {
     message(order, flags, route.to_vec(), &attributes)
 }
 
-/// Builds a message that adds an address. If it replaces the address by itself, the kernel only notifies its listeners.
+/// Builds a message that adds an address. If it replaces the address by itself, the kernel only
+/// notifies its listeners.
 fn address_request((address, prefix_length): (Ipv4Addr, u8), index: u32, flags: u16) -> Vec<u8> {
     let head = [[AddressFamily::INET.as_raw() as u8, prefix_length, 0, 0], index.to_ne_bytes()];
     message(NEW_ADDRESS, flags, head.concat(), &[(LOCAL_ADDRESS, address.octets())])
@@ -253,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_route_of_a_later_owner_is_the_better_one() {
+    fn a_later_owners_route_has_a_lower_metric() {
         let epoch = 1_790_000_000;
         assert!(metric(Epoch(epoch + 1)) < metric(Epoch(epoch)));
         assert!((0..1 << 25).step_by(4_097).all(|epoch| metric(Epoch(epoch)) <= METRIC_MAX));
@@ -299,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_laid_out_as_the_kernel_reads_it() {
+    fn route_request_has_the_rtnetlink_layout() {
         let message = request(NEW_ROUTE, Ipv4Addr::new(198, 51, 100, 7), 3, 5);
         assert_eq!(message.len(), 16 + 12 + 3 * 8);
         assert_eq!(message[..4], 52_u32.to_ne_bytes());

@@ -1,5 +1,5 @@
-//! Tells the service manager how the member is (sd_notify(3)): that it has taken its place, so that the next one
-//! may be restarted, and that its controller takes its turns, so that one that hangs is.
+//! Notifications to the service manager (sd_notify(3)): readiness, so that a rolling restart can
+//! proceed to the next member, and watchdog keep-alives, so that a hung controller is restarted.
 
 use holdfast_packet::Nanos;
 use std::env;
@@ -11,11 +11,11 @@ const EXTEND_EVERY_MS: u64 = 10_000;
 /// Each extension gives the controller one more minute. The watchdog only begins after `READY=1`.
 const EXTENSION: &str = "EXTEND_TIMEOUT_USEC=60000000";
 
-/// The way to the service manager, if there is one.
+/// The connection to the service manager, if there is one.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceManager {
     socket: Option<UnixDatagram>,
-    /// How often it wants a sign of life.
+    /// The interval between watchdog keep-alives.
     sign_every_ms: Option<u64>,
     next_sign: Nanos,
     next_extension: Option<Nanos>,
@@ -23,24 +23,25 @@ pub(crate) struct ServiceManager {
 }
 
 impl ServiceManager {
-    /// The one that the environment names.
+    /// Connects to the service manager that `NOTIFY_SOCKET` names.
     pub(crate) fn of_this_process() -> Self {
         let socket = env::var("NOTIFY_SOCKET").ok().and_then(|name| connect(&name));
         let number = |name| env::var(name).ok()?.parse::<u64>().ok();
         let is_meant = number("WATCHDOG_PID").is_none_or(|id| id == u64::from(std::process::id()));
         let patience_us = number("WATCHDOG_USEC").filter(|_| is_meant);
-        // Three signs in its patience: one may come late.
+        // Send three keep-alives per watchdog timeout, so that one may be late.
         let sign_every_ms = patience_us.map(|patience_us| (patience_us / 3_000).max(1));
         Self { socket, sign_every_ms, ..Self::default() }
     }
 
-    /// A turn was taken.
+    /// Sends a watchdog keep-alive and a start timeout extension, if they are due.
     pub(crate) fn sign(&mut self, now: Nanos) {
         if let Some(every_ms) = self.sign_every_ms.filter(|_| self.next_sign <= now) {
             self.next_sign = now.plus_ms(every_ms);
             self.tell("WATCHDOG=1");
         }
-        // A member may wait for the others for any length of time. Only a daemon that hangs runs into the timeout.
+        // A member may wait for the others for any length of time. Only a daemon that hangs runs
+        // into the timeout.
         let next = now.plus_ms(EXTEND_EVERY_MS);
         if !self.was_told_ready && *self.next_extension.get_or_insert(next) <= now {
             self.next_extension = Some(next);
@@ -48,7 +49,7 @@ impl ServiceManager {
         }
     }
 
-    /// The member has taken its place. Told once.
+    /// Reports that the member is ready. Later calls do nothing.
     pub(crate) fn ready(&mut self) {
         if !self.was_told_ready {
             self.was_told_ready = true;
@@ -60,18 +61,18 @@ impl ServiceManager {
         self.was_told_ready
     }
 
-    /// The member was asked to stop.
+    /// Reports that the member is shutting down.
     pub(crate) fn stopping(&self) {
         self.tell("STOPPING=1");
     }
 
     fn tell(&self, word: &str) {
-        // Never waits; a sign that does not fit is followed by the next.
+        // The send never blocks. If a keep-alive is dropped, the next one replaces it.
         let _sent = self.socket.as_ref().map(|socket| socket.send(word.as_bytes()));
     }
 }
 
-/// Connects to a socket by its name: a path, or one that begins with `@` and lies in no folder.
+/// Connects to a Unix socket by its path, or by its abstract name if `name` begins with `@`.
 fn connect(name: &str) -> Option<UnixDatagram> {
     let address = match name.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name),

@@ -1,35 +1,36 @@
-//! strongSwan's side of a connection: the text of a `swanctl.conf`.
+//! Generates the `swanctl.conf` for a strongSwan peer.
 
 use holdfast_ike::Identity;
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
-/// Keys with their values, as they are to stand there: see [`word`]. A remark has no value.
+/// Options with their values, already quoted by [`word`]. A comment is an entry with an empty
+/// value.
 pub(crate) type Settings<'a> = &'a [(&'a str, &'a str)];
 
-/// What is to be said where a host brings its inner address itself.
+/// The comment for a host that provides its own inner address.
 pub(crate) const OWN_ADDRESS: (&str, &str) =
     ("# This host must have an address within local_ts.", "");
 
-/// What strongSwan is told.
+/// The configuration of a strongSwan peer.
 pub(crate) struct Peer<'a> {
-    /// For whoever reads the file; it becomes a comment.
+    /// A description, written as a comment at the top of the file.
     pub(crate) about: &'a str,
-    /// The sections' name: see [`section`].
+    /// The name of the sections: see [`section`].
     pub(crate) name: &'a str,
-    /// Of the connection as a whole.
+    /// The options of the connection.
     pub(crate) connection: Settings<'a>,
-    /// How this side proves itself.
+    /// The options for the authentication of the strongSwan peer.
     pub(crate) local: Settings<'a>,
-    /// How we do.
+    /// The options for the authentication of Holdfast.
     pub(crate) remote: Settings<'a>,
-    /// What goes through the tunnel.
+    /// The options of the Child SA, such as its traffic selectors.
     pub(crate) child: Settings<'a>,
-    /// The pre-shared key and whose it is; without one there is no such section.
+    /// The pre-shared key and its identities. If this is empty, the `secrets` section is omitted.
     pub(crate) secret: Settings<'a>,
 }
 
-/// The file.
+/// Returns the text of the file.
 pub(crate) fn text(peer: &Peer<'_>) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     for line in peer.about.lines() {
@@ -61,15 +62,15 @@ fn lines(text: &mut String, indent: usize, settings: Settings<'_>) {
     }
 }
 
-/// A name for sections: a dot would end it, and other signs mean something there.
+/// Returns a valid section name, with dots and other special characters replaced.
 pub(crate) fn section(name: &str) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' };
     let name: String = name.chars().map(letter).collect();
-    // That word reads another file.
+    // `include` is a keyword.
     if name.is_empty() || name == "include" { format!("{name}-") } else { name }
 }
 
-/// A text as a value, in quotes if it needs some.
+/// Formats `text` as a value, in quotes if necessary.
 pub(crate) fn word(text: &str) -> Zeroizing<String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-@:/%".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {
@@ -78,13 +79,14 @@ pub(crate) fn word(text: &str) -> Zeroizing<String> {
     quoted(text)
 }
 
-/// A text in quotes; also there strongSwan decodes a key that `0x` or `0s` stand before.
+/// Quotes and escapes `text`. Note that strongSwan decodes a key that starts with `0x` or `0s` even
+/// in quotes.
 pub(crate) fn quoted(text: &str) -> Zeroizing<String> {
     let escaped = Zeroizing::new(text.replace('\\', "\\\\"));
     Zeroizing::new(format!("\"{}\"", escaped.replace('"', "\\\"")))
 }
 
-/// An identity as strongSwan reads it, with its kind where its form does not tell.
+/// Formats an identity for strongSwan, with a type prefix where the type would be ambiguous.
 pub(crate) fn identity(identity: &Identity) -> String {
     let is_plain = |name: &str| {
         let letters = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
@@ -114,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_texts_of_users_end_nothing() {
+    fn swanctl_values_and_section_names_are_escaped() {
         for (text, expected) in [
             ("gw.example.org", "gw.example.org"),
             ("O=Example, CN=a", "\"O=Example, CN=a\""),
@@ -132,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn identities_keep_their_kind() {
+    fn swanctl_identities_keep_their_type() {
         for (ours, theirs) in [
             ("alice", "alice"),
             ("alice@example.org", "alice@example.org"),

@@ -1,6 +1,7 @@
 //! Reads the machine's CPUs, NUMA nodes and memory from sysfs and procfs.
 //!
-//! Every function takes the machine's root directory, so tests can use a directory that imitates a machine.
+//! Every function takes the machine's root directory, so tests can use a directory that imitates a
+//! machine.
 
 use holdfast_dpdk_wrap::free_hugepages_mb;
 use std::cmp::Reverse;
@@ -10,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 const SYSTEM: &str = "sys/devices/system";
 
-/// Reads a CPU list such as `0-3,8` from a file below `/sys/devices/system`. A missing file is an empty list.
+/// Reads a CPU list such as `0-3,8` from a file below `/sys/devices/system`. A missing file is an
+/// empty list.
 pub(crate) fn cpus_in(root: &Path, file: &str) -> BTreeSet<usize> {
     let text = fs::read_to_string(root.join(SYSTEM).join(file)).unwrap_or_default();
     let ranges = text.trim().split(',').filter_map(|range| {
@@ -35,8 +37,8 @@ pub(crate) fn l3_cache_of(root: &Path, cpu: usize) -> Option<usize> {
     cpus_in(root, &format!("cpu/cpu{cpu}/cache/index3/shared_cpu_list")).pop_first()
 }
 
-/// Returns the NUMA nodes of some NICs, each once. The first node is the best one for the packet buffers: it has the most
-/// of the workers' `cpus`, or else the first NIC.
+/// Returns the NUMA nodes of some NICs, each once. The first node is the best one for the packet
+/// buffers: it has the most of the workers' `cpus`, or else the first NIC.
 pub(crate) fn nodes_of_nics(root: &Path, nics: &[String], cpus: &[usize]) -> Vec<u16> {
     let mut nodes = Vec::new();
     for nic in nics {
@@ -58,7 +60,8 @@ pub(crate) fn has_several_nodes(root: &Path) -> bool {
     entries.filter(|entry| entry.path().join("hugepages").exists()).count() > 1
 }
 
-/// Returns the directory of the hugepage pools of a NUMA node or of the whole machine, relative to the root.
+/// Returns the directory of the hugepage pools of a NUMA node or of the whole machine, relative to
+/// the root.
 pub(crate) fn hugepages_directory(node: Option<u16>) -> PathBuf {
     match node {
         Some(node) => format!("{SYSTEM}/node/node{node}/hugepages").into(),
@@ -76,7 +79,8 @@ pub(crate) fn ram_mb(root: &Path) -> Option<u32> {
     field_mb(&root.join("proc/meminfo"), "MemTotal:")
 }
 
-/// Returns the hugepages that running `holdfastd` processes have on a NUMA node or on the whole machine, in MiB.
+/// Returns the hugepages that running `holdfastd` processes have on a NUMA node or on the whole
+/// machine, in MiB.
 pub(crate) fn taken_by_daemon_mb(root: &Path, node: Option<u16>) -> u32 {
     let processes = fs::read_dir(root.join("proc")).into_iter().flatten().flatten();
     let daemons = processes.map(|entry| entry.path()).filter(|process| {

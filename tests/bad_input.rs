@@ -1,8 +1,9 @@
-//! A stranger on the outside wire sends whatever does harm elsewhere: noise, broken and forged IKE
-//! and ESP, wrong credentials, replays, also in the client's name and with the client's key.
+//! An unauthenticated host on the testbed's outside network sends bad input: noise, malformed and
+//! forged IKE and ESP, wrong credentials and replays. Some of it has the client's address or uses
+//! the client's key.
 //!
-//! Each of it must be counted under a name, none may reach a target, and the client's traffic goes
-//! on over the same security associations. Needs root.
+//! Every bad packet must be counted under a drop reason, none may reach a target, and the client's
+//! traffic must continue over the same SAs. Needs root.
 #![allow(clippy::expect_used, clippy::print_stdout, reason = "a test's helper fails its test")]
 
 mod common;
@@ -31,28 +32,28 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use std::{fs, io};
 
-/// Where the stranger sends from, and in whose name it likes to.
+/// The hostile host's own address, and the client's address that it spoofs.
 const OWN: SocketAddrV4 = SocketAddrV4::new(STRANGER, 4500);
 const CLIENT: SocketAddrV4 = SocketAddrV4::new(CLIENT_OUTER, 4500);
-/// Source ports inside the tunnel of what must arrive and of what must not.
+/// The inner source ports of packets that must be delivered, and of packets that must not.
 const RIGHTFUL_PORT: u16 = 20_077;
 const FORBIDDEN_PORT: u16 = 20_078;
-/// Of each kind of packet.
+/// The number of packets sent of each kind.
 const SOME: usize = 60;
-/// Packets sent at once: too few to fill a queue or to meet a rate limit.
+/// The number of packets sent at once, which is too few to fill a queue or reach a rate limit.
 const AT_ONCE: usize = 32;
-/// Longest gap in the answers that is put down to the machine, in milliseconds.
+/// The longest gap between replies that is attributed to a busy machine, in milliseconds.
 const TOLERATED_GAP_MS: f64 = 300.0;
 /// Share of probes that must be answered.
 const ANSWERED_MIN: f64 = 0.95;
-/// Waiting for an answer ends after this time without one.
+/// The timeout for one reply.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 const IKE_HEADER_LEN: usize = 28;
 const IKE_SA_INIT: u8 = 34;
 const IKE_AUTH: u8 = 35;
 
 #[test]
-fn hostile_input_is_counted_by_name_and_stops_nothing() {
+fn hostile_input_is_counted_by_drop_reason_and_does_not_disturb_the_tunnel() {
     let mut siege = Siege::begin();
     let associations = siege.associations();
     let prober = siege.probing();
@@ -78,7 +79,7 @@ fn hostile_input_is_counted_by_name_and_stops_nothing() {
     siege.expect_only_rightful_deliveries();
 }
 
-/// A connected client, and a stranger that hears it.
+/// A connected client, and a hostile host that can capture its traffic.
 struct Siege {
     scapy: Scapy,
     random: Random,
@@ -98,7 +99,7 @@ impl Siege {
         let stranger = Stranger::join(&scene.bed.topology).expect("a further host");
         let overheard = Overheard::start(&scene.bed).expect("a capture");
         let deliveries = (1..=3).map(|target| deliveries(&scene, target)).collect();
-        // Once more, overheard and with the keys in charon's log.
+        // Reconnect, so that the handshake is captured and the keys are in charon's log.
         log_keys(&scene.client);
         scene.client.terminate().expect("a DELETE is answered");
         scene.client.initiate().expect("the tunnel comes up again");
@@ -106,7 +107,7 @@ impl Siege {
         Self { scapy, random: Random(0x5eed), owner, deliveries, overheard, stranger, scene }
     }
 
-    /// Datagrams that were never meant to be anything.
+    /// Sends random datagrams.
     fn noise(&mut self) {
         let noise: Vec<Vec<u8>> = (0..SOME).map(|i| self.random.octets(40 + i * 7)).collect();
         let ike = |datagram: &Vec<u8>| udp(OWN, PORT_IKE, datagram);
@@ -133,7 +134,7 @@ impl Siege {
         self.inflict("keepalives", (0..SOME).map(|_| keepalive()), &["keep_alive"]);
     }
 
-    /// The client's own IKE messages, cut short or changed, in the client's name.
+    /// Sends truncated and modified copies of the client's IKE messages from the client's address.
     fn broken_ike(&mut self) {
         let messages = self.overheard(Kind::Ike);
         let auth = messages.iter().find(|message| message.content.get(18) == Some(&IKE_AUTH));
@@ -154,7 +155,7 @@ impl Siege {
         });
         self.inflict("IKE of a length too small", consistent, &["ike_malformed"]);
 
-        // Behind the header and the payload header everything is under the integrity check.
+        // The integrity check covers everything after the IKE header and the payload header.
         let inside = (IKE_HEADER_LEN + 4..auth.len()).map(|at| flipped(&auth, at * 8 + at % 8));
         let inside = inside.map(|message| ike_from_client(&message));
         self.inflict("IKE with a bit flipped", inside, &["ike_not_authentic"]);
@@ -165,7 +166,7 @@ impl Siege {
         self.inflict("IKE with a bit of the header flipped", header, &names);
     }
 
-    /// A second client without the right key, and one nobody knows.
+    /// Connects a second client with a wrong key, and then with an unknown identity.
     fn wrong_credentials(&mut self) {
         let folder = self.scene.bed.folder("stranger");
         let configuration = stranger_configuration();
@@ -182,7 +183,7 @@ impl Siege {
         swan.stop();
     }
 
-    /// More beginnings than anybody finishes: cookies are demanded, and no room is taken.
+    /// Floods the owner with `IKE_SA_INIT` requests, and checks that it demands cookies.
     fn many_beginnings(&mut self) {
         let messages = self.overheard(Kind::Ike);
         let init = messages.iter().find(|message| message.content.get(18) == Some(&IKE_SA_INIT));
@@ -197,7 +198,7 @@ impl Siege {
         self.expect_rise("a flood of IKE_SA_INIT", &before, 50, &["ike_cookie_demanded"]);
     }
 
-    /// The client's own ESP packets, cut short, and ESP for nobody.
+    /// Sends truncated copies of the client's ESP packets, and ESP with unknown SPIs.
     fn broken_esp(&mut self) {
         let newest = self.newest_esp();
         let stumps = || (2..32).map(|length| &newest.content[..length]);
@@ -216,8 +217,8 @@ impl Siege {
         }
     }
 
-    /// The right SPI, numbers the client has not used yet, but not the key. If one of them moved
-    /// the window, the client's own packets would be too old from then on.
+    /// Sends ESP with the right SPI and unused sequence numbers, but without the key. If such a
+    /// packet moved the replay window, the client's own packets would be too old from then on.
     fn forged_esp(&mut self) {
         let newest = self.newest_esp();
         let (spi, sequence) = newest.spi_and_sequence().expect("ESP");
@@ -233,7 +234,7 @@ impl Siege {
         self.inflict("forged ESP in UDP", in_udp, &["icv_mismatch"]);
     }
 
-    /// What the client sent long ago, once more, octet by octet.
+    /// Replays the client's IKE messages and its oldest ESP packets unchanged.
     fn old_replays(&mut self) {
         let ike = self.overheard(Kind::Ike).into_iter().map(|message| message.packet);
         self.stranger.send(ike.collect()).expect("packets are sent");
@@ -242,8 +243,8 @@ impl Siege {
         self.inflict("the oldest ESP again", oldest, &["replayed", "too_old"]);
     }
 
-    /// What the client sent last, once more. It says nothing meanwhile: on a slow machine its own
-    /// packets would move the window past those that come again.
+    /// Replays the client's newest ESP packets. The client is idle meanwhile, because on a slow
+    /// machine its own packets would move the window past the replayed ones.
     fn newest_replays(&mut self) {
         self.silence();
         let all = self.overheard(Kind::Esp).into_iter().rev();
@@ -251,8 +252,8 @@ impl Siege {
         self.inflict("the newest ESP again", newest, &["replayed"]);
     }
 
-    /// An independent implementation with the client's key: what is rightful is accepted, the same
-    /// again is not, nor is what lies outside the SA's selectors.
+    /// Sends ESP that scapy encrypts with the client's key. Valid packets must be accepted, while
+    /// replays and packets outside the SA's selectors must be dropped.
     fn the_clients_key_in_other_hands(&mut self) {
         let (spi, last) = self.silence();
         let key = logged_key(&self.scene.client);
@@ -283,14 +284,14 @@ impl Siege {
         let in_udp = |esp: &Vec<u8>| udp(CLIENT, PORT_NAT_TRAVERSAL, esp);
         self.inflict("the same again", rightful.iter().map(in_udp), &["replayed"]);
         let mut accepted = rise(&before, &self.counts());
-        // Hosts on the wire ask for each other at any time; that is no packet of this test.
+        // Hosts send ARP requests at any time, unrelated to this test.
         accepted.remove("arp_ignored");
         assert_eq!(accepted, Counts::from([("replayed".to_owned(), 20)]), "nothing else refused");
         let outside = forbidden.iter().map(in_udp);
         self.inflict("outside the selectors", outside, &["selector_mismatch"]);
         self.inflict("changed", [in_udp(&changed)].into_iter(), &["icv_mismatch"]);
 
-        // The client, whose numbers these were, loses a few packets to its double and goes on.
+        // The client loses the few packets whose sequence numbers scapy used, and then continues.
         drop(self.probing());
         self.scene.expect_traffic();
     }
@@ -313,7 +314,8 @@ impl Siege {
         listener.expect("a thread")
     }
 
-    /// What a power cut leaves of a log: its last write is incomplete.
+    /// Truncates the last write in a member's log, as a power failure would, and checks that the
+    /// member recovers.
     fn torn_tail_of(&mut self, member: u8) {
         let folder = self.scene.bed.folder(&format!("m{member}")).join("data");
         let segments = fs::read_dir(&folder).expect("a data directory").map(|entry| {
@@ -337,7 +339,8 @@ impl Siege {
         self.scene.expect_traffic();
     }
 
-    /// Every probe reached one target once, the double's rightful packets too, and nothing else.
+    /// Asserts that the targets received no probe twice, all of scapy's valid packets, and none of
+    /// the forbidden packets.
     fn expect_only_rightful_deliveries(mut self) {
         self.overheard.stop();
         let mut delivered: BTreeMap<(u16, u32), u32> = BTreeMap::new();
@@ -361,7 +364,8 @@ impl Siege {
         println!("{} packets delivered, each once", delivered.len());
     }
 
-    /// Sends `packets` and waits until as many were counted under `reasons`, taken together.
+    /// Sends `packets` and waits until the counters for `reasons` together have risen by their
+    /// number.
     fn inflict(
         &self,
         what: &str,
@@ -394,7 +398,7 @@ impl Siege {
         rose
     }
 
-    /// The owner's counters, as the operator sees them.
+    /// Returns the owner's drop counters from `drop-reasons --all`.
     fn counts(&self) -> Counts {
         let answer = self.scene.cluster.ask(self.owner, &["drop-reasons", "--all"]);
         let answer = answer.expect("drop reasons");
@@ -418,7 +422,8 @@ impl Siege {
         self.overheard(Kind::Esp).pop().expect("the client sends ESP")
     }
 
-    /// SPI and last number of the client's SA, once the client says nothing any more.
+    /// Waits until the client stops sending, and returns the SPI and last sequence number of its
+    /// SA.
     fn silence(&self) -> (u32, u32) {
         let look = || self.newest_esp().spi_and_sequence().expect("ESP");
         let mut last = look();
@@ -431,7 +436,7 @@ impl Siege {
         .expect("the client falls silent")
     }
 
-    /// A prober that has its first answers.
+    /// Starts a prober and waits for its first replies.
     fn probing(&self) -> Prober {
         let prober = self.scene.bed.start_prober().expect("a prober");
         self.wait_for_answers(&prober);
@@ -459,7 +464,7 @@ impl Siege {
         assert!(answered >= ANSWERED_MIN && gap_ms <= TOLERATED_GAP_MS, "{seen:?}");
     }
 
-    /// The client's SPIs, of IKE and of ESP.
+    /// Returns the client's IKE and ESP SPIs.
     fn associations(&self) -> Vec<String> {
         let list = self.scene.client.list().expect("swanctl lists");
         let spis = list.lines().filter_map(|line| {
@@ -476,7 +481,7 @@ impl Siege {
     }
 }
 
-/// What the targets get to see of probes and of what pretends to be one.
+/// Starts a capture of the real and forged probes that reach a target.
 fn deliveries(scene: &Scene, target: u8) -> Capture {
     let file = scene.bed.memory_path(&format!("delivered-{target}.pcap"));
     let filter = format!("udp and dst port {ECHO_PORT}");
@@ -485,7 +490,7 @@ fn deliveries(scene: &Scene, target: u8) -> Capture {
         .expect("a capture")
 }
 
-/// What rose, and by how much.
+/// Returns the counters that rose, with their increases.
 fn rise(before: &Counts, after: &Counts) -> Counts {
     let difference = |(name, now): (&String, &u64)| {
         let rise = now - before.get(name).unwrap_or(&0);
@@ -525,17 +530,17 @@ fn stranger_configuration() -> String {
     )
 }
 
-/// An IKE message in the client's name, on the port of NAT traversal.
+/// Builds an IKE packet from the client's address to the NAT traversal port.
 fn ike_from_client(message: &[u8]) -> Vec<u8> {
     udp(CLIENT, PORT_NAT_TRAVERSAL, &after_marker(message))
 }
 
-/// Behind the non-ESP marker (RFC 3948, 2.2).
+/// Prepends the non-ESP marker (RFC 3948, 2.2).
 fn after_marker(message: &[u8]) -> Vec<u8> {
     [&[0; 4], message].concat()
 }
 
-/// A UDP packet to the echo as it is inside the tunnel, its number in front.
+/// Builds an inner UDP packet to the echo port, with `number` as its payload.
 fn inner(from: Ipv4Addr, to: Ipv4Addr, port: u16, number: u32) -> Vec<u8> {
     let mut packet = udp(SocketAddrV4::new(from, port), ECHO_PORT, &number.to_be_bytes());
     packet[16..20].copy_from_slice(&to.octets());
@@ -544,7 +549,7 @@ fn inner(from: Ipv4Addr, to: Ipv4Addr, port: u16, number: u32) -> Vec<u8> {
     packet
 }
 
-/// An ESP packet with another SPI and sequence number.
+/// Returns a copy of an ESP packet with another SPI and sequence number.
 fn with_head(esp: &[u8], spi: u32, sequence: u32) -> Vec<u8> {
     [&spi.to_be_bytes(), &sequence.to_be_bytes(), &esp[8..]].concat()
 }
@@ -555,11 +560,11 @@ fn flipped(octets: &[u8], bit: usize) -> Vec<u8> {
     octets
 }
 
-/// Noise that is alike in every run (xorshift).
+/// A deterministic random number generator (xorshift).
 struct Random(u64);
 
 impl Random {
-    /// Starts with nothing that has a meaning: no marker, no keepalive.
+    /// Returns random bytes that do not start with a non-ESP marker and are not a NAT keepalive.
     fn octets(&mut self, length: usize) -> Vec<u8> {
         let mut octets: Vec<u8> = (0..length).map(|_| self.octet()).collect();
         octets[0] |= 1;

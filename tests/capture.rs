@@ -1,9 +1,9 @@
-//! What `holdfast capture` writes, as Wireshark's own tool reads it. Needs root.
+//! Checks the output of `holdfast capture` with Wireshark's `tshark`. Needs root.
 //!
 //! ```text
-//!   client, stranger --> owner --> targets
-//!                          |
-//!                 holdfast capture --pcapng--> tshark, with the client's key
+//!   client, unauthenticated host --> owner --> targets
+//!                                      |
+//!                             holdfast capture --pcapng--> tshark, with the client's key
 //! ```
 #![allow(clippy::expect_used, reason = "a test's helper fails its test")]
 
@@ -23,12 +23,13 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// So few that they never come faster than a worker copies them.
+/// The number of connections, kept low so that packets never arrive faster than a worker copies
+/// them.
 const CONNECTIONS: u32 = 4;
-/// An SPI that nobody gave away.
+/// An SPI that no SA uses.
 const UNKNOWN_SPI: u32 = 0x0101_0101;
 
-/// What tshark is asked about every frame.
+/// The fields that tshark prints for every frame.
 const FIELDS: &[&str] = &[
     "frame.comment",
     "frame.interface_name",
@@ -43,12 +44,12 @@ const FIELDS: &[&str] = &[
     "tcp.srcport",
 ];
 
-/// A frame as tshark understands it.
+/// A frame as tshark decodes it.
 #[derive(Debug)]
 struct Frame(Value);
 
 impl Frame {
-    /// All values of a field, from the outermost header on.
+    /// Returns all values of a field, starting with the outermost header.
     fn all(&self, field: &str) -> Vec<&str> {
         let values = self.0.pointer("/_source/layers").and_then(|layers| layers.get(field));
         let values = values.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
@@ -63,7 +64,8 @@ impl Frame {
         self.first("frame.interface_name") == side
     }
 
-    /// Which segment of the client's to the service it holds, in clear or decrypted.
+    /// Returns the source port and sequence number if the frame holds a TCP segment from the
+    /// client, in cleartext or decrypted.
     fn segment(&self) -> Option<(&str, &str)> {
         let inner = CLIENT_INNER.to_string();
         let is_clients = self.all("ip.src").last() == Some(&inner.as_str());
@@ -72,7 +74,7 @@ impl Frame {
     }
 }
 
-/// `holdfast capture` at one member, under way.
+/// A running `holdfast capture` on one member.
 struct Recording {
     tool: Process,
     file: PathBuf,
@@ -89,7 +91,7 @@ impl Recording {
         command.push(text(&file));
         command.extend(words.iter().map(|word| (*word).to_owned()));
         let (wires, since) = (&scene.bed.topology.wires, Wall::now());
-        // One of before would look like a beginning.
+        // A file from an earlier capture would look as if this capture had started.
         std::fs::remove_file(&file).ok();
         let log = file.with_extension("log");
         let mut tool =
@@ -102,7 +104,7 @@ impl Recording {
         Self { tool, file, since }
     }
 
-    /// Ends it as Ctrl-C does, and has tshark read every frame, with its `preferences`.
+    /// Stops the capture with SIGINT, and decodes every frame with tshark and its `preferences`.
     fn finish(mut self, preferences: &[String]) -> Vec<Frame> {
         self.tool.stop(Signal::INT);
         let said = self.tool.last_words(5);
@@ -111,7 +113,7 @@ impl Recording {
         let mut arguments = vec!["-n", "-r", &file, "-T", "json"];
         arguments.extend(FIELDS.iter().flat_map(|field| ["-e", field]));
         arguments.extend(preferences.iter().flat_map(|preference| ["-o", preference]));
-        // It would complain, and not end well, about a file that is not whole.
+        // tshark fails if the file is truncated.
         let read = run("tshark", &arguments).expect("tshark reads it");
         let frames: Vec<Value> = serde_json::from_str(&read).expect("JSON");
         let frames: Vec<Frame> = frames.into_iter().map(Frame).collect();
@@ -120,7 +122,8 @@ impl Recording {
         frames
     }
 
-    /// What holds of every frame of every capture.
+    /// Asserts that every frame has a known interface and a plausible timestamp, and is not
+    /// malformed.
     fn expect_sense(&self, frames: &[Frame]) {
         let until = Wall::now();
         for frame in frames {
@@ -133,7 +136,7 @@ impl Recording {
     }
 }
 
-/// Lets tshark decrypt what the client sends.
+/// Returns the tshark preferences for decrypting the client's ESP packets.
 fn with_key_of_client(scene: &Scene) -> Vec<String> {
     let key = logged_key(&scene.client).iter().fold(String::new(), |mut text, octet| {
         let _ = write!(text, "{octet:02x}");
@@ -180,7 +183,7 @@ fn wireshark_reads_captures_of_either_side_with_drop_reasons_and_decrypts_them()
     expect_drop(&frames);
 }
 
-/// Connections through the tunnel, and a packet that the owner drops.
+/// Makes connections through the tunnel, and sends one packet that the owner drops.
 fn call_and_provoke(scene: &Scene, owner: u8, stranger: &Stranger) {
     let made = short_connections(&scene.bed.topology.client, CONNECTIONS).expect("threads start");
     assert_eq!(made.failures, Vec::<String>::new());
@@ -191,7 +194,8 @@ fn call_and_provoke(scene: &Scene, owner: u8, stranger: &Stranger) {
     scene.wait_for("the drop", |scene| scene.dropped(owner, "unknown_spi") > before);
 }
 
-/// Each segment of the client's came in ESP outside and left in clear inside.
+/// Asserts that each of the client's segments arrived in ESP on the outside and left in cleartext
+/// on the inside.
 fn expect_both_sides(frames: &[Frame]) {
     let segments = |side: &str| {
         let own = frames.iter().filter(|frame| frame.is_on(side));
@@ -214,7 +218,8 @@ fn expect_both_sides(frames: &[Frame]) {
     assert!(frames.iter().filter(answers).count() >= 2 * CONNECTIONS as usize);
 }
 
-/// Exactly the stranger's packet was dropped, and says why.
+/// Asserts that exactly one frame is annotated with `unknown_spi`, and that it is the injected
+/// packet.
 fn expect_drop(frames: &[Frame]) {
     let dropped = frames.iter().filter(|frame| frame.first("frame.comment") == "unknown_spi");
     let dropped: Vec<&Frame> = dropped.collect();

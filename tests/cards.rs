@@ -1,6 +1,7 @@
-//! DPDK's drivers for network cards, on emulated ones: what a member can do through each. Needs root.
+//! Tests of DPDK's NIC drivers on emulated NICs. Needs root.
 //!
-//! One machine has a pair of each kind and is member 3. It serves through one pair after the other.
+//! One emulated machine runs member 3 and has a pair of NICs of each model. The member serves
+//! traffic through each pair in turn.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -30,16 +31,18 @@ use std::path::Path;
 use std::time::Duration;
 use table::{Finding, Row, Table};
 
-/// Names the kinds to try, with blanks between; all of them unless it is set.
+/// The environment variable that lists the NIC models to test, separated by spaces. The default is
+/// all models.
 const CARDS_VARIABLE: &str = "HOLDFAST_CARDS";
-/// The member that is a machine.
+/// The member that runs in the emulated machine.
 const MACHINE: u8 = 3;
-/// Emulated, it restarts its member in half a minute where it has half a core.
+/// The timeout for each step. With half a core, the emulated machine takes half a minute to restart
+/// its member.
 const PATIENCE: Duration = Duration::from_secs(240);
-/// Of a jumbo frame, and of an echo request that fills most of one.
+/// The jumbo MTU, and the size of a ping that nearly fills it.
 const JUMBO_MTU: u16 = 9_000;
 const JUMBO_PING: &str = "8900";
-/// Hosts without a tunnel, one on each side.
+/// Hosts without a tunnel: `FAR` on the outside network and `NEAR` on the inside network.
 const FAR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 77);
 const NEAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 
@@ -65,7 +68,7 @@ fn wanted() -> Vec<Card> {
 type Tried = Result<(), String>;
 
 struct Lab {
-    // What runs ends before the namespaces it runs in.
+    // Fields drop in order, so processes end before their namespaces are removed.
     machine: Machine,
     far: Namespace,
     near: Namespace,
@@ -137,7 +140,7 @@ impl Lab {
         self.wait_until_fit()
     }
 
-    /// Its service has started once it could take over.
+    /// Waits until the machine's service is active and its member is eligible to take over.
     fn wait_until_fit(&self) -> Tried {
         self.wait_for("the machine to be fit", || {
             let active = self.machine.run(&self.scene.bed, "systemctl is-active holdfastd");
@@ -145,7 +148,7 @@ impl Lab {
         })
     }
 
-    /// As another member knows it.
+    /// Returns the machine's `fitness` as member 1 reports it.
     fn fitness(&self) -> Option<String> {
         let status = self.scene.cluster.status(1).ok()?.0;
         let mut members = status.pointer("/cluster/members")?.as_array()?.iter();
@@ -162,7 +165,8 @@ impl Lab {
         self.hand_over_to(MACHINE)
     }
 
-    /// Orders it as often as it is refused: before every SA is ready there, and where the owner is too busy.
+    /// Hands ownership to `member`. Retries, because the handover is refused until every SA is
+    /// ready there, and while the owner is too busy.
     fn hand_over_to(&self, member: u8) -> Tried {
         let Scene { bed, cluster, .. } = &self.scene;
         let to = member.to_string();
@@ -180,7 +184,8 @@ impl Lab {
         })
     }
 
-    /// A download begins while the machine owns and ends with another owner.
+    /// Starts a download while the machine is the owner, and finishes it after a switchover.
+    /// Returns the results of serving and of the switchover.
     fn serve_and_hand_over(&self) -> (Tried, Tried) {
         let Scene { bed, .. } = &self.scene;
         let begun = self.own().and_then(|()| self.expect_connections());
@@ -203,7 +208,8 @@ impl Lab {
         if made.failures.is_empty() { Ok(()) } else { Err(made.failures.join("; ")) }
     }
 
-    /// Asks for neighbours go to groups, which a card brings only when it is told to.
+    /// Checks IPv6. Neighbor solicitations are multicast, which a NIC delivers only if it is
+    /// configured to.
     fn answer_ipv6(&self) -> Tried {
         self.own()?;
         self.ping(&self.far, &[&COMMON_V6.to_string()])?;
@@ -222,7 +228,8 @@ impl Lab {
         ask(&self.near, Side::Inside, NEAR, INSIDE)
     }
 
-    /// Without a cable on either side the machine hands over, and is a successor again once it is back.
+    /// Checks that the machine hands over when either link goes down, and is eligible again when
+    /// the link returns.
     fn lose_links(&self, card: Card) -> Tried {
         for side in [Side::Outside, Side::Inside] {
             self.own()?;
@@ -260,7 +267,7 @@ impl Lab {
         }
     }
 
-    /// Somebody else owns then.
+    /// Resets the NIC while the machine is the owner, and checks that another member takes over.
     fn reset(&self, card: Card) -> Tried {
         self.own()?;
         self.insist(|| self.machine.reset(&self.scene.bed, card))?;
@@ -283,7 +290,7 @@ impl Lab {
         self.wait_for(&command.join(" "), || host.run(&command).is_ok())
     }
 
-    /// Repeats an order to the machine, which may be too busy to let anybody in.
+    /// Retries a command until it succeeds, because the machine may be too busy to accept a login.
     fn insist(&self, mut order: impl FnMut() -> Result<(), BedError>) -> Tried {
         let mut last = Ok(());
         let obeyed = self.wait_for("the machine to obey", || {
@@ -297,7 +304,7 @@ impl Lab {
         wait_until(what, PATIENCE, || Ok(condition().then_some(()))).map_err(text)
     }
 
-    /// Prints what the machine and the other members say.
+    /// Prints the logs of the machine and of the other members.
     fn explain(&self) {
         let journal =
             "journalctl --no-pager -u holdfastd -u holdfast-host | tail -40; dmesg | tail";
@@ -311,7 +318,7 @@ fn text(error: BedError) -> String {
     error.to_string()
 }
 
-/// Lets every interface of a host have jumbo frames.
+/// Enables jumbo frames on every interface of a host.
 fn widen(host: &Namespace) -> Result<(), BedError> {
     let script =
         format!("for link in /sys/class/net/*; do ip link set ${{link##*/}} mtu {JUMBO_MTU}; done");

@@ -1,7 +1,7 @@
-//! A short storm of random faults over real processes. Needs root. `scripts/chaos` storms as long
-//! as one likes.
+//! A short chaos test that injects random faults into real processes. Needs root. Use
+//! `scripts/chaos` for longer runs.
 //!
-//! What must never happen is asserted; how long the service was away is printed.
+//! The test asserts safety properties and only prints the outage durations.
 
 #![allow(clippy::expect_used, clippy::print_stdout, reason = "a test fails with its expectations")]
 
@@ -13,10 +13,11 @@ use holdfast_bed::time::Wall;
 use std::path::Path;
 use std::time::Duration;
 
-/// Long enough for every clean fault to come once.
+/// The test's duration, which is long enough for every fault in `Fault::CLEAN` to occur once.
 const STORM: Duration = Duration::from_secs(60);
 
-/// The product's programs: those the environment names, else what cargo built for this test.
+/// Returns the binaries under test: those that the environment selects, or else those that Cargo
+/// built.
 fn programs() -> Programs {
     let built = Path::new(env!("CARGO_BIN_EXE_holdfastd")).parent();
     let named = std::env::var_os(PROGRAMS_VARIABLE);
@@ -25,11 +26,12 @@ fn programs() -> Programs {
 }
 
 #[test]
-fn a_storm_of_faults_breaks_no_promise() {
+fn random_faults_violate_no_guarantee() {
     let options = ChaosOptions {
         programs: programs(),
         profile: Profile::Relaxed,
-        // Printed with the first line; `scripts/chaos --only clean --seed` draws the same faults again.
+        // The first line of output shows the seed. `scripts/chaos --only clean --seed` repeats the
+        // same faults.
         seed: Wall::now().0 / 1_000_000_000,
         faults: Fault::CLEAN.to_vec(),
         time: STORM,

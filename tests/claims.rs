@@ -1,27 +1,30 @@
-//! One test for each claim, with real processes: members on hosts of their own, targets, a member
-//! that is a target itself, strongSwan as the peers, captures on every link, kills and cuts.
-//! Needs root; `./scripts/test claims` runs these alone.
+//! One end-to-end test for each numbered claim. The tests use real processes: members on separate
+//! hosts, targets, a member that is also a target, and strongSwan peers. They capture every link,
+//! kill processes and cut links. Needs root; `./scripts/test claims` runs only these tests.
 //!
-//! Each test has what the claim says, observed from outside (captures, `swanctl`, hosts' tables) or,
-//! where only the product can know it, by its own tools, and beside it the controls that must fail:
-//! a record that is removed, a store that is empty, a notice that is stale, half a network.
+//! Each test checks its claim from outside (captures, `swanctl`, the hosts' tables), or with
+//! Holdfast's own tools where only Holdfast has the information. Each test also has negative
+//! controls, such as a removed record, an empty store, a stale owner announcement or a one-way
+//! partition.
 //!
-//! Claim 1 names five steps, 20 the same as means of a system, 22 as code on a medium:
+//! Claim 1 names five steps. Claim 20 names the same steps as means of a system, and claim 22 as
+//! code on a medium:
 //!
 //! | step | component of the system | code |
 //! |---|---|---|
-//! | (a) provide information | the owner's IKE, recorded before it answers | `ike`, `cluster`, `replica` |
+//! | (a) provide information | the owner's IKE state, committed before it responds | `ike`, `cluster`, `replica` |
 //! | (b) detect the failure | the standbys' heartbeats, votes and leases | `replica`, `member::suspicion` |
-//! | (c) restart, with the information | the new owner's loading and renewals | `member::{ownership, loading, renewal}` |
-//! | (d) route both ways through the backup | announcements, notices, the flow table | `member::{announce, notices}`, `datapath` |
+//! | (c) restart, with the information | the new owner loads and rekeys the SAs | `member::{ownership, loading, renewal}` |
+//! | (d) route both ways through the backup | announcements to neighbors and targets, the flow table | `member::{announce, notices}`, `datapath` |
 //! | (e) process both ways at the backup | ESP on the new owner's workers | `ipsec`, `crypto`, `datapath` |
 //!
-//! "Restart" is claimed as a new negotiation from the records: policy `reestablish`. Where a claim is
-//! about carrying on, the default policy `renew` stands.
+//! In the claims, "restart" means a new negotiation based on the stored records, which is the
+//! policy `reestablish`. Claims about continuing an SA are tested with the default policy, `renew`.
 //!
-//! Where Holdfast means something else than a claim's wording suggests: the common storage is the
-//! replicated log, of which every member has a copy; a witness is one without anything else. Without a
-//! majority of copies nobody owns the address (law 1), so "the store is down" means one copy here.
+//! Holdfast differs from the claims' wording in one respect. The "common storage" is the replicated
+//! log, of which every member has a copy, and a witness is a member that has only that copy.
+//! Without a majority of copies, no member owns the address (invariant 1), so "the store is down"
+//! means here that one copy is down.
 
 mod claim;
 mod common;

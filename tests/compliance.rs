@@ -1,19 +1,20 @@
-//! What the RFCs of IKE require of an implementation like ours, and what became of it: one table for each in
-//! `tests/compliance/`, one line a requirement.
+//! Checks the compliance tables in `tests/compliance/`. There is one table per IKE RFC, with one
+//! line per requirement.
 //!
 //! ```text
-//!   | section | must or should | what is required, in our words | where it is done | what shows it |
+//!   | section | must or should | requirement, paraphrased | implementation | evidence |
 //!
-//!   where it is done   `exchange.rs`               a source below crates/ike/src
-//!                      `pki/signature.rs`          one below the src of another crate; or a path from the root
-//!   what shows it      `a_dead_peer_is_noticed`    tests, or files of tests by their paths
-//!                      untested: why               it is done, as reading tells
-//!                      not met: why                it is not done, or not so; tests may show what is done instead
-//!                      not ours: why               it is about something that we do not do
+//!   implementation  `exchange.rs`             a source file in crates/ike/src
+//!                   `pki/signature.rs`        a file in another crate's src, or a path from the root
+//!   evidence        `a_dead_peer_is_noticed`  test names, or paths of test files
+//!                   untested: why             implemented, judging by the code
+//!                   not met: why              missing or different; tests may show what is done instead
+//!                   not ours: why             concerns a feature that Holdfast does not have
 //! ```
 //!
-//! Below each table stand the sections of the RFC with the number of their words of requirement (MUST, SHALL, REQUIRED,
-//! SHOULD, RECOMMENDED), without the section that defines these words. A section that is not in the table fails.
+//! Below each table is a list of the RFC's sections with their counts of requirement keywords
+//! (MUST, SHALL, REQUIRED, SHOULD, RECOMMENDED), except the section that defines these keywords.
+//! The test fails if a listed section is missing from the table.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
@@ -23,7 +24,7 @@ use std::path::{Path, PathBuf};
 
 const TABLES: [&str; 6] =
     ["rfc7296.md", "rfc7383.md", "rfc7427.md", "rfc4555.md", "rfc6311.md", "rfc8598.md"];
-/// What may stand in place of a test.
+/// The prefixes of the reasons that may replace a test.
 const REASONS: [&str; 3] = ["untested: ", "not met: ", "not ours: "];
 
 fn root() -> PathBuf {
@@ -34,7 +35,7 @@ fn table(name: &str) -> String {
     fs::read_to_string(root().join("tests/compliance").join(name)).expect("a table is text")
 }
 
-/// One requirement: the cells of its line.
+/// One requirement, with the cells of its table row.
 struct Entry {
     line: String,
     section: String,
@@ -58,7 +59,7 @@ fn entries(table: &str) -> Vec<Entry> {
     rows.map(entry).collect()
 }
 
-/// The sections that require something, as the end of a table has them.
+/// Returns the sections that contain requirements, from the list below a table.
 fn sections(table: &str) -> BTreeSet<&str> {
     fn name(section: &str) -> &str {
         let (name, words) = section.split_once(':').expect("a section with its number of words");
@@ -69,7 +70,7 @@ fn sections(table: &str) -> BTreeSet<&str> {
     list.split_whitespace().map(name).collect()
 }
 
-/// What stands between backticks.
+/// Returns the names in backticks.
 fn names(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }

@@ -1,7 +1,8 @@
-//! Real daemons on loopback: a cluster forms, survives the kill of its owner, hands over when it
-//! stops, and refuses what it must refuse.
+//! Tests of real daemons on loopback addresses: cluster formation, failover, switchover at
+//! shutdown, and rejection of invalid input.
 //!
-//! The ports are DPDK's `net_null` without any traffic, so no namespace and no privilege is needed.
+//! The ports use DPDK's `net_null` driver and carry no traffic, so they need no network namespace
+//! and no privileges.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a failing helper fails its test")]
 
 #[path = "daemon/authority.rs"]
@@ -42,11 +43,11 @@ use std::time::{Duration, Instant};
 
 const DAEMON: &str = env!("CARGO_BIN_EXE_holdfastd");
 const TOOL: &str = env!("CARGO_BIN_EXE_holdfast");
-/// Long enough for any machine; only a failure takes so long.
+/// A timeout that is long enough for any machine. Only a failing test reaches it.
 const PATIENCE: Duration = Duration::from_secs(30);
 const KEY: &str = "swordfish-swordfish";
 
-/// Three members in one folder, and a fourth that may join, on loopback addresses of their own.
+/// Three members and an optional fourth, which share a directory and each have a loopback address.
 struct Cluster {
     folder: tempfile::TempDir,
     network: u8,
@@ -54,7 +55,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// `network` keeps tests of one machine apart.
+    /// Prepares three members. `network` must be unique per test, because it selects the loopback
+    /// addresses.
     fn new(network: u8) -> Self {
         let folder = tempfile::tempdir().unwrap();
         holdfast::pki::init(&folder.path().join("pki"), "test", &[1, 2, 3]).unwrap();
@@ -65,7 +67,7 @@ impl Cluster {
         cluster
     }
 
-    /// Lets member 4 in: a certificate, a configuration that joins, a daemon.
+    /// Issues a certificate for member 4, configures it to join and starts it.
     fn start_fourth(&mut self) {
         holdfast::pki::issue(&self.path("pki"), 4).unwrap();
         let address = self.address(4);
@@ -76,7 +78,8 @@ impl Cluster {
         self.start(4);
     }
 
-    /// Runs the operator's tool against a member; exit code and all it said.
+    /// Runs the `holdfast` CLI against a member. Returns the exit code, and stdout followed by
+    /// stderr.
     fn tool(&self, member: u8, arguments: &[&str]) -> (Option<i32>, String) {
         let socket = self.path(&format!("socket-{member}"));
         let output =
@@ -157,7 +160,7 @@ address = "192.0.2.11"
         self.start_writing_to(member, log.into());
     }
 
-    /// Starts a member whose log goes to `log`, which it is told is the journal.
+    /// Starts a member that logs to `log` and treats it as the systemd journal.
     fn start_writing_to(&mut self, member: u8, log: OwnedFd) {
         let journal = fstat(&log).unwrap();
         let daemon = Command::new(DAEMON)
@@ -202,7 +205,7 @@ address = "192.0.2.11"
         }
     }
 
-    /// The member all of `members` see as a connected owner.
+    /// Returns the member that all of `members` report as the connected owner.
     fn agreed_owner(&self, members: &[u8]) -> Option<u8> {
         let seen = |member: &u8| {
             let status = self.cluster_status(*member)?;
@@ -219,7 +222,7 @@ address = "192.0.2.11"
         self.wait("an owner", || self.agreed_owner(members))
     }
 
-    /// Tries until `probe` finds something; shows the logs when it never does.
+    /// Polls until `probe` returns a value. On timeout, fails the test and shows the logs.
     fn wait<T>(&self, what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
         let start = Instant::now();
         loop {
@@ -233,7 +236,7 @@ address = "192.0.2.11"
                 self.log(2),
                 self.log(3)
             );
-            // A pause between two looks; nothing is taken for granted because of it.
+            // This is only the polling interval. No assertion depends on it.
             std::thread::park_timeout(Duration::from_millis(20));
         }
     }
@@ -248,12 +251,13 @@ impl Drop for Cluster {
     }
 }
 
-/// Exit code and standard error output of a daemon that does not start.
+/// Runs a daemon that is expected not to start, and returns its exit code and stderr.
 fn refused(config: &Path) -> (Option<i32>, String) {
     refused_with(&[], config)
 }
 
-/// The same with further arguments. One that starts after all is ended, and has no code.
+/// Works like `refused`, with extra arguments. A daemon that does start is killed and has no exit
+/// code.
 fn refused_with(arguments: &[&str], config: &Path) -> (Option<i32>, String) {
     let log = config.with_extension("refusal");
     let mut daemon = Command::new(DAEMON)
@@ -276,7 +280,7 @@ fn others(member: u8) -> Vec<u8> {
 }
 
 #[test]
-fn a_cluster_forms_survives_the_kill_of_its_owner_and_takes_it_back() {
+fn cluster_fails_over_and_the_killed_owner_rejoins_as_a_standby() {
     let mut cluster = Cluster::started(71);
     let first = cluster.wait_for_owner(&[1, 2, 3]);
     let before = cluster.cluster_status(first).unwrap().owner.unwrap();
@@ -302,7 +306,7 @@ fn a_cluster_forms_survives_the_kill_of_its_owner_and_takes_it_back() {
 }
 
 #[test]
-fn the_operator_hands_over_drains_and_is_told_whom_to_ask() {
+fn handover_and_drain_work_and_a_standby_names_the_owner() {
     let mut cluster = Cluster::started(72);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let to = others(owner)[0];
@@ -332,14 +336,14 @@ fn the_operator_hands_over_drains_and_is_told_whom_to_ask() {
         }
     });
 
-    // Asked to stop, an owner hands over first and leaves in peace.
+    // On SIGTERM, the owner hands over first and then exits cleanly.
     assert_eq!(cluster.stop(to), Some(0));
     cluster.wait_for_owner(&others(to));
     assert!(cluster.log(to).contains("stopped"));
 }
 
 #[test]
-fn the_owner_explains_a_flow_and_the_others_say_whom_to_ask() {
+fn explain_works_on_the_owner_and_a_standby_names_the_owner() {
     let cluster = Cluster::started(80);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let words = ["explain", "tcp", "10.77.0.5:40000", "198.51.100.100:443"];
@@ -354,7 +358,8 @@ fn the_owner_explains_a_flow_and_the_others_say_whom_to_ask() {
     assert!(said.contains(&format!("run the command on member {owner}")), "{said}");
 }
 
-/// The interfaces, how many packets and how many statistics a capture has.
+/// Returns the interface names, the packet count and the number of statistics blocks of a capture
+/// file.
 fn read_capture(file: &Path) -> (Vec<String>, usize, usize) {
     let bytes = fs::read(file).unwrap();
     let mut reader = PcapNgReader::new(bytes.as_slice()).unwrap();
@@ -376,13 +381,13 @@ fn read_capture(file: &Path) -> (Vec<String>, usize, usize) {
 }
 
 #[test]
-fn a_capture_goes_on_when_the_owner_changes_and_ends_well_however_it_ends() {
+fn capture_survives_a_switchover_and_exits_cleanly_on_sigint_or_closed_pipe() {
     let cluster = Cluster::started(81);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let file = cluster.path("arp.pcapng");
     let socket = cluster.path(&format!("socket-{owner}"));
     let complaints = cluster.path("complaints");
-    // The owner asks for its target, and announces itself.
+    // The owner sends ARP requests for its target, and gratuitous ARP for itself.
     let mut capture = Command::new(TOOL)
         .arg("--socket")
         .arg(&socket)
@@ -408,7 +413,8 @@ fn a_capture_goes_on_when_the_owner_changes_and_ends_well_however_it_ends() {
     assert_eq!((interfaces, statistics), (vec!["outside".to_owned(), "inside".to_owned()], 2));
     assert!(packets > 0);
 
-    // Who reads the output goes, which the next packet shows; then another one may capture at once.
+    // The reader closes the pipe, which the capture notices at the next packet. A new capture can
+    // then start.
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let mut piped = Command::new(TOOL)
         .arg("--socket")
@@ -424,7 +430,7 @@ fn a_capture_goes_on_when_the_owner_changes_and_ends_well_however_it_ends() {
     cluster.wait("the next capture", || (cluster.tool(owner, &again).0 == Some(0)).then_some(()));
 }
 
-/// A pipe without room that nobody reads as long as the first end lives.
+/// Returns a full pipe, on which writes block for as long as the read end is kept open.
 fn full_pipe() -> (PipeReader, OwnedFd) {
     let (reader, mut writer) = std::io::pipe().unwrap();
     fcntl_setfl(&writer, OFlags::NONBLOCK).unwrap();
@@ -436,7 +442,7 @@ fn full_pipe() -> (PipeReader, OwnedFd) {
 }
 
 #[test]
-fn a_log_that_nobody_reads_holds_no_member_up_and_keeps_none_from_stopping() {
+fn full_log_pipe_blocks_neither_a_member_nor_its_shutdown() {
     let mut cluster = Cluster::new(83);
     let _readers = [1, 2, 3].map(|member| {
         let (reader, writer) = full_pipe();
@@ -461,7 +467,7 @@ fn lines_reach_the_journal_with_their_priority() {
 }
 
 #[test]
-fn the_counters_can_be_read_without_the_daemons_help() {
+fn statistics_segment_is_readable_even_after_the_daemon_dies() {
     let mut cluster = Cluster::started(79);
     cluster.wait_for_owner(&[1, 2, 3]);
     let path = holdfast::stats::path_beside(&cluster.path("socket-1"));
@@ -471,7 +477,7 @@ fn the_counters_can_be_read_without_the_daemons_help() {
 }
 
 #[test]
-fn a_frame_lost_at_a_port_is_told_wherever_drops_are() {
+fn port_drop_appears_in_status_drop_reasons_and_the_statistics_segment() {
     const LOST: &str = "inside_rx_too_long";
     let mut cluster = Cluster::new(82);
     write_frame(&cluster.path("too-long.pcap"), &[0xff; 5_000]);
@@ -504,7 +510,7 @@ fn write_frame(path: &Path, frame: &[u8]) {
 }
 
 #[test]
-fn no_answer_and_no_log_line_contains_a_key() {
+fn status_and_logs_do_not_contain_the_pre_shared_key() {
     let cluster = Cluster::started(73);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let status = cluster.ask(owner, RequestKind::Status(StatusRequest {})).unwrap();
@@ -515,7 +521,7 @@ fn no_answer_and_no_log_line_contains_a_key() {
 }
 
 #[test]
-fn a_member_of_another_cluster_is_refused_by_name_and_disturbs_nobody() {
+fn member_with_a_certificate_of_another_cluster_is_refused_and_reported() {
     let mut cluster = Cluster::new(74);
     holdfast::pki::init(&cluster.path("foreign"), "other", &[1, 2, 3]).unwrap();
     fs::write(cluster.config(3), cluster.configuration(3, "foreign")).unwrap();
@@ -537,7 +543,7 @@ fn a_member_of_another_cluster_is_refused_by_name_and_disturbs_nobody() {
 }
 
 #[test]
-fn strangers_on_the_members_port_disturb_nobody() {
+fn garbage_on_the_cluster_port_is_counted_and_causes_no_failover() {
     let cluster = Cluster::started(75);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let epoch = cluster.cluster_status(owner).unwrap().owner.unwrap().epoch;
@@ -545,7 +551,8 @@ fn strangers_on_the_members_port_disturb_nobody() {
         let mut stream = TcpStream::connect(cluster.address(owner)).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.write_all(garbage).unwrap();
-        // Closed by the other side, or reset; the last one looks like the beginning of something.
+        // The member closes or resets the connection. The last input looks like an incomplete TLS
+        // record.
         stream.shutdown(std::net::Shutdown::Write).ok();
         stream.read_to_end(&mut Vec::new()).ok();
     }
@@ -555,7 +562,7 @@ fn strangers_on_the_members_port_disturb_nobody() {
 }
 
 #[test]
-fn a_corrupt_log_is_refused_with_its_offset_and_the_others_carry_on() {
+fn member_with_a_corrupt_or_lost_raft_log_refuses_to_start() {
     let mut cluster = Cluster::started(76);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let victim = others(owner)[0];
@@ -566,7 +573,8 @@ fn a_corrupt_log_is_refused_with_its_offset_and_the_others_carry_on() {
     });
     cluster.kill(victim);
     let data = cluster.path(&format!("data-{victim}"));
-    // Every segment: killed while it began its log anew, a member has two and needs only one.
+    // Damage every segment. A member that was killed while starting a new log has two segments and
+    // needs only one.
     let files = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
     let segments = files.filter(|path| path.extension().is_some_and(|ending| ending == "hfl"));
     let damage = |segment: PathBuf| {
@@ -586,7 +594,8 @@ fn a_corrupt_log_is_refused_with_its_offset_and_the_others_carry_on() {
     let rest = others(victim);
     assert_eq!(cluster.wait_for_owner(&rest), owner);
 
-    // Emptied, it would have forgotten what it promised; the others know better.
+    // With an empty data directory, the member has forgotten what it acknowledged, which the other
+    // members detect.
     fs::remove_dir_all(&data).unwrap();
     let (code, complaint) = refused(&cluster.config(victim));
     assert_eq!(code, Some(1), "{complaint}");
@@ -597,7 +606,7 @@ fn a_corrupt_log_is_refused_with_its_offset_and_the_others_carry_on() {
 }
 
 #[test]
-fn a_crash_leaves_no_keys_on_the_disk() {
+fn crash_writes_no_core_dump_by_default() {
     let cluster = Cluster::new(85);
     let crash = |arguments: &[&str]| {
         let mut daemon = Command::new(DAEMON)
@@ -608,7 +617,7 @@ fn a_crash_leaves_no_keys_on_the_disk() {
             .stderr(fs::File::create(cluster.path("log-1")).unwrap())
             .spawn()
             .unwrap();
-        // The limit that services have.
+        // Remove the core size limit, as is usual for services.
         let (current, maximum) = (None, None);
         let limit = Rlimit { current, maximum };
         prlimit(Some(Pid::from_child(&daemon)), Resource::Core, limit).expect("root");
@@ -618,14 +627,14 @@ fn a_crash_leaves_no_keys_on_the_disk() {
     };
     assert!(!crash(&[]));
     let pattern = fs::read_to_string("/proc/sys/kernel/core_pattern").unwrap();
-    // Elsewhere a program gets it, and may keep it.
+    // With other patterns, a crash handler may receive the core dump and keep it.
     if pattern.trim() == "core" {
         assert!(crash(&["--core-dumps"]), "the control");
     }
 }
 
 #[test]
-fn a_member_is_ready_for_its_service_manager_once_it_has_taken_its_place() {
+fn member_notifies_systemd_of_readiness_only_after_joining_the_cluster() {
     let mut cluster = Cluster::new(86);
     for member in 1..=3 {
         let (own, text) = (cluster.config(member), cluster.configuration(member, "pki"));
@@ -663,7 +672,7 @@ fn a_member_is_ready_for_its_service_manager_once_it_has_taken_its_place() {
 }
 
 #[test]
-fn a_wrong_configuration_is_refused_with_its_place() {
+fn invalid_configuration_is_rejected_with_line_and_column() {
     let cluster = Cluster::new(77);
     let text = cluster.configuration(1, "pki").replace("timing =", "timin =");
     fs::write(cluster.config(1), &text).unwrap();
@@ -697,12 +706,12 @@ fn a_member_that_lost_its_machine_is_replaced_under_a_new_id() {
     assert_eq!(status.members.len(), 3);
     assert_eq!(status.retired, [u64::from(lost)]);
     assert!(status.members.iter().all(|member| !member.release.is_empty()));
-    // It is as good as any other: the owner may go now.
+    // The new member is a full voter, so the cluster survives the loss of the owner.
     cluster.kill(owner);
     let left = (1..=3).find(|member| ![lost, owner].contains(member)).unwrap();
     let next = cluster.wait_for_owner(&[left, 4]);
     assert!(next == left || next == 4);
-    // The lost one comes back with its disk and is refused by name.
+    // The replaced member returns with its old data and is refused with a specific message.
     cluster.start(lost);
     cluster.wait("the refusal", || {
         let log = cluster.log(left) + &cluster.log(4);
@@ -714,7 +723,7 @@ fn a_member_that_lost_its_machine_is_replaced_under_a_new_id() {
 }
 
 #[test]
-fn a_survivor_is_made_the_whole_cluster_by_its_operator_only() {
+fn lone_survivor_becomes_the_owner_only_after_force_quorum() {
     let mut cluster = Cluster::started(94);
     cluster.wait_for_owner(&[1, 2, 3]);
     let config = cluster.config(2).display().to_string();
@@ -739,7 +748,7 @@ fn a_survivor_is_made_the_whole_cluster_by_its_operator_only() {
     let status = cluster.cluster_status(2).unwrap();
     assert_eq!((status.members.len(), status.generation), (1, 1));
     assert_eq!(status.retired, [1, 3]);
-    // One of the others comes back: it is refused by name and gets nowhere.
+    // One of the removed members returns. It is refused with a specific message and has no effect.
     cluster.start(1);
     cluster.wait("the refusal", || {
         cluster

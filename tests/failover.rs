@@ -1,7 +1,7 @@
-//! The owner dies or hands over, and the client's connections go on. Needs root.
+//! Tests that a client's connections survive failover and switchover. Needs root.
 //!
-//! What must never happen is asserted; how long things took is printed, not asserted: this machine
-//! may be busy.
+//! The tests assert safety properties. They print timings without asserting them, because the
+//! machine may be busy.
 
 mod common;
 
@@ -22,7 +22,7 @@ use std::thread;
 use std::time::Duration;
 
 #[test]
-fn a_download_survives_the_kill_of_its_owner_with_every_promise_kept() {
+fn download_survives_an_owner_crash_with_all_guarantees_met() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = DemoOptions {
         programs: programs(),
@@ -39,7 +39,8 @@ fn a_download_survives_the_kill_of_its_owner_with_every_promise_kept() {
     println!("outage {:.1} ms", report.outage_median_ms);
 }
 
-/// Handovers in a row, and how many of them must lose nothing at all on a machine that may be busy.
+/// The number of consecutive switchovers, and how many must lose no packet on a possibly busy
+/// machine.
 const HANDOVERS: u8 = 10;
 const CLEAN_MIN: usize = 9;
 
@@ -90,17 +91,18 @@ fn a_handover_loses_no_probe_and_keeps_the_security_association() {
     assert!(sas.contains("home: #1, ESTABLISHED"), "the first IKE SA still stands: {sas}");
 }
 
-/// No number and no IV was used twice.
+/// Asserts that no ESP sequence number and no IV was used twice.
 fn expect_no_repeat(outside: &OutsideWire) {
     let repeats = &outside.repeats;
     let told = repeats.told(Wall::default());
     assert_eq!((repeats.duplicate_numbers, repeats.duplicate_ivs), (0, 0), "{told:#?}");
 }
 
-/// The quiet time behind each handover, in which a probe would be missed.
+/// The idle time after each switchover, during which a lost probe would be noticed.
 const AFTER_HANDOVER: Duration = Duration::from_secs(1);
 
-/// Has the owner hand over to whom it likes, and tells when that was asked and what was answered.
+/// Makes the owner hand over to a member of its choice. Returns the time of the request and the
+/// response.
 fn hand_over(scene: &mut Scene) -> Result<(Wall, String), BedError> {
     let before = scene.cluster.wait_until_ready(PATIENCE)?;
     let_pass(AFTER_HANDOVER)?;
@@ -116,7 +118,7 @@ fn hand_over(scene: &mut Scene) -> Result<(Wall, String), BedError> {
     Ok((asked, answer))
 }
 
-/// Members 1 and 2 own, member 3 votes.
+/// The witness, which only votes. Members 1 and 2 can be the owner.
 const WITNESS: u8 = 3;
 
 fn pair_with_witness() -> Result<Scene, BedError> {
@@ -173,14 +175,15 @@ fn an_owner_whose_link_goes_down_on_either_side_hands_over() {
 }
 
 #[test]
-fn an_owner_with_a_silent_port_or_a_stalled_disk_gives_way_and_is_named_in_the_status() {
+fn silent_port_or_stalled_disk_causes_a_failover_and_is_shown_in_status() {
     let mut faults = None;
     let scene = Plan::default().build_with(|cluster, bed| {
         faults = Some(Faults::prepare(bed)?);
         cluster.start_all(bed)
     });
     let mut scene = scene.expect("the members start");
-    // Declared after the scene, so that the disks are unmounted before the scene removes their directories.
+    // Declared after the scene, so that the disks are unmounted before the scene removes their
+    // directories.
     let faults = faults.expect("every member has a disk of its own");
     scene.connect_all().expect("the tunnel comes up");
     scene.expect_traffic();
@@ -232,10 +235,10 @@ fn a_frozen_owner_that_wakes_up_sends_nothing_as_the_owner() {
     assert!(outside.first_esp_after(next, woken).is_some(), "the new owner carries on");
 }
 
-/// Longer than the lease of the members' relaxed timing.
+/// A delay that is longer than the ownership lease under relaxed timing.
 const AFTER_START: Duration = Duration::from_secs(1);
 
-/// How the log of whoever took over from `before` explains it; the last word counts.
+/// Returns the cause of the most recent owner failure in the log of the new owner `next`.
 fn cause_of_takeover(scene: &Scene, next: u8) -> Option<String> {
     let log = std::fs::read_to_string(scene.cluster.log(next)).unwrap_or_default();
     let last =
@@ -244,7 +247,7 @@ fn cause_of_takeover(scene: &Scene, next: u8) -> Option<String> {
 }
 
 #[test]
-fn a_guardian_proves_every_sudden_death_and_no_other() {
+fn guardian_reports_a_crashed_owner_but_not_a_frozen_one() {
     let mut scene = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
     scene.expect_traffic();
     let Scene { cluster, bed, .. } = &mut scene;
@@ -259,14 +262,15 @@ fn a_guardian_proves_every_sudden_death_and_no_other() {
         Ok(all.then_some(()))
     })
     .expect("the guardians are connected");
-    // Killed, as by the system without memory; a fault in its memory; what a panic that cannot unwind ends in.
+    // These simulate the OOM killer, a memory fault, and a panic that cannot unwind.
     for signal in [Signal::KILL, Signal::SEGV, Signal::ABORT] {
         let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-        // Whoever has just started votes for nobody for as long as a lease lasts, whatever is proved.
+        // A member that has just started does not vote for one lease duration, even if the owner is
+        // proven dead.
         let_pass(AFTER_START).expect("nothing interrupts");
         let at = Wall::now();
-        // Until it has ended by that, not by being buried: the standard library's handler returns from the first
-        // SIGSEGV, for the fault to come again.
+        // Repeat the signal until it ends the process. The standard library's handler returns from
+        // the first SIGSEGV and expects the fault to occur again.
         wait_until("the owner's end", PATIENCE, || {
             scene.cluster.signal(before, signal)?;
             Ok(scene.cluster.process_id(before).is_none().then_some(()))
@@ -281,13 +285,14 @@ fn a_guardian_proves_every_sudden_death_and_no_other() {
         cluster.start(bed, before).expect("it starts again");
         cluster.set_guardians(bed, true, PATIENCE).expect("its guardian sees the new process");
     }
-    // One that is stopped may go on: its guardian says nothing, and its lease ends by itself.
+    // A stopped process may resume, so its guardian (crash monitor) reports nothing and its lease
+    // must expire.
     let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
     scene.cluster.freeze(before, true).expect("it stops");
     let next = scene.wait_for_another(before);
     assert_ne!(cause_of_takeover(&scene, next).as_deref(), Some("died"));
     scene.cluster.freeze(before, false).expect("it goes on");
-    // Guardians that die change nothing.
+    // Killing the guardians causes no failover.
     let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
     scene.cluster.numbers().into_iter().for_each(|number| {
         scene.cluster.kill_guardian(number).expect("a member");
@@ -304,10 +309,12 @@ fn a_guardian_proves_every_sudden_death_and_no_other() {
     scene.expect_traffic();
 }
 
-/// When the successor stops, after the request: before its answer, in the transfer, and behind it.
+/// The delays from the switchover request until the successor is stopped: before its reply, during
+/// the transfer and after it.
 const STOPPED_AFTER_MS: [u64; 5] = [0, 5, 10, 20, 40];
 
-/// Has `before` hand over to `to`, whose process stops on the way, and tells what the operator was told.
+/// Makes `before` hand over to `to`, and stops the process of `to` after `after_ms`. Returns the
+/// response that the operator gets.
 fn hand_over_to_one_that_stops(
     scene: &mut Scene,
     before: u8,
@@ -331,7 +338,7 @@ fn hand_over_to_one_that_stops(
 }
 
 #[test]
-fn a_handover_whose_successor_stops_on_the_way_leaves_one_owner_and_repeats_nothing() {
+fn successor_frozen_during_switchover_leaves_one_owner_and_reuses_no_iv() {
     let mut scene = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
     scene.expect_traffic();
     let captures = scene.bed.start_captures().expect("captures start");

@@ -1,14 +1,14 @@
-//! The drawing of the floors in docs/develop.md, kept true: dependencies only go down.
+//! Checks the layer diagram in docs/develop.md: a crate may depend only on lower layers.
 //!
-//! Reads `cargo metadata`, so it sees what cargo sees. A crate that is not in the table fails the
-//! test as well: a new room needs a floor.
+//! The test reads `cargo metadata`, so it sees the same dependencies as Cargo. It also fails for a
+//! crate that is missing from the table, because every new crate needs a layer.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
 use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Floor of each package of the workspace.
+/// The layer of each package in the workspace.
 const FLOORS: &[(&str, u32)] = &[
     ("holdfast-api", 0),
     ("holdfast-crypto", 0),
@@ -29,13 +29,13 @@ const FLOORS: &[(&str, u32)] = &[
     ("holdfast-bed", 5),
     // Development only: clusters in virtual time.
     ("holdfast-sim", 5),
-    // Development only: what a fuzzer feeds.
+    // Development only: fuzz targets.
     ("holdfast-fuzz", 3),
-    // Development only: holds the features of all together.
+    // Development only: unifies the Cargo features of all crates.
     ("holdfast-features", 6),
 ];
 
-/// Packages that only one crate may name, with that crate.
+/// Third-party packages that only one crate may depend on, each with that crate.
 const CONFINED: &[(&str, &str)] = &[
     ("bindgen", "holdfast-dpdk-sys"),
     ("protobuf", "holdfast-replica"),
@@ -50,7 +50,7 @@ fn workspace_packages() -> Vec<Package> {
 }
 
 #[test]
-fn dependencies_only_go_down() {
+fn crates_depend_only_on_lower_layers() {
     let floors: BTreeMap<&str, u32> = FLOORS.iter().copied().collect();
     let mut upward = Vec::new();
     for package in workspace_packages() {
@@ -73,7 +73,7 @@ fn dependencies_only_go_down() {
 }
 
 #[test]
-fn the_named_foreign_crates_stay_in_their_room() {
+fn confined_third_party_crates_have_only_one_dependent() {
     for package in workspace_packages() {
         for dependency in &package.dependencies {
             for (name, home) in CONFINED {
@@ -87,10 +87,11 @@ fn the_named_foreign_crates_stay_in_their_room() {
     }
 }
 
-/// What can be broken on purpose for tests is not in the programs. Built alone they must not have the
-/// feature `testing` of any crate: only then is `holdfast_cluster::mutated` the constant `false`.
+/// Checks that deliberate fault injection is not in the shipped binaries. Built alone, they must
+/// not enable the `testing` feature of any crate, because only then is `holdfast_cluster::mutated`
+/// the constant `false`.
 #[test]
-fn the_product_is_built_without_what_tests_break() {
+fn shipped_binaries_are_built_without_the_testing_feature() {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let tree = std::process::Command::new(cargo)
         .args(["tree", "--locked", "--offline", "--package", "holdfast"])
@@ -105,9 +106,10 @@ fn the_product_is_built_without_what_tests_break() {
     assert!(testing.is_empty(), "{testing:#?}");
 }
 
-/// A crate tested beside `holdfast-features` shares every other with the workspace: none is built twice.
+/// A crate that is tested together with `holdfast-features` gets the same features as in the whole
+/// workspace, so no dependency is built twice.
 #[test]
-fn one_crate_alone_has_the_features_that_all_have_together() {
+fn single_crate_test_builds_use_the_same_features_as_the_workspace() {
     let all = features_in_tests(&["--workspace"]);
     for (name, _) in FLOORS.iter().filter(|(name, _)| *name != "holdfast-features") {
         let alone = features_in_tests(&["--package", name, "--package", "holdfast-features"]);
@@ -119,7 +121,7 @@ fn one_crate_alone_has_the_features_that_all_have_together() {
     }
 }
 
-/// Each crate that tests of `packages` are built with, and its features.
+/// Returns each crate that the tests of `packages` are built with, and its features.
 fn features_in_tests(packages: &[&str]) -> BTreeSet<String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let tree = std::process::Command::new(cargo)

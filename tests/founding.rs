@@ -1,4 +1,5 @@
-//! A first cluster, made as a newcomer makes it: `holdfast cluster new`, and nothing written by hand. Needs root.
+//! Bootstraps a cluster as a new user would, with `holdfast cluster new` and no handwritten
+//! configuration. Needs root.
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
@@ -18,7 +19,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// The peer's address outside.
+/// The peer's address on the outside network.
 const PEER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 77);
 
 const WORDS: &str = "--member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.99.0.3 \
@@ -26,14 +27,15 @@ const WORDS: &str = "--member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.
     --ports net_af_packet0,iface=outside,net_af_packet1,iface=inside \
     --target web1=192.0.2.11 --target web2=192.0.2.12 --connection road=10.77.0.0/16";
 
-/// Starts a member with its folder. Only what three members on one machine cannot share is changed.
+/// Starts a member from its generated directory. Changes only the settings that three members on
+/// one machine cannot share.
 fn start(bed: &Bed, lab: &Path, number: u8) -> Process {
     let folder = lab.join(format!("m{number}"));
     let file = folder.join("holdfast.toml");
     let text = fs::read_to_string(&file).expect("it was written");
     let own = "data_dir = \"data\"\nsocket = \"socket\"";
     let text = text.replacen("data_dir = \"/var/lib/holdfast\"", own, 1);
-    // A crowded machine.
+    // The machine may be busy.
     let text = text.replacen("[cluster]\n", "[cluster]\ntiming = \"relaxed\"\n", 1);
     fs::write(&file, text).expect("it can be changed");
     let program = programs().holdfastd;
@@ -42,7 +44,7 @@ fn start(bed: &Bed, lab: &Path, number: u8) -> Process {
     Process::start(namespace, "holdfastd", &folder.join("log"), &[], &words).expect("it starts")
 }
 
-/// Has a target forget what the bed told it, and run what was written for it.
+/// Removes the testbed's own setup from a target and runs the generated setup script instead.
 fn make_target(bed: &Bed, lab: &Path, number: u8) {
     let target = bed.topology.target(number).expect("a target");
     let forget = format!("addr del {COMMON}/32 dev lo\nroute del 10.77.0.0/16 via {INSIDE}\n");
@@ -52,7 +54,7 @@ fn make_target(bed: &Bed, lab: &Path, number: u8) {
 }
 
 #[test]
-fn a_new_cluster_serves_its_peer_with_the_files_that_were_written() {
+fn files_generated_by_cluster_new_give_a_working_tunnel() {
     let (size, bytes) = (Size { members: 3, targets: 2 }, 1 << 20);
     let options = BedOptions { size, large_file_bytes: bytes, limit_bytes_per_s: bytes };
     let bed = Bed::build(&options).expect("the bed stands");
@@ -90,7 +92,7 @@ fn a_new_cluster_serves_its_peer_with_the_files_that_were_written() {
     fs::copy(lab.join("peers/road/swanctl.conf"), file).expect("it is copied");
     peer.run("ip addr add 10.77.0.5/32 dev lo\n").expect("it has an inner address");
     peer.control("--load-all").expect("strongSwan takes it");
-    // Nobody initiates: the first packet does.
+    // The first packet triggers the IKE negotiation.
     let download = format!(
         "exec 3<>/dev/tcp/{COMMON}/80\nprintf 'GET /large HTTP/1.0\\r\\n\\r\\n' >&3\n\
          while IFS= read -r line <&3 && [ \"$line\" != $'\\r' ]; do :; done\nsha256sum <&3\n"

@@ -1,4 +1,4 @@
-//! The appliance's disk image on an emulated machine, as one member of a cluster. Needs root.
+//! Boots the appliance's disk image in an emulated machine, as one member of a cluster. Needs root.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -25,11 +25,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The member that is a machine.
+/// The member that runs in the emulated machine.
 const MACHINE: u8 = 3;
-/// Where it gets a release.
+/// The path in the machine to which a release is uploaded.
 const FILE: &str = "/var/tmp/holdfast.system";
-/// Emulated, it starts and catches up in minutes where it has half a core.
+/// The startup timeout. With half a core, the emulated machine takes minutes to boot and catch up.
 const STARTING: Duration = Duration::from_secs(600);
 
 #[test]
@@ -125,7 +125,7 @@ fn an_appliance_takes_a_release_and_returns_from_a_bad_one_by_itself() {
         machine.run(&scene.bed, "holdfast handover").expect("it hands over");
     });
     give_to_machine(&scene);
-    // As docs/appliance.md has it for a release that has no such command.
+    // This is the procedure in docs/appliance.md for a release that lacks the upgrade command.
     let first = format!("{{ mountpoint -q /mnt || mount {FILE} /mnt; }} && /mnt/usr/bin/holdfast");
     let upgraded = lost_by(&scene, &prober, || {
         upgrade(&scene, &machine, &first);
@@ -141,7 +141,7 @@ fn an_appliance_takes_a_release_and_returns_from_a_bad_one_by_itself() {
     give_to_machine(&scene);
     let returned = lost_by(&scene, &prober, || {
         upgrade(&scene, &machine, "holdfast");
-        // It takes the place and the number of the one that was given up.
+        // The bad release reuses the slot and the number of the release that was rolled back.
         wait_for_system(&scene, &machine, 2, "given_up");
         wait_until_fit(&scene, &machine);
     });
@@ -208,7 +208,7 @@ fn a_cluster_is_upgraded_member_by_member_until_one_does_not_come_back() {
     assert!(upgraded.max(returned) <= plainly, "more than by a handover");
 }
 
-/// Gives the order to upgrade all members, and yields the answer.
+/// Runs `holdfast cluster upgrade` for all members and returns its JSON output.
 fn upgrade_all(scene: &Scene, machine: &Machine, file: &Path) -> Result<Value, BedError> {
     let visit = neighbours::visit(&scene.bed, machine)?;
     let (holdfast, file) = (programs().holdfast, file.display().to_string());
@@ -219,13 +219,14 @@ fn upgrade_all(scene: &Scene, machine: &Machine, file: &Path) -> Result<Value, B
     Ok(serde_json::from_str(&told).expect("JSON"))
 }
 
-/// When the process of an ordinary member started.
+/// Returns the start time of the process of a member outside the machine.
 fn started(scene: &Scene, member: u8) -> u64 {
     let status = scene.cluster.status(member).expect("it answers");
     status.0["started_unix_ms"].as_u64().expect("a time")
 }
 
-/// What a prober loses from the beginning of `order` until another member than the machine serves after it.
+/// Returns the number of probes lost from the start of `order` until a member other than the
+/// machine serves after it.
 fn lost_by(scene: &Scene, prober: &Prober, order: impl FnOnce()) -> u64 {
     let from = Wall::now();
     order();
@@ -236,7 +237,7 @@ fn lost_by(scene: &Scene, prober: &Prober, order: impl FnOnce()) -> u64 {
     };
     some_answers();
     let to = Wall::now();
-    // What was sent last is still on its way.
+    // The most recent probes are still in flight.
     some_answers();
     let outage = prober.log().outage(from, to);
     if outage.probes_lost > 0 {
@@ -248,8 +249,8 @@ fn lost_by(scene: &Scene, prober: &Prober, order: impl FnOnce()) -> u64 {
     outage.probes_lost
 }
 
-/// Has the machine install the release in [`FILE`] by its program `holdfast`. That is refused while the emulator is too
-/// busy for its member to answer in time.
+/// Makes the machine install the release in [`FILE`] with the binary `holdfast`. Retries, because
+/// the command is refused while the emulator is too busy for its member to respond in time.
 fn upgrade(scene: &Scene, machine: &Machine, holdfast: &str) {
     let order = format!("{holdfast} system upgrade {FILE} 2>&1");
     let mut refusal = None;
@@ -261,7 +262,7 @@ fn upgrade(scene: &Scene, machine: &Machine, holdfast: &str) {
     println!("{}", told.unwrap_or_else(|error| panic!("{error}: {refusal:?}")));
 }
 
-/// Waits until an installation has this state, as `holdfast system status` tells it.
+/// Waits until `holdfast system status` reports `state` for the installation `version`.
 fn wait_for_system(scene: &Scene, machine: &Machine, version: u64, state: &str) {
     let is_so = || Ok((state_of(scene, machine, version).as_deref() == Some(state)).then_some(()));
     wait_until("the machine to decide about a release", STARTING * 2, is_so)
@@ -269,7 +270,8 @@ fn wait_for_system(scene: &Scene, machine: &Machine, version: u64, state: &str) 
         .expect("it does");
 }
 
-/// The state of an installation, as `holdfast system status` tells it; `None` while the machine does not answer.
+/// Returns the state of an installation from `holdfast system status`, or `None` while the machine
+/// does not respond.
 fn state_of(scene: &Scene, machine: &Machine, version: u64) -> Option<String> {
     let text = machine.run(&scene.bed, "holdfast system status --json").ok()?;
     let status: Value = serde_json::from_str(&text).expect("JSON");
@@ -278,7 +280,8 @@ fn state_of(scene: &Scene, machine: &Machine, version: u64) -> Option<String> {
     found["state"].as_str().map(str::to_owned)
 }
 
-/// Has a disk as that of an appliance of 0.1: one system partition as large as both.
+/// Gives a disk the layout of release 0.1: one system partition as large as the current two
+/// together.
 fn with_one_system(disk: &Path) -> Result<(), BedError> {
     const SCRIPT: &str = r#"sfdisk --dump "$1" |
         sed '/"holdfast-system-b"/d; /"holdfast-system"/s/size= *[0-9]*/size=1048576/; s/img4 :/img3 :/' |
@@ -286,7 +289,8 @@ fn with_one_system(disk: &Path) -> Result<(), BedError> {
     run("sh", &["-ec", SCRIPT, "sh", &disk.display().to_string()]).map(drop)
 }
 
-/// A release whose kernel finds nothing to start, though the programs are there.
+/// Builds a release that contains the Holdfast binaries but cannot boot, because its kernel finds
+/// no init.
 fn bad_release(scene: &Scene, source: &Path) -> PathBuf {
     let script = "set -e; . scripts/lib/common.sh; . scripts/lib/disk.sh
         root=$TARGET/image/system/root; mkdir -p \"$1/boot\" \"$1/usr/bin\"
@@ -310,7 +314,8 @@ fn wait_until_fit(scene: &Scene, machine: &Machine) {
         .expect("it is a member like the others");
 }
 
-/// Refused until every SA is ready there, and while its emulator is too busy to answer in time.
+/// Hands ownership to the machine. Retries, because the handover is refused until every SA is ready
+/// there, and while the emulator is too busy to respond in time.
 fn give_to_machine(scene: &Scene) {
     let given = wait_until("the machine to own", STARTING, || {
         if let Some(owner) = owner_by(scene, 1) {
@@ -321,7 +326,7 @@ fn give_to_machine(scene: &Scene) {
     given.inspect_err(|_| scene.explain()).expect("it takes over");
 }
 
-/// Has an ordinary member own.
+/// Hands ownership to a member outside the machine.
 fn give(scene: &Scene, machine: &Machine, member: u8) {
     let to = member.to_string();
     let given = wait_until("the member to own", STARTING, || {

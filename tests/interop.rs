@@ -1,6 +1,8 @@
-//! strongSwan, an implementation of IKEv2 and ESP that shares nothing with ours, as the peer.
+//! Interoperability tests with strongSwan, an independent implementation of IKEv2 and ESP, as the
+//! peer.
 //!
-//! Its packages are Debian's, its proposals the defaults unless a test says otherwise. Needs root.
+//! The tests use Debian's packages and, unless they say otherwise, strongSwan's default proposals.
+//! Needs root.
 #![allow(clippy::expect_used, clippy::panic, reason = "a test's helper fails its test")]
 
 #[path = "interop/certificates.rs"]
@@ -28,7 +30,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The SPIs of the client's Child SAs, as swanctl lists them.
+/// Returns the SPIs of the client's Child SAs, as `swanctl` lists them.
 fn child_spis(scene: &Scene) -> Vec<String> {
     let list = scene.client.list().expect("swanctl lists");
     let directions = list
@@ -38,7 +40,7 @@ fn child_spis(scene: &Scene) -> Vec<String> {
     directions.filter_map(|line| line.split_whitespace().nth(1)).map(str::to_owned).collect()
 }
 
-/// The SPIs of the client's IKE SAs, as swanctl lists them.
+/// Returns the SPIs of the client's IKE SAs, as `swanctl` lists them.
 fn ike_spis(scene: &Scene) -> Vec<String> {
     let list = scene.client.list().expect("swanctl lists");
     let headers = list.lines().filter(|line| line.contains("IKEv2"));
@@ -66,7 +68,7 @@ fn default_settings_connect_and_connections_reach_every_target() {
 }
 
 #[test]
-fn a_download_goes_through_a_network_that_is_narrower_than_usual() {
+fn download_works_over_an_outside_mtu_of_1400() {
     let narrow = |cluster: &mut Cluster, bed: &Bed| {
         let members = (1..=3).map(|number| bed.topology.member(number));
         for host in members.chain([Ok(&bed.topology.client)]) {
@@ -84,7 +86,7 @@ fn a_download_goes_through_a_network_that_is_narrower_than_usual() {
 }
 
 #[test]
-fn the_client_renews_its_child_sa_and_its_ike_sa_and_traffic_goes_on() {
+fn traffic_continues_when_the_client_rekeys_its_child_sa_and_ike_sa() {
     let scene = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
     scene.expect_traffic();
     let child = child_spis(&scene);
@@ -99,9 +101,10 @@ fn the_client_renews_its_child_sa_and_its_ike_sa_and_traffic_goes_on() {
     scene.expect_traffic();
 }
 
-/// IKE agrees on an elliptic curve, and this client's Child SAs are to have another group: only a rekey shows it.
+/// The IKE SA uses an elliptic curve, but the client requires another PFS group for its Child SAs,
+/// which only becomes visible at a rekey.
 #[test]
-fn a_client_with_a_group_of_its_own_is_renewed_by_three_new_owners_in_a_row() {
+fn child_sa_with_its_own_pfs_group_is_rekeyed_after_each_of_three_failovers() {
     let child_settings = "esp_proposals = aes256gcm16-modp2048".to_owned();
     let connection = Connection { child_settings, ..Connection::default() };
     let mut scene =
@@ -129,7 +132,7 @@ fn a_connection_ended_by_the_client_can_be_made_again() {
 }
 
 #[test]
-fn a_wrong_pre_shared_key_is_refused_by_name_and_stops_nobody() {
+fn wrong_pre_shared_key_is_refused_with_authentication_failed() {
     let wrong =
         Connection { pre_shared_key: "not the right one".to_owned(), ..Connection::default() };
     let scene = Scene::build(&wrong, "").expect("the bed stands");
@@ -139,7 +142,7 @@ fn a_wrong_pre_shared_key_is_refused_by_name_and_stops_nobody() {
 }
 
 #[test]
-fn other_suites_connect_as_well() {
+fn non_default_ike_and_esp_proposals_connect() {
     let mut scene = Scene::build(&Connection::default(), "").expect("the bed stands");
     for (ike, esp) in [
         ("aes256gcm16-prfsha384-ecp384", "aes256gcm16"),
@@ -152,7 +155,7 @@ fn other_suites_connect_as_well() {
 }
 
 #[test]
-fn every_kind_of_cipher_of_esp_connects() {
+fn every_esp_cipher_family_connects() {
     let ours = "esp_proposals = [\"aes192gcm16\", \"chacha20poly1305\", \"aes256-sha256\", \
                 \"aes192ctr-sha512\"]";
     let mut scene = Scene::build(&Connection::default(), ours).expect("the bed stands");
@@ -162,7 +165,7 @@ fn every_kind_of_cipher_of_esp_connects() {
 }
 
 #[test]
-fn what_old_clients_have_connects_where_it_is_named() {
+fn legacy_algorithms_connect_when_configured() {
     let ours = "ike_proposals = [\"aes256-sha256-modp2048\", \"aes256-sha1-modp1024\"]\n\
                 esp_proposals = [\"aes256gcm16\", \"aes256-sha1\"]";
     let mut scene = Scene::build(&Connection::default(), ours).expect("the bed stands");
@@ -170,7 +173,8 @@ fn what_old_clients_have_connects_where_it_is_named() {
     connects_with(&mut scene, "aes256-sha256-modp2048", "aes256-sha1");
 }
 
-/// The client offers these and nothing else, and the tunnel carries traffic before and after a rekey.
+/// Asserts that a client that offers only these proposals gets a tunnel that carries traffic before
+/// and after a rekey.
 fn connects_with(scene: &mut Scene, ike: &str, esp: &str) {
     scene.client.stop();
     let connection = Connection {
@@ -191,13 +195,14 @@ fn connects_with(scene: &mut Scene, ike: &str, esp: &str) {
 }
 
 #[test]
-fn a_client_keeps_its_answers_whatever_another_one_of_its_connection_asks_for() {
+fn client_cannot_take_the_traffic_of_another_client_with_overlapping_selectors() {
     let key = "known to all of them";
     let road =
         format!("[[connection]]\nname = \"road\"\npsk = \"{key}\"\nremote_ts = [\"10.77.0.0/16\"]");
     let mut scene = Plan { settings: road, ..Plan::default() }.build().expect("the bed stands");
     let (first, second) = (2, 3);
-    // The second one asks for the whole network, for everything, and for the address of the first.
+    // The second client asks for the whole network, for all addresses, and for the first client's
+    // address.
     let child = |name: &str, own: &str| {
         format!("}}\n{name} {{\nlocal_ts = {own}\nremote_ts = {COMMON}/32\n")
     };
@@ -228,7 +233,7 @@ fn a_client_keeps_its_answers_whatever_another_one_of_its_connection_asks_for() 
     scene.cluster.kill(owner).expect("it runs");
     scene.wait_for_another(owner);
     scene.expect_traffic_of(first);
-    // The other way round: the second one is there before.
+    // Now the reverse order: the second client is connected before the first.
     scene.swan(first).terminate().expect("a DELETE is answered");
     scene.swan(first).initiate().expect("the tunnel comes up again");
     scene.expect_traffic_of(first);
@@ -236,7 +241,7 @@ fn a_client_keeps_its_answers_whatever_another_one_of_its_connection_asks_for() 
 }
 
 #[test]
-fn ipv6_inside_the_tunnel_reaches_every_target_also_after_a_takeover() {
+fn inner_ipv6_reaches_every_target_before_and_after_a_failover() {
     let selectors = format!(
         "local_ts = {CLIENT_INNER}/32,{CLIENT_INNER_V6}/128\n\
          remote_ts = {COMMON}/32,{SERVICE_V6}/128"
@@ -263,8 +268,8 @@ fn ipv6_inside_the_tunnel_reaches_every_target_also_after_a_takeover() {
 }
 
 #[test]
-fn a_client_that_comes_over_ipv6_stays_connected_after_a_takeover() {
-    // The last of two settings counts.
+fn client_with_outer_ipv6_stays_connected_after_a_failover() {
+    // This overrides the default, because strongSwan uses the last of two equal settings.
     let settings = format!("remote_addrs = {COMMON_V6}");
     let connection = Connection { connection_settings: settings, ..Connection::default() };
     let mut scene = Scene::build(&connection, "").expect("the bed stands");
@@ -285,9 +290,10 @@ fn a_client_that_comes_over_ipv6_stays_connected_after_a_takeover() {
     assert_eq!(ike_spis(&scene), before, "the client has not connected anew");
 }
 
-/// strongSwan only answers here. What ends the tunnel, the cluster begins it again, and never twice.
+/// strongSwan only responds here. Whatever ends the tunnel, the cluster initiates it again and
+/// creates no duplicate.
 #[test]
-fn the_cluster_dials_and_the_tunnel_is_up_again_whoever_was_restarted() {
+fn cluster_initiated_tunnel_survives_failover_and_returns_after_peer_restart() {
     let ours = format!("remote_addresses = [\"{CLIENT_OUTER}\"]\nstart = \"now\"\nliveness_s = 2");
     let settings = Plan { large_file_bytes: 60 << 20, settings: ours, ..Plan::default() };
     let mut scene = settings.build().expect("the bed stands");
@@ -315,7 +321,7 @@ fn the_cluster_dials_and_the_tunnel_is_up_again_whoever_was_restarted() {
 }
 
 #[test]
-fn a_packet_of_a_target_begins_the_tunnel_and_so_does_an_operator() {
+fn tunnel_is_initiated_by_target_traffic_or_by_connection_start() {
     let ours = format!("remote_addresses = [\"{CLIENT_OUTER}\"]\nstart = \"on-traffic\"");
     let mut scene = Scene::build(&Connection::default(), &ours).expect("the bed stands");
     let (owner, _) = scene.owner();
@@ -326,7 +332,7 @@ fn a_packet_of_a_target_begins_the_tunnel_and_so_does_an_operator() {
     assert_eq!((listed("up"), listed("start")), (false.into(), "on-traffic".into()));
     let [service, client] = [COMMON, CLIENT_INNER].map(|address| address.to_string());
     let ping = ["ping", "-n", "-c", "3", "-W", "1", "-I", &service, &client];
-    // The first one is lost; whether the others come back is no matter here.
+    // The first ping is lost. Whether the others are answered does not matter here.
     let target = scene.bed.topology.targets.first().expect("a target");
     let _lost = target.run(&ping);
     scene.wait_for("a tunnel", |_| listed("up") == true);

@@ -1,4 +1,5 @@
-//! strongSwan on a Linux kernel of its own as the peer, whose ESP is Linux's, in both modes. Needs root.
+//! Tests against Linux's ESP in tunnel and transport mode. The peer is strongSwan on its own Linux
+//! kernel. Needs root.
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
@@ -18,15 +19,16 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, iter};
 
-/// The host that talks to the common address itself.
+/// The IPv4 address of the peer host, which connects directly to the common address (the cluster
+/// VIP).
 const HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 77);
-/// The IPv6 address of the host that talks to the common address itself.
+/// The IPv6 address of the peer host.
 const HOST_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 0x77);
-/// Its address inside a tunnel.
+/// The peer host's IPv6 address inside a tunnel.
 const INNER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x77);
 const IDENTITY: &str = "host@holdfast.example";
 
-/// A plan whose members let the host in, from these networks.
+/// Returns a plan whose members accept the host with the traffic selectors `host_ts`.
 fn plan_for(host_ts: &str, large_file_bytes: u64, limit_bytes_per_s: u64) -> Plan {
     let settings = format!(
         "\n[[connection]]\nname = \"host\"\nremote_id = \"{IDENTITY}\"\npsk = \"{PRE_SHARED_KEY}\"\n\
@@ -35,7 +37,7 @@ fn plan_for(host_ts: &str, large_file_bytes: u64, limit_bytes_per_s: u64) -> Pla
     Plan { large_file_bytes, limit_bytes_per_s, settings, ..Plan::default() }
 }
 
-/// Boots the host, and lets targets find back to it.
+/// Boots the host and gives the targets a return route to it.
 fn boot(scene: &Scene, place: Place, connection: &Connection) -> Guest {
     for target in &scene.bed.topology.targets {
         target.links(&format!("route add {HOST}/32 via {INSIDE}\n")).expect("a way back");
@@ -48,7 +50,7 @@ fn initiate(scene: &Scene, host: &Guest) {
     up.inspect_err(|_| explain(scene, host)).expect("the SA comes up");
 }
 
-/// A cluster that allows the host transport mode, and the host, connected.
+/// Builds a cluster that allows transport mode, and connects the host in that mode.
 fn connected(place: Place) -> (Scene, Guest) {
     let bytes = 8 << 20;
     let plan = plan_for(&format!("\"{HOST}/32\""), bytes, bytes / 12);
@@ -69,8 +71,8 @@ fn explain(scene: &Scene, host: &Guest) {
     scene.explain();
 }
 
-/// A shell script that loads the large file from a service address and prints its SHA-256. What it asks
-/// with takes several packets, too.
+/// Returns a shell script that downloads the large file from a service address and prints its
+/// SHA-256. The request also spans several packets.
 fn download(from: IpAddr) -> String {
     format!(
         "exec 3<>/dev/tcp/{from}/80\nprintf 'GET /large HTTP/1.0\\r\\nFiller: %05000d\\r\\n\\r\\n' 0 >&3\n\
@@ -78,7 +80,7 @@ fn download(from: IpAddr) -> String {
     )
 }
 
-/// The SPIs of the host's SAs, all of which are in transport mode.
+/// Returns the SPIs of the host's SAs, and asserts that all are in transport mode.
 fn transport_spis(host: &Guest) -> Vec<String> {
     let states = host.run("ip xfrm state\n").expect("the kernel lists");
     assert_eq!(states.matches("mode transport").count(), states.matches("proto esp").count());
@@ -119,7 +121,7 @@ fn a_download_in_transport_mode_survives_the_kill_of_its_owner() {
 }
 
 #[test]
-fn both_ends_renew_their_sas_in_transport_mode() {
+fn transport_mode_sas_carry_traffic_after_child_and_ike_rekeys() {
     let (scene, host) = connected(Place::Outside(HOST));
     for renewed in ["--rekey --child home", "--rekey --ike home", "--rekey --child home"] {
         let before = transport_spis(&host);
@@ -133,7 +135,7 @@ fn both_ends_renew_their_sas_in_transport_mode() {
     }
 }
 
-/// A call through the SA and back.
+/// Asserts that an HTTP request through the SA gets a response.
 fn assert_answered(scene: &Scene, host: &Guest) {
     let who = format!(
         "exec 3<>/dev/tcp/{COMMON}/80\nprintf 'GET /who HTTP/1.0\\r\\n\\r\\n' >&3\ncat <&3\n"
@@ -142,16 +144,16 @@ fn assert_answered(scene: &Scene, host: &Guest) {
     assert!(answer.contains("200 OK"), "{answer}");
 }
 
-/// What strongSwan and the members call an algorithm, and what Linux does.
+/// An algorithm's name in strongSwan and Holdfast proposals, and its name in Linux.
 #[derive(Debug, Clone, Copy)]
 struct Algorithm {
     proposal: &'static str,
     in_kernel: &'static str,
 }
 
-/// The one every shape is tried with.
+/// The algorithm that every mode and IP version is tested with.
 const USUAL: Algorithm = Algorithm { proposal: "aes256gcm16", in_kernel: "rfc4106(gcm(aes))" };
-/// One of each other kind, for one connection.
+/// One algorithm of each other family. Each is tested with one connection.
 const OTHERS: [Algorithm; 4] = [
     Algorithm { proposal: "aes256-sha256", in_kernel: "enc cbc(aes)" },
     Algorithm { proposal: "aes256ctr-sha256", in_kernel: "enc rfc3686(ctr(aes))" },
@@ -159,23 +161,24 @@ const OTHERS: [Algorithm; 4] = [
     Algorithm { proposal: "chacha20poly1305", in_kernel: "rfc7539esp(chacha20,poly1305)" },
 ];
 
-/// What an SA between the host and the common address may be.
+/// The parameters of an SA between the host and the common address.
 #[derive(Debug, Clone, Copy)]
 struct Case {
     algorithm: Algorithm,
-    /// Whether ESP goes over IPv6.
+    /// Whether the outer header is IPv6.
     over_v6: bool,
-    /// Whether IPv6 goes through it; the same in transport mode.
+    /// Whether the inner packets are IPv6. In transport mode, this equals `over_v6`.
     inner_v6: bool,
     transport: bool,
-    /// Numbers of 64 bits.
+    /// Whether extended (64-bit) sequence numbers are used.
     esn: bool,
-    /// ESP in UDP, as if there were a NAT.
+    /// Whether ESP is encapsulated in UDP, as behind a NAT.
     in_udp: bool,
 }
 
 impl Case {
-    /// Every combination by `scripts/test long`, else each value of each with each version of IP outside.
+    /// Returns every combination under `scripts/test long`. Otherwise returns a subset that has
+    /// each value of each parameter with each outer IP version.
     fn chosen() -> Vec<Self> {
         let is_long = std::env::var_os("HOLDFAST_LONG").is_some();
         let mut cases = Vec::new();
@@ -191,7 +194,7 @@ impl Case {
                 }
             }
         }
-        // The upper half of the number is covered in another way by each kind.
+        // Each algorithm family authenticates the high half of the sequence number differently.
         let plain = Self { esn: true, ..cases[0] };
         cases.extend(OTHERS.map(|algorithm| Self { algorithm, ..plain }));
         cases
@@ -212,7 +215,7 @@ impl Case {
         let mode = if transport { "transport" } else { "tunnel" };
         let width = if esn { "esn" } else { "noesn" };
         let encap = if in_udp { "yes" } else { "no" };
-        // The last of two settings counts.
+        // These override the defaults, because strongSwan uses the last of two equal settings.
         Connection {
             connection_settings: format!("remote_addrs = {outer}\n    encap = {encap}"),
             child_settings: format!(
@@ -226,7 +229,7 @@ impl Case {
         }
     }
 
-    /// Fails unless the kernel's SAs are what was wanted.
+    /// Asserts that the kernel's SAs match this case.
     fn expect_in(self, host: &Guest) {
         let states = host.run("ip xfrm state\n").expect("the kernel lists");
         let count = |words: &str| states.matches(words).count();
@@ -242,7 +245,7 @@ impl Case {
 }
 
 #[test]
-fn a_kernel_understands_us_over_either_version_of_ip_in_every_shape() {
+fn linux_esp_interoperates_in_every_mode_ip_version_and_cipher_family() {
     let host_ts = format!("\"{HOST}/32\", \"{HOST_V6}/128\", \"{INNER_V6}/128\"");
     let mut plan = plan_for(&host_ts, 300_000, 10 << 20);
     let proposals = iter::once(USUAL).chain(OTHERS).map(|algorithm| algorithm.proposal);
@@ -270,14 +273,14 @@ fn a_kernel_understands_us_over_either_version_of_ip_in_every_shape() {
         assert!(loaded.contains(&scene.bed.content.sha256), "{case:?}: {loaded}");
         host.control("--terminate --ike home").expect("a DELETE is answered");
     }
-    // TCP would have repeated what was lost.
+    // Check the drop counters, because TCP retransmissions would hide any loss.
     let (owner, _) = scene.owner();
     for reason in NEVER {
         assert_eq!(scene.dropped(owner, reason), 0, "{reason}");
     }
 }
 
-/// What nothing an honest peer sends is dropped for.
+/// Drop reasons that traffic from a well-behaved peer must never cause.
 const NEVER: [&str; 11] = [
     "esp_malformed",
     "icv_mismatch",
@@ -292,7 +295,7 @@ const NEVER: [&str; 11] = [
     "bad_checksum",
 ];
 
-/// Has a member distribute what comes to the common address over IPv6, which transport mode asks for.
+/// Makes a member load-balance traffic to the IPv6 common address, which transport mode requires.
 fn serve_common_v6(configuration: &Path) {
     let text = fs::read_to_string(configuration).expect("a configuration");
     let changed = text.replace(&format!("\"{SERVICE_V6}\""), &format!("\"{COMMON_V6}\""));

@@ -1,4 +1,5 @@
-//! The packets that generators send for us: as promised, and through a tunnel. Needs root.
+//! Tests that the TRex traffic profile generates the specified packets and that they pass through a
+//! tunnel. Needs root.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test fails with its expectations")]
 
@@ -12,7 +13,8 @@ use std::time::Duration;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// What scapy finds in a frame: source, port, destination, port, octets, whether lengths and checksums are right.
+/// A frame as scapy decodes it: source, source port, destination, destination port, size in bytes,
+/// and whether its lengths and checksums are correct.
 #[derive(Debug, Deserialize)]
 struct Packet(String, u16, String, u16, u16, bool);
 
@@ -23,7 +25,7 @@ fn run(program: &str, arguments: &[&str]) -> Vec<u8> {
     output.stdout
 }
 
-/// Writes so many frames of the TRex profile into `folder`.
+/// Writes `count` frames of the TRex profile to a pcap file in `folder`.
 fn frames(folder: &Path, count: u64, tunables: &[&str]) -> PathBuf {
     let file = folder.join(format!("{}.pcap", tunables.join("")));
     let (count, script) = (count.to_string(), format!("{ROOT}/perf/trex/frames.py"));
@@ -39,7 +41,7 @@ fn packets(file: &Path) -> Vec<Packet> {
 }
 
 #[test]
-fn the_trex_profile_describes_sound_packets_of_distinct_flows() {
+fn trex_profile_generates_valid_packets_of_distinct_flows() {
     let folder = tempfile::tempdir().expect("a folder");
     for way in ["answers", "requests"] {
         let spread = ["--send", way, "--size", "imix", "--peers", "4", "--flows", "700"];

@@ -1,5 +1,6 @@
-//! Debian's own Prometheus, at a cluster that runs: every query of the dashboard and of the alert rules has data.
-//! Needs root, and `prometheus` with `promtool`: `./scripts/test monitoring` fetches both.
+//! Runs Debian's Prometheus against a live cluster and checks that every dashboard and alert query
+//! returns data. Needs root, `prometheus` and `promtool`; `./scripts/test monitoring` fetches both
+//! programs.
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
@@ -19,9 +20,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Where Prometheus answers, beside the exporters.
+/// The address of Prometheus, which runs in the same namespace as the exporters.
 const PROMETHEUS: &str = "127.0.0.1:9090";
-/// What Grafana and the user would put into the dashboard's queries. Members are scraped every second.
+/// Values for the Grafana variables in the dashboard's queries. Members are scraped every second.
 const VARIABLES: [(&str, &str); 3] =
     [("$__rate_interval", "10s"), ("$job", "holdfast"), ("$cluster", ".*")];
 
@@ -29,7 +30,7 @@ fn monitoring(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("appliance/package/monitoring").join(file)
 }
 
-/// The queries of the dashboard, each with its panel.
+/// Returns the dashboard's queries, each with the title of its panel.
 fn queries_of_dashboard() -> Vec<(String, String)> {
     let text = fs::read_to_string(monitoring("dashboard.json")).expect("the dashboard");
     let dashboard: Value = serde_json::from_str(&text).expect("JSON");
@@ -46,7 +47,8 @@ fn queries_of_dashboard() -> Vec<(String, String)> {
     panels.iter().flat_map(of).collect()
 }
 
-/// The rules' expressions, each with its alert: told to say 0 or 1 where they would say nothing while all is well.
+/// Returns each alert's name and expression. Comparisons get the `bool` modifier, so that they
+/// return 0 or 1 instead of no data while the cluster is healthy.
 fn queries_of_alerts() -> Vec<(String, String)> {
     let text = fs::read_to_string(monitoring("alerts.yml")).expect("the rules");
     let value_of = |line: &str, key: &str| line.trim().strip_prefix(key).map(str::to_owned);
@@ -56,7 +58,8 @@ fn queries_of_alerts() -> Vec<(String, String)> {
             .into_iter()
             .fold(expression, |text, sign| text.replace(sign, &format!("{sign}bool ")))
     });
-    // A rule of several lines combines sets and has no such form, so each series that any rule reads is queried too.
+    // A multi-line rule combines sets and has no `bool` form, so each series that any rule reads is
+    // queried too.
     let series: BTreeSet<&str> = text
         .split([' ', '('])
         .filter_map(|word| word.split_once("{job=").map(|(name, _)| name))
@@ -96,7 +99,7 @@ fn alerts_fire_for_outages_and_not_for_a_lost_exporter() {
 }
 
 #[test]
-fn every_query_of_dashboard_and_alerts_has_data_of_a_real_scrape() {
+fn every_dashboard_and_alert_query_returns_data_from_a_real_scrape() {
     let rules = monitoring("alerts.yml").display().to_string();
     println!(
         "{}",

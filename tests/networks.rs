@@ -1,4 +1,5 @@
-//! Members in networks of other kinds than two flat ones, with real clients and takeovers. Needs root.
+//! Failover tests with real clients in topologies other than two flat networks, such as VLAN
+//! trunks, bonds and BGP. Needs root.
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
@@ -29,19 +30,20 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
-/// The interface that a member's trunk port is.
+/// The interface name of a member's trunk port.
 const TRUNK: &str = "trunk";
-/// What the members' settings say of their ports.
+/// The default port settings in the members' configuration.
 const PORTS: [&str; 2] = ["net_af_packet0,iface=outside\"", "net_af_packet1,iface=inside\""];
 
-/// A member's link that brings several networks.
+/// A VLAN trunk to a member.
 struct Trunk {
     log: PathBuf,
     _switch: Process,
 }
 
 impl Trunk {
-    /// Puts a member behind a switch that gives it the networks in `vlans`, each as `ID=DEVICE`, through one port.
+    /// Connects a member to a switch that carries the networks in `vlans`, each given as
+    /// `ID=DEVICE`, on one port.
     fn plug_in(bed: &Bed, member: u8, vlans: &[&str]) -> Result<Self, BedError> {
         let log = bed.folder(&format!("trunk{member}.log"));
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/networks/trunk.py");
@@ -52,14 +54,14 @@ impl Trunk {
         Ok(Self { log, _switch: switch })
     }
 
-    /// What the member sent into no network of its own.
+    /// Returns the switch's log lines about frames that the member sent outside its VLANs.
     fn strays(&self) -> String {
         let said = fs::read_to_string(&self.log).expect("a log");
         said.lines().filter(|line| line.contains("stray")).collect::<Vec<_>>().join("\n")
     }
 }
 
-/// Starts a program that says when it is ready.
+/// Starts a program and waits until it prints "ready".
 fn start_ready(
     host: &Namespace,
     name: &str,
@@ -74,7 +76,7 @@ fn start_ready(
     Ok(process)
 }
 
-/// Writes `new` in a member's settings wherever `old` stands.
+/// Applies each pair of old and new text in `changes` to a member's configuration.
 fn change_settings(
     cluster: &Cluster,
     member: u8,
@@ -86,13 +88,13 @@ fn change_settings(
     fs::write(path, changed).map_err(|e| BedError::file("write", path, e))
 }
 
-/// Has a member use other ports than two flat ones: each of `PORTS` becomes what is said here.
+/// Replaces the two default `PORTS` in a member's configuration with `ports`.
 fn change_ports(cluster: &Cluster, member: u8, ports: [&str; 2]) -> Result<(), BedError> {
     change_settings(cluster, member, &[(PORTS[0], ports[0]), (PORTS[1], ports[1])])
 }
 
 #[test]
-fn members_on_trunks_serve_and_take_over_like_those_on_flat_networks() {
+fn members_on_vlan_trunks_serve_and_fail_over() {
     let mut trunks = Vec::new();
     let plan = Plan {
         captured: true,
@@ -101,7 +103,8 @@ fn members_on_trunks_serve_and_take_over_like_those_on_flat_networks() {
         ..Plan::default()
     };
     let scene = plan.build_with(|cluster, bed| {
-        // One has both networks on one port, one a trunk outside alone, one none.
+        // Member 1 has both networks on one trunk, member 2 has a trunk on the outside only, and
+        // member 3 has no trunk.
         trunks.push(Trunk::plug_in(bed, 1, &["100=outside", "200=inside"])?);
         let both = "net_af_packet0,iface=trunk\"\nvlan = ";
         change_ports(cluster, 1, [&format!("{both}100"), &format!("{both}200")])?;
@@ -133,10 +136,10 @@ fn members_on_trunks_serve_and_take_over_like_those_on_flat_networks() {
     expect_lawful(&scene.captured().outside().expect("captures are readable"));
 }
 
-/// The interface towards the second network between members.
+/// The interface to the second management network.
 const SECOND: &str = "mgmt2";
 
-/// Connects all members by one more network, and has them use it.
+/// Connects all members with a second management network and configures them to use it.
 fn connect_twice(cluster: &Cluster, bed: &Bed) -> Result<(), BedError> {
     let wires = &bed.topology.wires;
     wires.links("link add second type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set second up\n")?;
@@ -159,14 +162,14 @@ fn connect_twice(cluster: &Cluster, bed: &Bed) -> Result<(), BedError> {
     })
 }
 
-/// The problems that a member tells of.
+/// Returns the problems in a member's status.
 fn problems(scene: &Scene, member: u8) -> String {
     let status = scene.cluster.status(member).expect("a status");
     status.0["problems"].to_string()
 }
 
 #[test]
-fn either_network_between_members_may_fail_without_a_lost_lease() {
+fn loss_of_either_management_network_causes_no_failover() {
     let plan = Plan { captured: true, ..Plan::default() };
     let scene = plan.build_with(|cluster, bed| {
         connect_twice(cluster, bed)?;
@@ -184,7 +187,7 @@ fn either_network_between_members_may_fail_without_a_lost_lease() {
         let epoch = scene.owner().1;
         let wires = &scene.bed.topology.wires;
         wires.links(&format!("link set {bridge} down\n")).expect("the switch fails");
-        // Longer than any connection outlives its network.
+        // By the time the failure is reported, no connection over that network is left.
         scene.wait_for("the failure to be told", |scene| problems(scene, before).contains(failed));
         scene.expect_traffic();
         assert_eq!(scene.owner(), (before, epoch), "{bridge}: the lease went on");
@@ -201,7 +204,7 @@ fn either_network_between_members_may_fail_without_a_lost_lease() {
 }
 
 #[test]
-fn each_member_answers_for_an_address_of_its_own_whoever_owns() {
+fn each_member_answers_pings_to_its_own_address_across_a_switchover() {
     let scene = Plan::default().build_with(|cluster, bed| {
         for member in 1..=3 {
             let ports = [("198.51.100", PORTS[0]), ("192.0.2", PORTS[1])];
@@ -231,7 +234,7 @@ fn each_member_answers_for_an_address_of_its_own_whoever_owns() {
 }
 
 #[test]
-fn members_meet_over_ipv6() {
+fn cluster_forms_and_fails_over_on_an_ipv6_management_network() {
     let scene = Plan::default().build_with(|cluster, bed| {
         for (host, number) in bed.topology.members.iter().zip(1..) {
             host.run(&["sysctl", "-qw", "net.ipv6.conf.mgmt.disable_ipv6=0"])?;
@@ -254,9 +257,10 @@ fn members_meet_over_ipv6() {
     scene.expect_traffic();
 }
 
-/// Neighbours that keep the addresses of virtual router 51 whatever they hear, as static entries do.
+/// The neighbors have static entries for the MAC address of virtual router 51, so they ignore
+/// gratuitous ARP.
 #[test]
-fn neighbours_that_learn_nothing_are_served_on_by_the_next_owner() {
+fn virtual_mac_keeps_static_neighbors_working_after_a_failover() {
     let scene = Plan { captured: true, ..Plan::default() }.build_with(|cluster, bed| {
         let named = "[addresses]\nvirtual_router_id = 51\n";
         for member in 1..=3 {
@@ -282,7 +286,7 @@ fn neighbours_that_learn_nothing_are_served_on_by_the_next_owner() {
     expect_lawful(&scene.captured().outside().expect("captures are readable"));
 }
 
-/// Answers members that ask a target whether it serves.
+/// Starts an HTTP server for the members' health checks on a target.
 fn serve_health(bed: &Bed, target: u8) -> Result<Process, BedError> {
     let log = bed.folder(&format!("health{target}.log"));
     let words =
@@ -296,7 +300,7 @@ fn serve_health(bed: &Bed, target: u8) -> Result<Process, BedError> {
 }
 
 #[test]
-fn a_target_whose_service_is_dead_gets_nothing_new_until_it_serves_again() {
+fn target_that_fails_its_health_check_gets_no_new_flows_until_it_recovers() {
     let mut health = Vec::new();
     let scene = Plan::default().build_with(|cluster, bed| {
         health = (1..=3).map(|target| serve_health(bed, target)).collect::<Result<_, _>>()?;
@@ -332,7 +336,7 @@ fn a_target_whose_service_is_dead_gets_nothing_new_until_it_serves_again() {
 }
 
 #[test]
-fn a_connection_to_a_mapped_port_goes_on_through_a_takeover() {
+fn flow_to_a_mapped_port_survives_a_failover() {
     let plan = Plan { large_file_bytes: 8 << 20, limit_bytes_per_s: 1 << 20, ..Plan::default() };
     let scene = plan.build_with(|cluster, bed| {
         let mapped = format!("\nmapped_ports = [\"8443 -> {HTTP_PORT}\"]\ninside_prefix");
@@ -351,7 +355,7 @@ fn a_connection_to_a_mapped_port_goes_on_through_a_takeover() {
     assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
 }
 
-/// Eight more common addresses, each in a network of its own behind one router.
+/// Adds eight more common addresses (cluster VIPs), each in its own network behind one router.
 fn add_uplinks(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
     let mac = [2, 0x68, 0x66, 0x0c, 0, 3];
     let router = bed.topology.join_outside("uplinks", Ipv4Addr::new(198, 51, 100, 1), mac)?;
@@ -360,7 +364,7 @@ fn add_uplinks(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
     for setting in ["ip_forward=1", "conf.all.rp_filter=0", "conf.outside.rp_filter=0"] {
         router.run(&["sysctl", "-qw", &format!("net.ipv4.{setting}")])?;
     }
-    // Told of a shorter way, the client would leave the router out.
+    // After an ICMP redirect, the client would bypass the router.
     for scope in ["all", "outside"] {
         router.run(&["sysctl", "-qw", &format!("net.ipv4.conf.{scope}.send_redirects=0")])?;
     }
@@ -372,7 +376,7 @@ fn add_uplinks(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
 }
 
 #[test]
-fn clients_of_other_common_addresses_are_served_through_their_own_gateways_and_a_takeover() {
+fn additional_common_address_uses_its_own_gateway_and_survives_a_failover() {
     let mut router = None;
     let further = |third| Ipv4Addr::new(203, 0, third, 100);
     let plan = Plan {
@@ -404,10 +408,11 @@ fn clients_of_other_common_addresses_are_served_through_their_own_gateways_and_a
     drop(router);
 }
 
-/// The two cables of a member's bond.
+/// The two links of a member's bond.
 const CABLES: [&str; 2] = ["cable0", "cable1"];
 
-/// Has the first member reach the outside network by a bond of two links, plugged in once it has made them.
+/// Starts the members with a bond of two links as the first member's outside port. The links are
+/// connected after the member has created them.
 fn start_with_bond(cluster: &mut Cluster, bed: &Bed) -> Result<Process, BedError> {
     let bond = "net_bonding0,mode=1,slave=net_tap0,slave=net_tap1\"";
     change_ports(cluster, 1, [bond, PORTS[1]])?;
@@ -447,12 +452,14 @@ fn a_member_serves_through_a_bond() {
     drop(hub);
 }
 
-/// Gives every member a network of its own with a router, which alone knows the way to the clients.
+/// Puts each member in its own outside network, behind a router that provides the only route to the
+/// clients.
 fn separate(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
     let wires = &bed.topology.wires;
     let mac = [2, 0x68, 0x66, 0x0c, 0, 2];
     let router = bed.topology.join_outside("spine", Ipv4Addr::new(198, 51, 100, 1), mac)?;
-    // Clients look for the common address on their own network.
+    // Clients send ARP requests for the common address on their own network, so the router needs
+    // proxy ARP.
     for setting in [
         "ip_forward=1",
         "conf.outside.proxy_arp=1",
@@ -483,7 +490,7 @@ fn separate(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
     Ok(router)
 }
 
-/// BGP between the router and every member, as docs/networks.md has it.
+/// Starts BGP between the router and every member, as described in docs/networks.md.
 fn route(bed: &Bed, router: &Namespace) -> Result<Vec<Frr>, BedError> {
     let common = format!("{COMMON}/32");
     let filter = format!(
@@ -520,7 +527,7 @@ fn route(bed: &Bed, router: &Namespace) -> Result<Vec<Frr>, BedError> {
 }
 
 #[test]
-fn the_common_address_follows_its_owner_by_bgp_where_members_share_no_network() {
+fn bgp_route_to_the_common_address_follows_the_owner() {
     let mut routers = None;
     let plan = Plan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..Plan::default() };
     let scene = plan.build_with(|cluster, bed| {
@@ -542,7 +549,8 @@ fn the_common_address_follows_its_owner_by_bgp_where_members_share_no_network() 
         met.inspect_err(|_| daemons.iter().for_each(describe)).expect("in time");
     };
     let first = scene.owner().0;
-    // FRR only sometimes misses the address of a new interface, so check directly that the member repeats it.
+    // FRR only sometimes misses the address of a new interface, so check directly that the member
+    // repeats it.
     let notifications = scene.bed.folder("addresses.log");
     let host = scene.bed.topology.member(first).expect("a member");
     let monitor = Process::start(host, "ip", &notifications, &[], &["ip", "monitor", "address"]);
@@ -556,7 +564,8 @@ fn the_common_address_follows_its_owner_by_bgp_where_members_share_no_network() 
     let download = scene.bed.start_download().expect("the download starts");
     for _ in 0..2 {
         let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-        // As they see it: the router takes a moment to miss one that was killed.
+        // Ask the members' daemons, because the router takes a moment to notice that a member was
+        // killed.
         wait_for_frr("every member's BGP session", &|| daemons[1..].iter().all(Frr::is_settled));
         let at = scene.cluster.kill(before).expect("it runs");
         let next = scene.wait_for_another(before);
@@ -576,7 +585,7 @@ fn the_common_address_follows_its_owner_by_bgp_where_members_share_no_network() 
 }
 
 #[test]
-fn the_hook_moves_an_address_by_the_api_of_a_cloud() {
+fn aws_hook_moves_the_address_through_the_cloud_api() {
     let root = env!("CARGO_MANIFEST_DIR");
     let script = format!("{root}/tests/cloud/test_move_address.py");
     let hook = format!("{root}/appliance/package/examples/move-address-aws");

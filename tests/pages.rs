@@ -1,6 +1,8 @@
-//! Checks the manual: its links work, also in the installed copy, and the tests and scripts that it names exist.
+//! Checks the manual: its links work, also in the installed copy, and the tests and scripts that it
+//! names exist.
 //!
-//! Its commands and configuration examples are tested beside their parsers, in `appliance/cli` and `appliance/config`.
+//! Its commands and configuration examples are tested beside their parsers, in `appliance/cli` and
+//! `appliance/config`.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
@@ -31,18 +33,18 @@ fn pages(root: &Path) -> Vec<(PathBuf, String)> {
         .collect()
 }
 
-/// Where the links of a text lead.
+/// Returns the targets of the Markdown links in `text`.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     let pieces = text.split("](").skip(1);
     pieces.filter_map(|piece| piece.split_once(')')).map(|(target, _)| target)
 }
 
-/// The text outside of blocks of code.
+/// Returns the text outside code blocks.
 fn prose(text: &str) -> String {
     text.split("```").step_by(2).collect()
 }
 
-/// What a link to a heading says behind its `#`.
+/// Returns the URL fragment that links to `heading`.
 fn anchor(heading: &str) -> String {
     let kept = heading.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
     kept.flat_map(char::to_lowercase).map(|c| if c == ' ' { '-' } else { c }).collect()
@@ -153,11 +155,11 @@ fn every_guarantee_names_a_test_that_exists() {
 }
 
 #[test]
-fn every_script_that_a_page_names_is_there() {
+fn every_script_in_the_manual_exists_and_is_executable() {
     let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '_' | '-');
     for (page, text) in pages(&root()) {
         for folder in ["./scripts/", "./perf/"] {
-            // Not the end of a link to that folder.
+            // Skip relative links such as `../scripts/`.
             let places = text.match_indices(folder).filter(|(at, _)| !text[..*at].ends_with('.'));
             for (at, _) in places {
                 let rest = &text[at + folder.len()..];

@@ -1,8 +1,8 @@
-//! Clients that do as phones and Windows: they get their address from the gateway, and everything goes into the tunnel but
-//! packets for the gateway's own address.
+//! Remote access clients that behave like phones and Windows: they get their address from the
+//! gateway, and tunnel everything except packets to the gateway's own address.
 //!
-//! strongSwan marks its own packets, so that even those for the gateway's address could go through the tunnel. Here a rule of
-//! the client's host keeps them out of it. Needs root.
+//! strongSwan marks its own packets, so even traffic to the gateway's address could use the tunnel.
+//! A routing rule on the client's host prevents that here. Needs root.
 #![allow(clippy::expect_used, clippy::panic, reason = "a test's helper fails its test")]
 
 mod common;
@@ -25,20 +25,21 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// What the targets serve beside the common address.
+/// The service addresses that the targets serve in addition to the common address (the cluster
+/// VIP).
 const SERVICES: [Ipv4Addr; 2] = [Ipv4Addr::new(203, 0, 113, 8), Ipv4Addr::new(203, 0, 113, 9)];
 /// A DNS server on the inside network.
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 53);
-/// The router there, and a host beyond it.
+/// The router on the inside network, and a host beyond it.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const BEYOND: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 99);
-/// The addresses that clients get.
+/// The configuration of the clients' address pool.
 const POOL: &str =
     "[[pool]]\nname = \"phones\"\naddresses = [\"10.77.1.0/24\"]\ndns = [\"192.0.2.53\"]\n";
-/// The port that everybody here tells a name on.
+/// The port on which every test server listens.
 const PORT: u16 = 53;
 
-/// Has every member serve these addresses too, let peers reach others inside, and give them addresses.
+/// Starts the members with the extra service addresses, an inside gateway and the address pool.
 fn start(cluster: &mut Cluster, bed: &Bed) -> Result<(), holdfast_bed::error::BedError> {
     for number in 1..=3 {
         let path = bed.folder(&format!("m{number}")).join("holdfast.toml");
@@ -59,7 +60,7 @@ fn start(cluster: &mut Cluster, bed: &Bed) -> Result<(), holdfast_bed::error::Be
     cluster.start_all(bed)
 }
 
-/// Has a host tell `name` at `address` until `over`.
+/// Makes a host answer UDP requests at `address` with the byte `name` until `over` is set.
 fn tell(host: &Namespace, address: Ipv4Addr, name: u8, over: &Arc<AtomicBool>) {
     let over = Arc::clone(over);
     let serve = move || -> io::Result<()> {
@@ -75,7 +76,7 @@ fn tell(host: &Namespace, address: Ipv4Addr, name: u8, over: &Arc<AtomicBool>) {
     drop(host.spawn("names", serve).expect("a thread starts"));
 }
 
-/// The only address that is leased, as the operator sees it.
+/// Returns the only leased address in the output of `lease list`.
 fn leased(scene: &Scene, owner: u8) -> Ipv4Addr {
     let answer = scene.cluster.ask(owner, &["lease", "list"]).expect("leases");
     let leases = answer["leases"].as_array().expect("a list");
@@ -83,7 +84,8 @@ fn leased(scene: &Scene, owner: u8) -> Ipv4Addr {
     leases[0]["address"].as_str().and_then(|text| text.parse().ok()).expect("an address")
 }
 
-/// The names that the client is told at an address, each call from a port of its own.
+/// Sends `calls` UDP requests to `address`, each from its own source port, and returns the names in
+/// the replies.
 fn names(scene: &Scene, own: Ipv4Addr, address: Ipv4Addr, calls: usize) -> BTreeSet<u8> {
     let call = move |_| -> io::Result<u8> {
         let socket = UdpSocket::bind(SocketAddrV4::new(own, 0))?;
@@ -99,10 +101,10 @@ fn names(scene: &Scene, own: Ipv4Addr, address: Ipv4Addr, calls: usize) -> BTree
 }
 
 #[test]
-fn a_phone_reaches_services_a_resolver_and_the_internet_also_after_a_takeover() {
+fn full_tunnel_client_reaches_services_dns_and_internet_across_a_failover() {
     let connection = Connection {
         connection_settings: "vips = 0.0.0.0".to_owned(),
-        // The last of two settings counts.
+        // This overrides the default, because strongSwan uses the last of two equal settings.
         child_settings: "local_ts = dynamic\nremote_ts = 0.0.0.0/0".to_owned(),
         ..Connection::default()
     };
@@ -129,7 +131,7 @@ fn a_phone_reaches_services_a_resolver_and_the_internet_also_after_a_takeover() 
     router.links(&format!("addr add {BEYOND}/32 dev lo\n")).expect("an address");
     tell(&resolver, RESOLVER, 53, &over);
     tell(&router, BEYOND, 99, &over);
-    // As phones route: before all rules for tunnels.
+    // As on phones, the route to the gateway takes precedence over the tunnel's routing rules.
     let common = COMMON.to_string();
     let past = ["ip", "rule", "add", "to", &common, "lookup", "main", "priority", "100"];
     topology.client.run(&past).expect("a rule");
@@ -155,7 +157,7 @@ fn a_phone_reaches_services_a_resolver_and_the_internet_also_after_a_takeover() 
     scene.wait_for("answers from everybody through another owner", reaches_all);
     assert_eq!(leased(&scene, next), own, "it is still the client's");
 
-    // It changes from one network to another in the middle of a TCP connection.
+    // The client roams to another address in the middle of a TCP connection.
     topology_of(&scene).targets.iter().for_each(|target| echo(target, SERVICES[0]));
     let call = Call::begin(&scene, SERVICES[0]);
     let client = &topology_of(&scene).client;
@@ -174,7 +176,7 @@ const fn topology_of(scene: &Scene) -> &Topology {
     &scene.bed.topology
 }
 
-/// Has a host repeat what it is told over TCP, to one caller.
+/// Runs a TCP echo server for one connection on a host.
 fn echo(host: &Namespace, address: Ipv4Addr) {
     let serve = move || -> io::Result<()> {
         let (mut caller, _) = TcpListener::bind(SocketAddrV4::new(address, PORT))?.accept()?;
@@ -187,7 +189,7 @@ fn echo(host: &Namespace, address: Ipv4Addr) {
     drop(host.spawn("echo", serve).expect("a thread starts"));
 }
 
-/// A TCP connection of the client that pauses.
+/// A TCP connection from the client that pauses between two exchanges.
 struct Call {
     go_on: Sender<()>,
     rest: JoinHandle<io::Result<io::Result<()>>>,
@@ -198,7 +200,7 @@ impl Call {
         let ((begun, is_begun), (go_on, may_go_on)) = (channel(), channel());
         let call = move || -> io::Result<()> {
             let connected = |_| TcpStream::connect((address, PORT)).ok();
-            // Until somebody listens.
+            // Retry until the server listens.
             let mut stream = (0..).find_map(connected).ok_or(io::ErrorKind::NotConnected)?;
             stream.set_read_timeout(Some(Duration::from_secs(20)))?;
             let mut said = |word: &[u8; 4]| -> io::Result<bool> {

@@ -1,7 +1,8 @@
-//! What a new owner does about the SAs it took over, with strongSwan as the peer. Needs root.
+//! Tests of the failover policies, which decide what a new owner does with the SAs that it
+//! inherits. The peer is strongSwan. Needs root.
 //!
-//! What must never happen is asserted; how long things took is printed, not asserted: this machine
-//! may be busy.
+//! The tests assert safety properties. They print timings without asserting them, because the
+//! machine may be busy.
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
@@ -18,7 +19,7 @@ use holdfast_bed::wait::{let_pass, wait_until};
 use std::fs;
 use std::time::Duration;
 
-/// The tunnel is up, and a download through it takes about `download_s` seconds.
+/// Builds a connected scene in which a download takes about `download_s` seconds.
 fn scene_with_download(settings: &str, download_s: u64) -> Result<Scene, BedError> {
     let bytes = 8 << 20;
     Plan {
@@ -30,12 +31,13 @@ fn scene_with_download(settings: &str, download_s: u64) -> Result<Scene, BedErro
     .connected()
 }
 
-/// Everything the client has logged.
+/// Returns the client's whole log.
 fn client_log(scene: &Scene) -> String {
     fs::read_to_string(scene.client.log()).expect("the client logs")
 }
 
-/// Kills the owner and waits until the client's log has `words`, which the kill must have caused.
+/// Kills the owner and waits until the client logs `words`, which must not be in its log before the
+/// kill.
 fn kill_the_owner_and_wait_for(scene: &mut Scene, words: &str) {
     let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
     assert!(!client_log(scene).contains(words), "{words}: too early");
@@ -50,12 +52,12 @@ fn kill_the_owner_and_wait_for(scene: &mut Scene, words: &str) {
 }
 
 #[test]
-fn a_new_owner_negotiates_anew_with_strongswan_and_the_download_goes_on() {
+fn reestablish_policy_negotiates_a_new_ike_sa_and_the_download_continues() {
     let mut scene =
         scene_with_download("policy = \"reestablish\"", 16).expect("the tunnel comes up");
     let download = scene.bed.start_download().expect("the download starts");
     let_pass(Duration::from_secs(4)).expect("it runs");
-    // Until then the client was the initiator of everything.
+    // Until now, the client has initiated every exchange.
     kill_the_owner_and_wait_for(&mut scene, "parsed IKE_SA_INIT request 0");
     let replaced = wait_until("the old IKE SA is deleted", PATIENCE, || {
         Ok(client_log(&scene).contains("received DELETE for IKE_SA home[1]").then_some(()))
@@ -84,7 +86,7 @@ fn a_new_owner_negotiates_anew_with_strongswan_and_the_download_goes_on() {
 }
 
 #[test]
-fn strongswan_answers_a_synchronisation_of_message_ids_and_traffic_goes_on() {
+fn sync_policy_synchronizes_message_ids_with_strongswan() {
     let mut scene =
         Scene::connected(&Connection::default(), "policy = \"sync\"").expect("the tunnel comes up");
     scene.expect_traffic();
@@ -96,7 +98,7 @@ fn strongswan_answers_a_synchronisation_of_message_ids_and_traffic_goes_on() {
     });
     answered.expect("strongSwan answers it");
     scene.expect_traffic();
-    // Both sides go on asking with the Message IDs agreed upon.
+    // Both sides continue with the synchronized Message IDs.
     scene.client.rekey_child().expect("a rekey starts");
     scene.expect_traffic();
     let sas = scene.client.list().expect("swanctl lists");

@@ -1,5 +1,5 @@
-//! Targets that run `holdfast-target`: they follow the owner, whoever that is, and take nothing in
-//! clear. Needs root.
+//! Tests that targets running `holdfast-target` follow the current owner and, with marked delivery,
+//! accept no cleartext packets. Needs root.
 
 #![allow(
     clippy::expect_used,
@@ -38,7 +38,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const LARGE_BYTES: u64 = 24 << 20;
 const LIMIT_BYTES_PER_S: u64 = 3 << 20;
 
-/// The tunnel is up.
+/// Builds a scene with the given delivery mode and connects the client.
 fn connected(delivery: Delivery) -> Result<Scene, BedError> {
     Plan {
         large_file_bytes: LARGE_BYTES,
@@ -50,7 +50,7 @@ fn connected(delivery: Delivery) -> Result<Scene, BedError> {
 }
 
 #[test]
-fn every_target_follows_a_takeover_and_takes_marked_packets_only() {
+fn targets_follow_a_failover_and_accept_only_marked_packets() {
     let mut scene = connected(Delivery::Marked).expect("the bed comes up");
     let (first, epoch) = scene.wait_until_followed();
     assert_eq!(scene.stations(), BTreeSet::from([pinned_to(first)]));
@@ -83,7 +83,7 @@ fn every_target_follows_a_takeover_and_takes_marked_packets_only() {
     scene.a_revived_owner_is_refused(first, epoch);
     assert_eq!(scene.wait_until_followed(), (second, later), "nothing of that moved a target");
 
-    // At its end the program leaves the host as it found it.
+    // When the agent exits, it restores the host's previous network state.
     scene.followers_mut().stop(1).expect("it stops");
     let target = scene.bed.topology.target(1).expect("a target");
     let left = target.run(&["nft", "list", "tables"]).expect("nft");
@@ -94,8 +94,8 @@ fn every_target_follows_a_takeover_and_takes_marked_packets_only() {
     assert!(route.contains(&format!("via {INSIDE}")), "the operator's route stays: {route}");
 }
 
-/// Targets that take marked packets and serve IPv6 too, until `over`, with a client for both. One of them may be
-/// `serving` on a member's host.
+/// Builds a scene with a dual-stack client and with targets that accept marked packets and also
+/// serve IPv6 until `over` is set. `serving` names a member whose host is also a target.
 fn serving_ipv6(serving: Option<u8>, over: &Arc<AtomicBool>) -> Scene {
     let selectors = format!(
         "local_ts = {CLIENT_INNER}/32,{CLIENT_INNER_V6}/128\n\
@@ -123,7 +123,7 @@ fn serving_ipv6(serving: Option<u8>, over: &Arc<AtomicBool>) -> Scene {
 }
 
 #[test]
-fn ipv6_reaches_a_target_on_a_members_host_whoever_owns() {
+fn ipv6_reaches_a_target_on_a_member_host_under_every_owner() {
     const SERVING: u8 = 2;
     let over = Arc::new(AtomicBool::new(false));
     let mut scene = serving_ipv6(Some(SERVING), &over);
@@ -139,7 +139,7 @@ fn ipv6_reaches_a_target_on_a_members_host_whoever_owns() {
 }
 
 #[test]
-fn ipv6_comes_marked_as_well_and_its_answers_follow_a_takeover() {
+fn ipv6_is_delivered_marked_and_replies_follow_a_failover() {
     let over = Arc::new(AtomicBool::new(false));
     let mut scene = serving_ipv6(None, &over);
     let answers =
@@ -152,7 +152,7 @@ fn ipv6_comes_marked_as_well_and_its_answers_follow_a_takeover() {
     over.store(true, Ordering::Relaxed);
 }
 
-/// The third target's address of IPv6, where alone it takes marked packets.
+/// The third target's IPv6 address, which is the only address at which it accepts marked packets.
 const THIRD_V6: &str = "fd00::13";
 
 fn mark_third_over_ipv6(bed: &Bed) -> Result<(), BedError> {
@@ -166,17 +166,17 @@ fn mark_third_over_ipv6(bed: &Bed) -> Result<(), BedError> {
 }
 
 #[test]
-fn marked_packets_go_over_ipv6_to_a_target_that_is_given_such_an_address() {
+fn marked_delivery_works_to_a_target_with_an_ipv6_address() {
     let scene = download_from_third_over_ipv6(Delivery::Marked);
     assert!(scene.followers().count(3, "/marks/accepted") > 0, "it came marked");
 }
 
 #[test]
-fn clear_packets_find_a_target_that_is_given_an_address_of_ipv6() {
+fn clear_delivery_works_to_a_target_with_an_ipv6_address() {
     download_from_third_over_ipv6(Delivery::Clear);
 }
 
-/// A download from the third target, which has an address of IPv6 there, through a takeover.
+/// Downloads from the third target, configured with an IPv6 address, across a failover.
 fn download_from_third_over_ipv6(delivery: Delivery) -> Scene {
     let plan = Plan {
         large_file_bytes: LARGE_BYTES,
@@ -207,13 +207,13 @@ fn download_from_third_over_ipv6(delivery: Delivery) -> Scene {
 }
 
 #[test]
-fn after_two_takeovers_in_a_row_every_target_follows_the_last_owner() {
+fn targets_follow_the_last_owner_after_two_quick_switchovers() {
     let mut scene = connected(Delivery::Clear).expect("the bed comes up");
     let (first, epoch) = scene.wait_until_followed();
     let others: Vec<u8> =
         scene.cluster.numbers().into_iter().filter(|number| *number != first).collect();
     let [second, third] = others[..] else { panic!("three members: {others:?}") };
-    // Without waiting for any target.
+    // Do not wait for the targets between the switchovers.
     scene.ask_to_hand_over(first, second);
     scene.ask_to_hand_over(second, third);
     let (owner, later) = scene.wait_until_followed();
@@ -224,9 +224,10 @@ fn after_two_takeovers_in_a_row_every_target_follows_the_last_owner() {
     assert_eq!(made.failures, Vec::<String>::new());
 }
 
-/// A switch port that is away for a moment, or a virtual machine that moves: what it had it has again.
+/// Simulates a short switch port outage or a VM migration, after which the target must have its
+/// previous state.
 #[test]
-fn a_target_that_pauses_keeps_its_connections_and_its_way_back() {
+fn target_keeps_its_flows_and_return_route_across_a_link_outage() {
     let mut scene = connected(Delivery::Clear).expect("the bed comes up");
     let (owner, _) = scene.wait_until_followed();
     let name = scene.bed.target_names().first().cloned().expect("a target");
@@ -260,9 +261,9 @@ fn a_target_that_pauses_keeps_its_connections_and_its_way_back() {
     scene.expect_traffic();
 }
 
-/// A new key of its own, as after the loss of the old one.
+/// The certificate has a new private key, as it would after the old key was lost.
 #[test]
-fn a_target_takes_a_new_certificate_while_it_runs_and_follows_the_next_owner() {
+fn target_reloads_its_certificate_and_follows_the_next_owner() {
     let mut scene = connected(Delivery::Marked).expect("the bed comes up");
     let (owner, epoch) = scene.wait_until_followed();
     let (old, new) = (scene.bed.folder("cluster"), scene.bed.folder("new"));
@@ -296,7 +297,7 @@ fn a_target_takes_a_new_certificate_while_it_runs_and_follows_the_next_owner() {
     scene.expect_traffic();
 }
 
-/// Whether the owner says that the target does not answer.
+/// Returns whether the owner reports that the target does not answer ARP.
 fn is_missed(scene: &Scene, owner: u8, name: &str) -> bool {
     let status = scene.cluster.status(owner).expect("a status");
     let problems = status.0["problems"].as_array().cloned().unwrap_or_default();
@@ -324,8 +325,8 @@ fn members_see_acknowledgements(scene: &Scene, owner: u8, epoch: u64) {
     });
 }
 
-/// Prints when the new owner took the address and when each target had followed; a busy machine may
-/// take its time.
+/// Prints when the new owner took the address and when each target acknowledged it. The times are
+/// not asserted, because the machine may be busy.
 fn tell_how_long_it_took(scene: &Scene, owner: u8) {
     let log = fs::read_to_string(scene.cluster.log(owner)).expect("a log");
     let told = ["ownership_taken", "target_acknowledged"];
@@ -334,7 +335,8 @@ fn tell_how_long_it_took(scene: &Scene, owner: u8) {
     }
 }
 
-/// What a tunnel would have brought, straight from the inside network: not to the service.
+/// Asserts that a target drops tunnel traffic that is sent in cleartext directly from the inside
+/// network.
 fn a_clear_packet_is_dropped(scene: &Scene) {
     let stranger = InsideStranger::join(&scene.bed.topology).expect("a stranger");
     let before = scene.followers().count(1, "/marks/clear_dropped");

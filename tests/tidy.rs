@@ -1,20 +1,20 @@
-//! House rules that neither rustfmt nor clippy checks.
+//! Project rules that neither rustfmt nor clippy checks.
 //!
-//! Where `unsafe` may live, what a pure crate must never name, and that no test sleeps on the job
-//! by being ignored.
+//! These tests check where `unsafe` code is allowed, which APIs the sans-I/O crates must not use,
+//! and that no test is ignored.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Crates whose code takes time, randomness and I/O as arguments.
+/// The sans-I/O ("pure") crates, which get time, randomness and I/O as arguments.
 const PURE: &[&str] = &[
     "api", "cluster", "crypto", "datapath", "eap", "ike", "ipsec", "maglev", "member", "packet",
     "pki", "replica",
 ];
 
-/// What a pure crate never names outside its tests and examples.
+/// Identifiers that a pure crate must not use outside its tests and examples.
 const IMPURE_WORDS: &[&str] = &[
     "std::net::UdpSocket",
     "std::net::TcpStream",
@@ -49,13 +49,13 @@ fn all_rust_files() -> Vec<PathBuf> {
     files
 }
 
-/// The part of a file that ships: everything above its test module, and nothing of a module that is for tests.
+/// Returns the production code of a file: the text before its first `cfg(test)` attribute.
 fn shipped(text: &str) -> &str {
     text.split("[cfg(test)]").next().unwrap_or(text)
 }
 
 #[test]
-fn pure_crates_name_no_socket_clock_thread_or_file() {
+fn pure_crates_use_no_sockets_clocks_threads_or_files() {
     let mut offences = Vec::new();
     for krate in PURE {
         let mut files = Vec::new();
@@ -69,16 +69,16 @@ fn pure_crates_name_no_socket_clock_thread_or_file() {
             }
         }
     }
-    // The operator's blocking client speaks over a Unix socket by its nature; it names none of these.
+    // The blocking API client necessarily uses a Unix socket, which is not on the list.
     assert!(offences.is_empty(), "{offences:#?}");
 }
 
-/// What makes a thread wait, or ask the kernel, and so is no part of a worker.
+/// Identifiers that block a thread or make system calls, and are therefore banned from worker code.
 const WAITING_WORDS: &[&str] =
     &["Mutex", "RwLock", "Condvar", "tracing", "println", "eprintln", "std::io", "std::thread"];
 
 #[test]
-fn a_worker_names_nothing_that_waits() {
+fn worker_code_uses_no_blocking_calls() {
     let mut files = Vec::new();
     for krate in ["datapath", "ipsec", "packet", "maglev"] {
         rust_files(&root().join("crates").join(krate).join("src"), &mut files);
@@ -91,7 +91,8 @@ fn a_worker_names_nothing_that_waits() {
     }
 }
 
-/// What the thread that holds the lease runs, beside the pure crates.
+/// The code that the controller thread, which holds the ownership lease, runs in addition to the
+/// pure crates.
 const OF_THE_CONTROLLER: &[&str] = &[
     "appliance/clock.rs",
     "appliance/controller",
@@ -105,7 +106,8 @@ const OF_THE_CONTROLLER: &[&str] = &[
     "appliance/worker/mod.rs",
 ];
 
-/// What makes that thread wait: for a disk, a driver, a reader, another thread or another machine.
+/// Calls that could block the controller thread on a disk, a driver, a reader, another thread or
+/// another machine.
 const WORDS_THAT_HOLD_UP: &[&str] = &[
     "fs::",
     "File::",
@@ -125,7 +127,8 @@ const WORDS_THAT_HOLD_UP: &[&str] = &[
     ".statistics()",
 ];
 
-/// Before it holds a lease and after it, it may make and remove its own files.
+/// Exceptions: the controller thread may create and remove its own files at startup and shutdown,
+/// when it holds no lease.
 const AT_START_AND_END: &[(&str, &str)] = &[
     ("appliance/clock.rs", "fs::"),
     ("appliance/server/groups.rs", "fs::"),
@@ -136,7 +139,7 @@ const AT_START_AND_END: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn the_thread_that_holds_the_lease_names_nothing_that_holds_it_up() {
+fn controller_thread_uses_no_blocking_calls() {
     let mut files = Vec::new();
     for place in OF_THE_CONTROLLER.iter().map(|place| root().join(place)) {
         assert!(place.exists(), "{} is gone: take it off the list", place.display());
@@ -156,7 +159,8 @@ fn the_thread_that_holds_the_lease_names_nothing_that_holds_it_up() {
     }
 }
 
-/// What keeps a law, and the only part of `member` that names it.
+/// The calls that enforce an invariant, each with the only module of the `member` crate that may
+/// use it.
 const LAWS: &[(&str, &str)] = &[
     ("Output::Lease(", "ownership"),
     ("WorkerCommand::Grant", "sas"),
@@ -166,7 +170,7 @@ const LAWS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn each_law_has_one_place_that_can_break_it() {
+fn each_invariant_is_enforced_in_one_module() {
     let member = root().join("crates/member/src");
     let mut files = Vec::new();
     rust_files(&member, &mut files);
@@ -187,10 +191,11 @@ fn each_law_has_one_place_that_can_break_it() {
     }
 }
 
-/// What every organ of `Member` may use.
+/// The fields of `Member` that every component may use.
 const CORE: &[&str] = &["config", "replica", "ike", "tables", "propose_retry"];
 
-/// The organs of `Member`: the field, its struct, and the folder that alone looks into it.
+/// The components of `Member`: the field, its struct, and the only module that may access the
+/// struct's fields.
 const ORGANS: &[(&str, &str, &str)] = &[
     ("ownership", "Ownership", "ownership"),
     ("sas", "Sas", "sas"),
@@ -203,7 +208,7 @@ const ORGANS: &[(&str, &str, &str)] = &[
     ("settings", "Keeper", "settings"),
 ];
 
-/// The fields of a struct that more than its own module and those inside it can use.
+/// Returns the fields of a struct that are visible outside its own module and submodules.
 fn open_fields(file: &str, name: &str) -> Vec<String> {
     let path = root().join("crates/member/src").join(file);
     let text = fs::read_to_string(path).expect("a source file is readable");
@@ -215,7 +220,7 @@ fn open_fields(file: &str, name: &str) -> Vec<String> {
 }
 
 #[test]
-fn what_an_organ_of_a_member_has_inside_only_its_folder_sees() {
+fn fields_of_member_components_are_private_to_their_modules() {
     for (_, organ, folder) in ORGANS {
         let open = open_fields(&format!("{folder}.rs"), organ);
         assert!(open.is_empty(), "{organ} shows {open:?}: give it a method that says what for");
@@ -246,7 +251,7 @@ fn unsafe_lives_in_the_dpdk_crates_and_one_module_of_crypto_only() {
     assert!(shell.contains("#![forbid(unsafe_code)]") || shell.contains("#![deny(unsafe_code)]"));
 }
 
-/// The only places with unsafe code; what each needs it for is in its first lines.
+/// The only places with unsafe code. Each explains in its first lines why it needs unsafe code.
 const UNSAFE_PLACES: &[&str] = &[
     "dpdk-wrap",
     "crates/dpdk-sys",
@@ -282,7 +287,7 @@ fn no_test_is_ignored() {
 
 #[test]
 fn files_stay_readable_in_length() {
-    /// Hard ceiling; the aim is 600.
+    /// The hard limit. The goal is 600 lines.
     const LINES_MAX: usize = 1000;
     for file in all_rust_files() {
         let lines = fs::read_to_string(&file).expect("a source file is readable").lines().count();

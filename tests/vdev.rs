@@ -1,11 +1,10 @@
-//! `dpdk-wrap` against DPDK's virtual devices: real environment, real drivers, no NIC.
+//! Tests of `dpdk-wrap` with the real EAL and DPDK's virtual devices, without a NIC.
 //!
 //! ```text
-//!   net_ring    what is sent comes back            order, content, back-pressure, buffers
-//!   net_pcap    frames from one file to another    content against an independent writer
-//!   net_bonding over two rings                     a full link beside one with room
-//!   net_null    endless frames                     statistics
-//!   net_af_packet on both ends of a veth pair      the kernel's path, in a namespace of its own
+//!   net_ring       loops sent frames back        order, content, back-pressure, buffers
+//!   net_pcap       reads and writes pcap files   content, checked with an independent library
+//!   net_null       generates endless frames      statistics
+//!   net_af_packet  both ends of a veth pair      the kernel path, in a separate namespace
 //! ```
 #![cfg(dpdk)]
 #![allow(
@@ -35,7 +34,7 @@ use own_process::{Namespace, in_own_process, in_own_process_through, succeeds};
 
 type Burst = ArrayVec<Mbuf, BURST>;
 
-/// How long a frame may take to cross a veth pair on a crowded machine.
+/// The timeout for a frame to cross a veth pair on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 // ---- the tests -----------------------------------------------------------------------------
@@ -457,7 +456,7 @@ fn what_a_link_refuses_waits_in_the_ring_unless_the_interface_has_a_queue() {
 
 // ---- ports and frames ----------------------------------------------------------------------
 
-/// An environment without hugepages: a test takes nothing from the machine that it keeps.
+/// Starts the EAL without hugepages, so that the test reserves no memory on the machine.
 fn start(devices: &[&str]) -> Eal {
     let devices = devices.iter().map(|text| text.parse().unwrap()).collect();
     let config = EalConfig { hugepages: Hugepages::Off, ..EalConfig::new(devices, "vdev-test") };
@@ -485,7 +484,7 @@ fn filled(queue: &mut QueuePair, bytes: &[u8]) -> Mbuf {
     mbuf
 }
 
-/// Polls until `count` frames of ours came.
+/// Polls until `count` test frames have arrived or the timeout expires.
 fn receive(queue: &mut QueuePair, count: usize) -> Vec<Vec<u8>> {
     let deadline = Instant::now() + PATIENCE;
     let mut frames = Vec::new();
@@ -498,7 +497,7 @@ fn receive(queue: &mut QueuePair, count: usize) -> Vec<Vec<u8>> {
     frames
 }
 
-/// Sends `bytes` again and again until a frame arrives, and yields the first that did.
+/// Sends `bytes` repeatedly until a test frame arrives, and returns that frame.
 fn first_to_arrive(from: &mut QueuePair, to: &mut QueuePair, bytes: &[u8]) -> Vec<u8> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -517,7 +516,7 @@ fn first_to_arrive(from: &mut QueuePair, to: &mut QueuePair, bytes: &[u8]) -> Ve
 /// IEEE 802 local experimental Ethernet type.
 const OUR_TYPE: [u8; 2] = [0x88, 0xb5];
 
-/// A broadcast frame of `len` bytes that differs from every other number's.
+/// Builds a broadcast frame of `len` bytes whose content is unique to `number`.
 fn frame(number: u32, len: usize) -> Vec<u8> {
     let mut frame = vec![0xff; 6];
     frame.extend([2, 0, 0, 0, 0, 1]);
@@ -559,13 +558,13 @@ fn compare_with_model(pool: &Mempool, random: &mut u64) {
     }
 }
 
-/// Bytes gained are unspecified: writes the same into both.
+/// Fills both buffers with `value`, because prepended and appended bytes are unspecified.
 fn mark(mbuf: &mut Mbuf, model: &mut HeapBuf, value: u8) {
     mbuf.bytes_mut().fill(value);
     model.bytes_mut().fill(value);
 }
 
-/// A number below `bound` from a 64 bit linear congruential generator (Knuth's constants).
+/// Returns a number below `bound` from a 64-bit linear congruential generator (Knuth's constants).
 fn draw(random: &mut u64, bound: u64) -> usize {
     *random =
         random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

@@ -1,4 +1,5 @@
-//! The workers' shell on real ports: three members on one machine, each in a namespace of its own.
+//! Tests of the worker threads on real DPDK ports, with three members on one machine, each in its
+//! own namespace.
 //!
 //! ```text
 //!   kernel: ping ── peer-out 198.51.100.10 ~~ veth ~~ out0 ── net_af_packet0 ┐
@@ -35,7 +36,7 @@ use own_process::{Namespace, in_own_process, in_own_process_through, is_child, s
 const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 const INSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 const PINGS: u32 = 50;
-/// How long an event may take on a crowded machine.
+/// The timeout for an event on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[test]
@@ -106,7 +107,7 @@ fn a_worker_that_sleeps_on_purpose_is_not_stuck() {
         let mut set = worker::start(&plan, &mut TablesPublisher::new()).unwrap();
         let polls = |set: &WorkerSet| set.counters().map(|c| c.metric(Metric::Polls)).sum::<u64>();
         wait_for("more polls than come before the first sleep", &mut set, |set| polls(set) > 110);
-        // Two seconds of looks, all at moments before the end of its sleep.
+        // Two seconds' worth of checks, all with timestamps before the end of the worker's sleep.
         assert!((1..=1_000).all(|tick| !set.is_stuck(0, Nanos::from_ms(2 * tick))));
         set.stop();
     });
@@ -136,7 +137,7 @@ fn two_ports_of_af_xdp_leave_each_other_buffers() {
     });
 }
 
-/// The body of one member.
+/// Checks, in one member's process, that the worker answers only while it holds the lease.
 fn serve_and_fall_silent() {
     for (end, address) in [("peer-out", "198.51.100.10/24"), ("peer-in", "192.0.2.11/24")] {
         assert!(succeeds(&["ip", "address", "add", address, "dev", end]));
@@ -169,7 +170,7 @@ fn serve_and_fall_silent() {
     lease.set(clock::now().plus_secs(3_600));
     assert!(answers(COMMON, PINGS) && answers(INSIDE, PINGS), "does not answer with a lease");
     let echoes: u64 = set.counters().map(|c| c.metric(Metric::EchoAnswered)).sum();
-    // More when the kernel had kept the ping from before the lease.
+    // The count is higher if the kernel had queued the ping from before the lease.
     assert!(echoes >= 2 * u64::from(PINGS), "{echoes} echoes");
     wait_for("sent frames", &mut set, |set| {
         set.port_statistics(Side::Outside).tx_packets > u64::from(PINGS)
@@ -184,11 +185,11 @@ fn serve_and_fall_silent() {
     set.stop();
 }
 
-/// Sends a burst that fits into the queue, to a worker that sleeps until one comes.
+/// Sends a burst that fits the queue to a sleeping worker, and checks that all of it is received.
 fn take_a_burst_asleep(set: &mut WorkerSet) {
     const BURST: u64 = 500;
     let count = |set: &WorkerSet, metric| set.counters().map(|c| c.metric(metric)).sum::<u64>();
-    // One that has to look at its ports does so 5000 times a second.
+    // A worker that has to poll its ports does so 5000 times per second.
     wait_for("an owner's worker that waits for its ports", set, |set| {
         let (polls, began) = (count(set, Metric::Polls), Instant::now());
         while began.elapsed() < Duration::from_millis(200) {
@@ -226,7 +227,7 @@ fn overflow_a_queue(set: &mut WorkerSet) {
     assert_eq!(set.port_statistics(Side::Outside).rx_missed, 0);
 }
 
-/// Looks at the ports until something is seen there.
+/// Refreshes the ports' state until `seen` is true.
 fn wait_for(what: &str, set: &mut WorkerSet, seen: impl Fn(&WorkerSet) -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !seen(set) {
@@ -236,7 +237,7 @@ fn wait_for(what: &str, set: &mut WorkerSet, seen: impl Fn(&WorkerSet) -> bool) 
     }
 }
 
-/// Waits to be woken and looks for an ARP request among the punted frames.
+/// Waits for a frame that is punted to the controller, and returns whether it is ARP.
 fn punted_arp(set: &WorkerSet, woken: &Receiver<()>) -> bool {
     let deadline = Instant::now() + PATIENCE;
     while Instant::now() < deadline {
@@ -250,7 +251,7 @@ fn punted_arp(set: &WorkerSet, woken: &Receiver<()>) -> bool {
     false
 }
 
-/// Pings from the kernel's stack; true when every request is answered.
+/// Pings `address` from the kernel's stack and returns whether every request was answered.
 fn answers(address: Ipv4Addr, count: u32) -> bool {
     let count = count.to_string();
     let ping = ["-n", "-c", &count, "-i", "0.01", "-W", "2", &address.to_string()];

@@ -1,4 +1,4 @@
-//! What runs beside the services of a target. Everything is in [`holdfast::target`].
+//! The agent that runs on a target (backend), implemented in [`holdfast::target`].
 
 use clap::Parser;
 use holdfast::config::{Checked, TargetProgram};
@@ -13,7 +13,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Something is not as it should be.
+/// The exit code of `status` when there are problems.
 const DEGRADED: u8 = 3;
 
 fn main() -> ExitCode {
@@ -52,7 +52,7 @@ fn with(file: &Path, then: impl FnOnce(&TargetProgram) -> ExitCode) -> ExitCode 
     }
 }
 
-/// Changes the files; the program takes them at SIGHUP.
+/// Updates the certificate files. The running agent reloads them on SIGHUP.
 fn renew(arguments: &TargetRenewArguments, config: &TargetProgram) -> ExitCode {
     let files = ProofFiles {
         ca: config.ca.clone(),

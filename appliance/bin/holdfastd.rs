@@ -40,7 +40,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Says why on the standard error output; the log may go elsewhere.
+/// Prints the error to standard error and returns `code` as the exit code.
 fn complain(error: &dyn std::error::Error, code: u8) -> ExitCode {
     eprintln!("holdfastd: {error}");
     ExitCode::from(code)

@@ -1,7 +1,7 @@
 //! Generates `docs/events.md`.
 //!
-//! The names, log levels and fields of events are read from the `tracing` calls in the source code, so an event cannot
-//! be added without a description here.
+//! The names, log levels and fields of events are read from the `tracing` calls in the source code,
+//! so an event cannot be added without a description here.
 
 use crate::reference::{cell, check};
 use std::collections::{BTreeMap, BTreeSet};

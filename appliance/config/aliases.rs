@@ -1,7 +1,7 @@
 //! The options, sections and values that have two spellings, for both programs.
 //!
-//! Users may write either spelling. Messages and generated files use the documented one. The replicated settings always
-//! have the released one, because members of earlier releases read them.
+//! Users may write either spelling. Messages and generated files use the documented one. The
+//! replicated settings always have the released one, because members of earlier releases read them.
 
 /// A section or an option with two names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,8 @@
-//! `[[credential]]` and `[[authority]]`: the certificates that prove us to peers, and whose certificates prove peers
-//! to us.
+//! Parses `[[credential]]` and `[[ca]]`: the certificates that authenticate the gateway, and the
+//! CAs that it trusts to authenticate peers.
 //!
-//! Files are read here and become part of the configuration that all members share, as keys do: whoever takes over has
-//! the same.
+//! Certificate files are read here. Like pre-shared keys, their content becomes part of the
+//! cluster-wide configuration, so every member has the same certificates after a failover.
 
 pub(super) mod acceptance;
 mod files;
@@ -19,32 +19,33 @@ use holdfast_pki::{CaEntry, CaStore, Credential, CrlProblem, PkiError, Trust};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Days before its end from which on a certificate is worth a word.
+/// The number of days before a certificate expires at which warnings start.
 const ENDING_DAYS: u64 = 30;
 const DAY_S: u64 = 24 * 3_600;
 
-/// What stands for a private key that the cluster has, in what `holdfast config show` writes.
+/// The option that replaces a private key with its digest in the output of `holdfast config show`.
 pub(crate) const KEY_DIGEST: &str = "key_digest";
 
-/// What peers and we prove ourselves with.
+/// The gateway's credentials and the CAs that authenticate peers.
 #[derive(Debug, Default)]
 pub(super) struct Certificates {
     pub(super) credentials: Vec<Arc<Credential>>,
-    /// Whether there is one, be its key elsewhere.
+    /// Whether there is any `[[credential]]`, even one that has only the digest of its key.
     has_credential: bool,
-    /// Whether one of all these has a problem, which is told already.
+    /// Whether a problem has already been reported for a credential or CA.
     is_faulty: bool,
     /// The index of each `[[authority]]` in `store`, by name.
     authorities: BTreeMap<String, usize>,
     /// All CAs and CRLs, parsed once for all connections.
     store: Arc<CaStore>,
-    /// Connections with the same authorities have one and the same, so that a peer is checked once.
+    /// The trust anchors for each list of CA names. Connections with the same CAs share one
+    /// instance, so that a peer's certificate is verified only once.
     trusts: BTreeMap<Vec<String>, Arc<Trust>>,
-    /// The authorities of those who log in with a certificate.
+    /// The names of the CAs that all EAP-TLS connections must share.
     of_users: Option<Vec<String>>,
 }
 
-/// How peers may prove themselves.
+/// The authentication method of a connection's peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
     Key,
@@ -53,7 +54,7 @@ enum Way {
     EapTls,
 }
 
-/// The name of an `[[authority]]`, and the places of its certificates and its CRLs.
+/// The name of a `[[ca]]` entry, and the byte offsets of its certificate and CRL options.
 #[derive(Debug)]
 struct Authority {
     name: String,
@@ -91,7 +92,7 @@ impl Certificates {
         all
     }
 
-    /// How both sides of a connection prove themselves.
+    /// Reads the local and the remote authentication method of a connection.
     pub(super) fn of_connection(
         &mut self,
         s: &Section<'_, '_>,
@@ -145,7 +146,7 @@ impl Certificates {
                 problem(theirs.offset, what, "add a [[radius]] entry");
                 return None;
             }
-            // Who is no user with a password may still be known to a server.
+            // A name that is not a local user may still be known to a RADIUS server.
             Way::Eap(Offer::Passwords) if has_radius => {
                 return Some((local, RemoteAuth::Eap(Offer::PasswordsOrRelay)));
             }
@@ -173,7 +174,7 @@ impl Certificates {
             );
             return None;
         }
-        // Who logs in says who it is only after it was asked for its certificate.
+        // An EAP-TLS client is identified only after its certificate has been requested.
         if theirs.value == Way::EapTls && *self.of_users.get_or_insert(names.clone()) != names {
             let what = "another EAP-TLS connection trusts different CAs".to_owned();
             problem(
@@ -197,7 +198,7 @@ impl Certificates {
     }
 }
 
-/// Entries are told apart by their names.
+/// Records the name of an entry, and reports an error if another entry already has that name.
 fn new_name(
     name: Option<At<String>>,
     names: &mut BTreeSet<String>,
@@ -214,7 +215,8 @@ fn new_name(
     Some(name)
 }
 
-/// One certificate with its key; nothing where a digest stands for the key.
+/// Reads one certificate and its private key. Returns `Some(None)` if only the key's digest is
+/// given.
 fn credential(
     s: Section<'_, '_>,
     home: Home<'_>,
@@ -304,7 +306,8 @@ fn authority(
 }
 
 impl Authority {
-    /// Reports what has expired, and what is wrong with its CRLs now that all CAs are known.
+    /// Reports an expired certificate or CRL, and CRL problems that show only once all CAs are
+    /// known.
     fn check(&self, (store, index): (&CaStore, usize), now_unix_s: u64, problems: &Problems<'_>) {
         let whose = format!("certificate authority {:?}", self.name);
         let (end, next_crl) = store.ends(index);
@@ -324,7 +327,8 @@ impl Authority {
     }
 }
 
-/// Whoever reads the key is this cluster to its peers.
+/// Warns if every user can read the private key, because anyone with the key can impersonate the
+/// cluster.
 fn warn_of_readers(key: &Content, home: Home<'_>, problems: &Problems<'_>) {
     let (is_readable, remedy) = match &key.file {
         Some(path) => (

@@ -13,12 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 
-/// Addresses of one peer: two sites with several lines each have fewer.
+/// The maximum number of addresses of one peer. Two sites with several uplinks each need fewer.
 const REMOTE_ADDRESSES_MAX: usize = 16;
-/// As many Child SAs as one IKE SA may have.
+/// The maximum number of subnet pairs, which is the limit of Child SAs per IKE SA.
 const SUBNET_PAIRS_MAX: usize = 128;
 
-/// Checks the lengths of the lists in `[addresses]`, whose entries are later compared with each other.
+/// Checks the lengths of the lists in `[addresses]`, whose entries are later compared with each
+/// other.
 pub(super) fn counts([services, further, mapped]: [usize; 3], at: usize, problems: &Problems<'_>) {
     if services > SERVICES_MAX {
         let what = format!(
@@ -160,7 +161,7 @@ fn addresses(addresses: &Addresses, places: &Places, problems: &Problems<'_>) {
     }
 }
 
-/// What the targets serve.
+/// Checks that the service addresses are unique and differ from the cluster's inside addresses.
 fn services(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
     let all: Vec<IpAddr> = addresses.services().collect();
     unique(all.iter(), &vec![at; all.len()], "service address", problems);
@@ -267,7 +268,7 @@ fn pools(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     }
 }
 
-/// What the members must know of a connection that they begin.
+/// Checks the options that the gateway needs to initiate a connection.
 fn dialled(config: &Traffic, connection: &Connection, offset: usize, problems: &Problems<'_>) {
     let Connection { name, remote_addresses, start, .. } = connection;
     let problem = |what: String, remedy: &str| {
@@ -304,7 +305,7 @@ fn dialled(config: &Traffic, connection: &Connection, offset: usize, problems: &
     }
 }
 
-/// Reports options with which no peer can get a tunnel, or with which the wrong one can.
+/// Reports options that prevent every peer from getting a tunnel, or that admit the wrong peer.
 fn usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
     let Connection { name, start, remote_auth, .. } = connection;
     let fault = |what: &str, remedy: &str| {
@@ -367,7 +368,8 @@ fn metrics(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     }
 }
 
-/// A peer agrees on IKE's algorithms before it says who it is, so nobody knows yet whose list is meant.
+/// Warns if connections differ in `ike_proposals`. IKE algorithms are negotiated before the peer is
+/// identified, so the gateway cannot know which connection's list applies.
 fn algorithms(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     let mut connections = config.connections.iter().zip(&places.connections);
     let Some((first, _)) = connections.next() else { return };
@@ -381,7 +383,7 @@ fn algorithms(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     }
 }
 
-/// What is there for old peers alone; see docs/peers.md.
+/// Warns of weak algorithms, which are supported only for legacy peers; see docs/peers.md.
 fn weak_algorithms(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     for (connection, offset) in config.connections.iter().zip(&places.connections) {
         let ike: BTreeSet<_> = connection.ike_proposals.iter().flat_map(|it| it.weak()).collect();
@@ -489,7 +491,8 @@ fn targets(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     }
 }
 
-/// Where targets find this member.
+/// Checks that `targets.listen` does not clash with the port that this member uses for other
+/// members.
 fn notices(config: &Config, traffic: &Traffic, places: &Places, problems: &Problems<'_>) {
     let own = config.cluster.members.iter().find(|member| member.id == config.member.id);
     if let Some((listen, own)) = traffic.notice_address.zip(own) {
@@ -509,7 +512,7 @@ fn notices(config: &Config, traffic: &Traffic, places: &Places, problems: &Probl
     }
 }
 
-/// Targets on members' hosts.
+/// Checks the targets that run on a member's host.
 fn member_targets(config: &Config, traffic: &Traffic, places: &Places, problems: &Problems<'_>) {
     let mut own = false;
     for (target, offset) in traffic.targets.iter().zip(&places.targets) {
@@ -547,7 +550,7 @@ fn member_targets(config: &Config, traffic: &Traffic, places: &Places, problems:
     }
 }
 
-/// Adds a problem at the place of each value that stood before.
+/// Reports an error at each value that duplicates an earlier value.
 fn unique<T: Ord + Display>(
     values: impl Iterator<Item = T>,
     places: &[usize],

@@ -6,7 +6,7 @@ use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY_RSA};
 use std::fs;
 use tempfile::TempDir;
 
-/// A member without connections, whose devices every machine has.
+/// A member's file without connections. It uses null devices, which are available on every machine.
 const MEMBER: &str = r#"
 [member]
 id = 1
@@ -73,7 +73,8 @@ fn described(findings: &[Warning]) -> Vec<String> {
     findings.iter().map(|it| format!("{}: {}", kind(it), it.problem.what)).collect()
 }
 
-/// Returns the findings in the member's file with `more` at its end, with which the member must still start.
+/// Returns the findings in the member's file with `more` at its end, with which the member must
+/// still start.
 fn findings(more: &str) -> Vec<String> {
     described(&Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap().warnings)
 }
@@ -146,7 +147,7 @@ fn selectors_that_collide_with_our_hosts_or_networks_are_reported() {
 }
 
 #[test]
-fn usual_pools_and_selectors_raise_no_alarm() {
+fn typical_pools_and_selectors_produce_no_findings() {
     for more in [
         site("a", "0.0.0.0/0"),
         pool("p", "10.98.0.0/24", "dns = [\"10.98.0.1\"]\nreserved = [\"10.98.0.0/27\"]"),
@@ -181,7 +182,7 @@ fn connections_that_cannot_work_are_reported() {
 }
 
 #[test]
-fn a_connection_that_nobody_can_get_is_a_fault_and_a_reassignment_is_a_warning() {
+fn a_shadowed_connection_is_a_fault_and_a_reassignment_is_a_warning() {
     let people = |name: &str, options: &str| {
         let network = "remote_ts = [\"10.7.0.0/24\"]";
         format!("[[connection]]\nname = \"{name}\"\nauth = \"radius\"\n{network}\n{options}\n")
@@ -328,7 +329,7 @@ fn machine() -> TempDir {
     folder
 }
 
-/// Checks a working file after `from` in it became `to`.
+/// Replaces `from` with `to` in a valid file, and returns the findings and the skipped checks.
 fn check_after(folder: &TempDir, from: &str, to: &str) -> (Vec<String>, Vec<String>) {
     let file = folder.path().join("holdfast.toml");
     let text = format!("{MEMBER}{}", site("a", "10.7.0.0/24"));
@@ -345,7 +346,7 @@ fn check_after(folder: &TempDir, from: &str, to: &str) -> (Vec<String>, Vec<Stri
 }
 
 #[test]
-fn the_check_loads_what_a_start_loads() {
+fn config_check_reports_file_and_memory_problems_that_a_start_would_hit() {
     let folder = machine();
     assert_eq!(check_after(&folder, "", ""), (vec![], vec![]));
     fs::write(folder.path().join("garbage"), "garbage").unwrap();
@@ -366,7 +367,7 @@ fn the_check_loads_what_a_start_loads() {
 }
 
 #[test]
-fn what_another_machine_may_have_is_reported_as_not_checked() {
+fn resources_that_may_exist_on_another_machine_are_reported_as_not_checked() {
     let folder = machine();
     fs::create_dir(folder.path().join("taken")).unwrap();
     fs::write(folder.path().join("taken/member"), "member 2 of cluster 0\n").unwrap();

@@ -1,4 +1,5 @@
-//! Finds pools and traffic selectors that collide with our own hosts and networks, or with each other.
+//! Finds pools and traffic selectors that collide with the cluster's hosts and networks, or with
+//! each other.
 
 use super::overlaps::{Index, overlapping};
 use super::read::Problems;
@@ -87,7 +88,8 @@ impl Own {
         self.hosts.range(range.first()..).next().filter(|(host, _)| range.contains(**host))
     }
 
-    /// Returns the name and the addresses of one of our networks that shares addresses with a range.
+    /// Returns the name and the addresses of one of our networks that shares addresses with a
+    /// range.
     fn network_meeting(&self, range: &AddressRange) -> Option<(&'static str, AddressRange)> {
         let inside = self.inside.iter().map(|network| ("inside", *network));
         let mut all = inside.chain(self.outside.iter().map(|network| ("outside", *network)));
@@ -126,7 +128,8 @@ impl Own {
 
     fn check_remote_ts(&self, connection: &Connection, offset: usize, problems: &Problems<'_>) {
         let name = &connection.name;
-        // In transport mode the selectors are the outer addresses of peers, which may be our neighbours.
+        // In transport mode the selectors are the outer addresses of peers, which may be our
+        // neighbours.
         let is_expected = |range: &AddressRange| {
             is_catch_all(range)
                 || connection.transport && self.outside.iter().any(|it| it.covers(range))
@@ -214,7 +217,7 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
     }
 }
 
-/// Checks that packets of the connection can go anywhere.
+/// Checks that `local_ts` shares an IP version with the peers and contains a reachable destination.
 fn check_local_ts(traffic: &Traffic, connection: &Connection, offset: usize, to: &Problems<'_>) {
     let Connection { name, local_ts, remote_ts, .. } = connection;
     let has_version =

@@ -1,4 +1,5 @@
-//! `further_common`: the addresses beside the first at which peers reach the cluster, each with its way out.
+//! Parses and checks `further_common`: additional common addresses (cluster VIPs), each with its
+//! own network and next hop.
 
 use super::prefix::length_v4;
 use super::read::Problems;
@@ -7,24 +8,26 @@ use holdfast_datapath::{FurtherCommon, Prefix};
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Addresses beside the first one: workers look through them one after the other.
+/// The maximum number of additional common addresses. Workers search them linearly.
 pub(crate) const FURTHER_COMMONS_MAX: usize = 32;
 
-/// A further common address as it is written: `203.0.113.100/24 via 203.0.113.1`.
+/// An additional common address as written in the file: `203.0.113.100/24 via 203.0.113.1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Further {
-    /// Where peers reach the cluster, too.
+    /// The address that peers connect to.
     pub address: IpAddr,
-    /// Bits of the network that it is in; `None` for that of the first common address.
+    /// The prefix length of the address's network. `None` selects the network of the first common
+    /// address.
     length: Option<u8>,
-    /// The next hop beyond that network; `None` for none, or for that of the first common address.
+    /// The next hop out of that network. With `None`, an address without a prefix length uses the
+    /// next hop of the first common address, and any other has no next hop.
     gateway: Option<IpAddr>,
 }
 
-/// How one is written, for whoever wrote something else.
+/// The description of the expected syntax, for error messages.
 pub(super) const FURTHER: &str = "an IP address such as \"203.0.113.100\" or, with its own network and router, \"203.0.113.100/24 via 203.0.113.1\"";
 
-/// A text that is none.
+/// The error for a string that is not a valid entry of `further_common`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoFurther;
 
@@ -50,8 +53,8 @@ impl FromStr for Further {
 }
 
 impl Further {
-    /// The network that it is in and the next hop beyond, where `first` are those of the first common address of its
-    /// version of IP.
+    /// Returns the address with its network and next hop. Omitted parts are taken from `first`, the
+    /// network and next hop of the first common address of the same IP version.
     #[must_use]
     pub fn resolve(&self, first: (Prefix, Option<IpAddr>)) -> FurtherCommon {
         let (prefix, gateway) = match self.length {
@@ -63,7 +66,7 @@ impl Further {
 }
 
 impl Addresses {
-    /// The outside network of a version of IP, and the next hop beyond it, as all members have them.
+    /// Returns the cluster-wide outside network of an IP version, and its next hop.
     fn first_way(&self, is_ipv6: bool) -> Option<(Prefix, Option<IpAddr>)> {
         if is_ipv6 {
             return self.outside_ipv6.map(|own| (own.prefix, own.gateway.map(IpAddr::from)));
@@ -84,7 +87,7 @@ impl Addresses {
         [false, true].into_iter().filter_map(|is_ipv6| self.first_way(is_ipv6)).chain(further)
     }
 
-    /// Every address at which peers reach the cluster.
+    /// Returns all common addresses, at which peers reach the cluster.
     pub(crate) fn commons(&self) -> impl Iterator<Item = IpAddr> {
         let first_v6 = self.outside_ipv6.map(|own| own.common.into());
         let first = std::iter::once(self.common.into()).chain(first_v6);
@@ -92,7 +95,8 @@ impl Addresses {
     }
 }
 
-/// Checks the further common addresses, and that connections name none that is not there.
+/// Checks the additional common addresses, and that connections refer only to existing common
+/// addresses.
 pub(super) fn check(config: &Traffic, (at, connections): (usize, &[usize]), to: &Problems<'_>) {
     let addresses = &config.addresses;
     let inside = [Some(addresses.inside.into()), addresses.ipv6.map(|own| own.inside.into())];
@@ -156,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_out_is_as_for_the_first_address() {
+    fn an_omitted_prefix_and_gateway_default_to_those_of_the_first_common_address() {
         let network = |text: &str, length| Prefix { address: text.parse().unwrap(), length };
         let gateway = |text: &str| text.parse::<IpAddr>().ok();
         let first = (network("198.51.100.0", 24), gateway("198.51.100.1"));

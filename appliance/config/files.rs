@@ -9,39 +9,45 @@ use zeroize::Zeroizing;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// The size limit of a configuration file: four times the settings that a cluster can share, which leaves room for
-/// comments.
+/// The size limit of a configuration file: four times the settings that a cluster can share, which
+/// leaves room for comments.
 pub(crate) const CONFIG_BYTES_MAX: u64 = 16 * MIB;
-/// The size limit of a file with a pre-shared key, a password, a token, a private key or a PKCS#12 bundle. A cluster
-/// cannot share a larger setting.
+/// The size limit of a file with a pre-shared key, a password, a token, a private key or a PKCS#12
+/// bundle. A cluster cannot share a larger setting.
 pub(crate) const SECRET_BYTES_MAX: u64 = MIB;
 /// The size limit of a file with certificates. The bundle of all public CAs has a quarter of a MiB.
 pub(crate) const CERTIFICATE_BYTES_MAX: u64 = 4 * MIB;
 /// The size limit of a file with CRLs, which is enough for about a million revoked certificates.
 pub(crate) const CRL_BYTES_MAX: u64 = 64 * MIB;
-/// The size limit of a small file that a program wrote for itself: a counter, a name, a state or a boot entry.
+/// The size limit of a small file that a program wrote for itself: a counter, a name, a state or a
+/// boot entry.
 pub(crate) const STATE_BYTES_MAX: u64 = MIB;
-/// The size limit of a file of the replicated log, or of a kernel image: several times the largest snapshot.
+/// The size limit of a file of the replicated log, or of a kernel image: several times the largest
+/// snapshot.
 pub(crate) const BULK_BYTES_MAX: u64 = 1_024 * MIB;
 
-/// The first buffer for a stream of unknown length. Keys fit into it, so no copy of a key is left behind by growth.
+/// The first buffer for a stream of unknown length. Keys fit into it, so no copy of a key is left
+/// behind by growth.
 const STREAM_BUFFER_BYTES: u64 = 64 * KIB;
-/// The permission bits that a secret must not have: any access for other users, and write access for the group.
+/// The permission bits that a secret must not have: any access for other users, and write access
+/// for the group.
 const SECRET_FORBIDDEN_MODE: u32 = 0o027;
 
 /// Reads a file of at most `max_bytes`.
 ///
 /// # Errors
-/// Returns a message that starts with the path and says why the file cannot be read or what the limit is.
+/// Returns a message that starts with the path and says why the file cannot be read or what the
+/// limit is.
 pub(crate) fn read_bounded(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, String> {
     read(path, max_bytes).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Reads a file of at most `max_bytes` that holds a secret. The file's group may read it, because container platforms
-/// and configuration managers hand secrets over as `0440 root:service`.
+/// Reads a file of at most `max_bytes` that holds a secret. The file's group may read it, because
+/// container platforms and configuration managers hand secrets over as `0440 root:service`.
 ///
 /// # Errors
-/// Returns the errors of [`read_bounded`], and refuses a file that other users can access or that its group can change.
+/// Returns the errors of [`read_bounded`], and refuses a file that other users can access or that
+/// its group can change.
 pub(crate) fn read_secret(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, String> {
     let name = path.display();
     let named = |error: io::Error| format!("{name}: {error}");

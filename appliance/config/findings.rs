@@ -1,11 +1,13 @@
-//! Collects what is wrong with one configuration text, up to a limit, and turns offsets into lines and columns.
+//! Collects the problems of one configuration text, up to a limit, and converts byte offsets to
+//! lines and columns.
 
 use super::problem::{Problem, Warning};
 use std::cell::{Cell, RefCell};
 
-/// The number of errors that are listed. Whoever has more has most likely named the wrong file.
+/// The maximum number of errors that are listed. A file with more is most likely the wrong file.
 const ERRORS_MAX: usize = 100;
-/// The number of faults, and of warnings, that are listed: eight for each of the most connections.
+/// The maximum number of faults, and of warnings, that are listed: eight per connection at the
+/// connection limit.
 const WARNINGS_MAX: usize = 8 * super::CONNECTIONS_MAX;
 /// The number of bytes that are kept from each end of a long message, which quotes a long value.
 const MESSAGE_END_BYTES: usize = 500;
@@ -47,17 +49,19 @@ impl<'t> Problems<'t> {
         self.errors.push(ERRORS_MAX, offset, (what, remedy), false);
     }
 
-    /// Records that a count limit is exceeded. Reading stops there, so other errors are not reported.
+    /// Records that a count limit is exceeded. Reading stops there, so other errors are not
+    /// reported.
     pub(super) fn exceed(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
         self.exceeded.push(ERRORS_MAX, offset, (what, remedy), false);
     }
 
-    /// Records something that works and may not be what the operator means.
+    /// Records a warning: the value works but may not be what the operator intended.
     pub(super) fn warn(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
         self.warnings.push(WARNINGS_MAX, offset, (what, remedy), false);
     }
 
-    /// Records something that nobody can mean. `config check` fails and `status` reports it, but a member starts.
+    /// Records a fault: a value that is certainly a mistake. `config check` fails and `status`
+    /// reports the fault, but a member still starts.
     pub(super) fn fault(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
         self.faults.push(WARNINGS_MAX, offset, (what, remedy), self.is_in_status.get());
     }
@@ -75,12 +79,13 @@ impl<'t> Problems<'t> {
         !self.exceeded.kept.borrow().is_empty()
     }
 
-    /// Returns whether further errors are only counted, so that no work should go into their messages.
+    /// Returns whether further errors are only counted, so that no work should go into their
+    /// messages.
     pub(super) fn is_full(&self) -> bool {
         self.errors.kept.borrow().len() >= ERRORS_MAX
     }
 
-    /// Returns the errors or, if there are none, the faults and warnings, in the order of their places.
+    /// Returns the errors or, if there are none, the faults and warnings, in file order.
     pub(super) fn into_sorted(self) -> Result<Vec<Warning>, Vec<Problem>> {
         let errors = if self.is_over_limit() { self.exceeded } else { self.errors };
         let errors = errors.into_warnings(self.text, true, "errors");
@@ -111,7 +116,7 @@ impl List {
         }
     }
 
-    /// Finds the places of all findings in one pass over the text.
+    /// Computes the line and column of all findings in one pass over the text.
     fn into_warnings(self, text: &str, is_fault: bool, kind: &str) -> Vec<Warning> {
         let mut findings = self.kept.into_inner();
         findings.sort();
@@ -149,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn findings_get_their_places_in_whatever_order_they_were_found() {
+    fn findings_are_sorted_and_get_lines_and_columns() {
         let problems = Problems::of("ab\nçd\n");
         for offset in [5, 0, 99, 2, 3] {
             problems.add(offset, "wrong", "");

@@ -1,17 +1,18 @@
-//! What a file says that the parser takes and that nobody means.
+//! Detects values that parse correctly but are certainly mistakes.
 //!
-//! Such a value is a fault for `holdfast config check` alone: a member starts with it as it always did, for an
-//! upgrade must not end a cluster over a value that does no harm to the others.
+//! Such a value makes only `holdfast config check` fail. A member still starts with it, because an
+//! upgrade must not take a cluster down over a value that does not affect the rest of the
+//! configuration.
 
 use super::read::Problems;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use toml::de::{DeTable, DeValue};
 
-/// Bits before the IPv4 address in an IPv6 one that holds it (RFC 4291, 2.5.5.2).
+/// The length of the prefix of an IPv4-mapped IPv6 address, in bits (RFC 4291, 2.5.5.2).
 const MAPPED_BITS: u8 = 96;
 
-/// Looks at every text of the file.
+/// Checks every string in the file for control characters and IPv4-mapped addresses.
 pub(super) fn check(table: &DeTable<'_>, problems: &Problems<'_>) {
     for (key, value) in table {
         look(key.get_ref(), value.get_ref(), value.span().start, problems);
@@ -41,7 +42,7 @@ pub(super) fn check_names(table: &DeTable<'_>, problems: &Problems<'_>) {
 fn look(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problems<'_>) {
     match value {
         DeValue::String(text) => {
-            // No message has the text: it may be a key.
+            // This message must not quote the string, which may be a secret.
             let is_pem = text.contains("-----BEGIN ");
             if !is_pem && text.trim().chars().any(char::is_control) {
                 let what = format!("{key}: contains a line break or another control character");
@@ -64,7 +65,8 @@ fn look(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problems<'_>) 
     }
 }
 
-/// The IPv4 form of an address, one with a port or a prefix, where it is written as `::ffff:192.0.2.1`.
+/// Returns the IPv4 form of an IPv4-mapped address such as `::ffff:192.0.2.1`, keeping its port or
+/// converting its prefix length.
 fn mapped(text: &str) -> Option<String> {
     if let Ok(SocketAddr::V6(address)) = text.parse() {
         let host = address.ip().to_ipv4_mapped()?;
@@ -86,7 +88,7 @@ mod tests {
     use super::mapped;
 
     #[test]
-    fn ipv4_in_the_clothes_of_ipv6_is_known_in_every_form() {
+    fn ipv4_mapped_addresses_prefixes_and_socket_addresses_are_recognized() {
         for (text, meant) in [
             ("::ffff:10.77.0.0/112", Some("10.77.0.0/16")),
             ("::FFFF:0a4d:0005", Some("10.77.0.5")),

@@ -1,40 +1,41 @@
-//! Pre-shared keys as people and their tools write them.
+//! Interprets pre-shared keys in the forms that people and their tools write.
 //!
-//! A key that was typed into a file may have a byte order mark before it, quotes around it or a line end
-//! behind it, or may be hexadecimal for other octets; and 32 random octets may end in what looks like a line
-//! end. The octets alone do not tell, and a wrong guess is a peer that is refused although both sides have
-//! "the same key". So every sensible reading is a key:
+//! A typed key may have a byte order mark, quotes or a trailing newline, or it may be the
+//! hexadecimal encoding of other bytes. A key of 32 random bytes may happen to end in a newline.
+//! The bytes alone do not show which case applies, and a wrong guess rejects a peer although both
+//! sides have "the same key". Therefore every plausible interpretation, called a reading, is
+//! accepted as a key:
 //!
 //! ```text
-//!   octets --> as they are written (first) --> without its mark, quotes, blanks --> 0x.., 0s.. decoded
-//!         \--> doubts: what an operator should know about them
+//!   bytes --> as written (first) --> without byte order mark, quotes, blanks --> 0x.., 0s.. decoded
+//!         \--> doubts: warnings for the operator
 //! ```
 //!
-//! Contract: the first reading depends on the octets alone; there are at most [`READINGS_MAX`], none of them
-//! empty; no doubt contains anything of the key.
+//! The first reading depends only on the bytes. There are at most [`READINGS_MAX`] readings, and
+//! none is empty. No warning contains any part of the key.
 
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::OtherKey;
 use zeroize::Zeroizing;
 
-/// Keys that are tried for one connection: each costs a peer's handshake some microseconds.
+/// The maximum number of readings of one key. Each adds a few microseconds to a peer's handshake.
 pub(super) const READINGS_MAX: usize = 8;
 
-/// Something that is worth a word of `holdfast config check`.
+/// A warning about a key, which `holdfast config check` reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Doubt {
-    /// What the key does: "begins with a byte order mark".
+    /// The observation, phrased to follow the key's name: "begins with a byte order mark".
     pub(super) what: &'static str,
-    /// What to do about it.
+    /// The suggested fix.
     pub(super) remedy: &'static str,
 }
 
-/// A key and what else it may be.
+/// A pre-shared key and its alternative interpretations.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Readings {
-    /// As it is written.
+    /// The key as written.
     pub(super) psk: SecretBytes,
-    /// In the order in which they are tried.
+    /// The alternative keys, in the order in which they are tried.
     pub(super) others: Vec<OtherKey>,
     pub(super) doubts: Vec<Doubt>,
 }
@@ -43,12 +44,13 @@ const SEVERAL_LINES: &str = "contains a line break or another control character"
 const BOTH_TRIED: &str =
     "the key is tried with and without these characters, and the log shows which form a peer uses";
 
-/// The key in a file. As it is written means without white space at its end, which editors add.
+/// Interprets the content of a key file. The first reading omits trailing whitespace, which editors
+/// add.
 pub(super) fn of_file(octets: &[u8]) -> Readings {
     let written = octets.trim_ascii_end();
     let mut readings = Readings::starting(written);
     let Some((text, reading)) = decode(octets) else {
-        // Random octets: all of them count, also those that look like a line end.
+        // In a binary key every byte may count, including those that look like a line ending.
         readings.add(octets, "with every octet of its file");
         readings.add(without_line_end(octets), "without a line end");
         if written.len() != octets.len() && !seems_typed(written) {
@@ -64,19 +66,20 @@ pub(super) fn of_file(octets: &[u8]) -> Readings {
     readings
 }
 
-/// The key in the configuration itself, which counts as it stands there.
+/// Interprets a key that is given inline in the configuration. The first reading is the exact
+/// string.
 pub(super) fn of_text(text: &str) -> Readings {
     let mut readings = Readings::starting(text.as_bytes());
     readings.add_text(text, "without the white space around it");
-    // Of every text in the configuration this is said already, and more loudly.
+    // Control characters are already reported as a fault for every string in the configuration.
     readings.doubts.retain(|doubt| doubt.what != SEVERAL_LINES);
-    // "new\name" has a line end in it where a backslash was meant.
+    // The TOML string "new\name" contains a newline where a backslash was intended.
     let typed = Zeroizing::new(text.chars().map(escaped).collect::<String>());
     readings.add(typed.as_bytes(), "with its backslashes");
     readings
 }
 
-/// What stands for a character that is typed as a backslash and a letter.
+/// Returns the backslash escape sequence for a control character, or else the character itself.
 fn escaped(c: char) -> String {
     let letter = match c {
         '\u{8}' => 'b',
@@ -95,7 +98,7 @@ impl Readings {
         Self { psk: written.into(), ..Self::default() }
     }
 
-    /// Adds a key that peers may have beside this one, in every way it can be read.
+    /// Adds every reading of the previous key, which peers may still use.
     pub(super) fn add_former(&mut self, former: &Self) {
         let others = former.others.iter().map(|other| &other.psk);
         for psk in std::iter::once(&former.psk).chain(others) {
@@ -109,7 +112,8 @@ impl Readings {
         self.doubts.push(Doubt { what, remedy });
     }
 
-    /// Adds a reading. Its description must never change, because members of different releases compare a digest of it.
+    /// Adds a reading. Its description must never change, because members of different releases
+    /// compare a digest of it.
     fn add(&mut self, psk: &[u8], reading: &'static str) {
         let psk = SecretBytes::from(psk);
         let is_known = self.psk == psk || self.others.iter().any(|other| other.psk == psk);
@@ -118,7 +122,7 @@ impl Readings {
         }
     }
 
-    /// Adds the readings of a text, which became one by `reading`.
+    /// Adds the readings of a text key. `reading` describes how the text was decoded.
     fn add_text(&mut self, text: &str, reading: &'static str) {
         match reading {
             MARKED => self.doubt(
@@ -150,7 +154,8 @@ impl Readings {
         }
     }
 
-    /// Adds what `0x` or `0s` stand before, as strongSwan, libreswan and others write it.
+    /// Adds the decoded form of a key with the prefix `0x` (hexadecimal) or `0s` (base64), as used
+    /// by strongSwan, libreswan and others.
     fn add_encoded(&mut self, text: &str) {
         const BROKEN: &str = "the key is used as plain text, but the peer's software may reject it";
         let (prefix, rest) = text.split_at_checked(2).unwrap_or_default();
@@ -183,7 +188,7 @@ impl Readings {
 const MARKED: &str = "without its byte order mark";
 const WIDE: &str = "as UTF-16";
 
-/// The text of a file and how it became one; `None` for octets that are none.
+/// Decodes a file as text and returns a description of the decoding, or `None` for binary data.
 fn decode(octets: &[u8]) -> Option<(Zeroizing<String>, &'static str)> {
     let owned = |text: &str| Zeroizing::new(text.to_owned());
     if let Some(text) = wide(octets) {
@@ -196,7 +201,8 @@ fn decode(octets: &[u8]) -> Option<(Zeroizing<String>, &'static str)> {
     Some((owned(text), "without the white space around it"))
 }
 
-/// UTF-16 with its byte order mark, or without one where every second octet is zero.
+/// Decodes UTF-16 that has a byte order mark, or that has none but in which every second byte is
+/// zero.
 pub(crate) fn wide(octets: &[u8]) -> Option<Zeroizing<String>> {
     let (pairs, []) = octets.as_chunks::<2>() else { return None };
     let little = || pairs.iter().map(|pair| u16::from_le_bytes(*pair)).collect();
@@ -213,7 +219,7 @@ pub(crate) fn wide(octets: &[u8]) -> Option<Zeroizing<String>> {
     Some(Zeroizing::new(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned()))
 }
 
-/// The content of a file without what Windows' editor puts around it: UTF-8 without its mark, where it was UTF-16 too.
+/// Converts a file saved by a Windows editor, in UTF-16 or with a byte order mark, to plain UTF-8.
 pub(crate) fn as_saved_elsewhere(octets: Zeroizing<Vec<u8>>) -> Zeroizing<Vec<u8>> {
     if let Some(text) = wide(&octets) {
         return Zeroizing::new(text.as_bytes().to_vec());
@@ -229,13 +235,13 @@ fn without_line_end(octets: &[u8]) -> &[u8] {
     line.strip_suffix(b"\r").unwrap_or(line)
 }
 
-/// Whether octets that are no UTF-8 were typed rather than drawn: of 32 random ones a control character is
-/// nearly always one.
+/// Returns whether the bytes look like text in an encoding other than UTF-8. A key of 32 random
+/// bytes nearly always contains a control character.
 fn seems_typed(octets: &[u8]) -> bool {
     std::str::from_utf8(octets).is_err() && !octets.iter().any(u8::is_ascii_control)
 }
 
-/// What stands between quotes, typographic ones included.
+/// Returns the text between enclosing quotes, which may be typographic quotes.
 fn unquoted(text: &str) -> Option<&str> {
     let mut inner = text.chars();
     let (first, last) = (inner.next()?, inner.next_back()?);
@@ -255,19 +261,19 @@ pub(crate) fn is_invisible(c: char) -> bool {
     looks_blank || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
-/// Hexadecimal, with the separators that people put between octets.
+/// Decodes hexadecimal digits, ignoring common separators.
 pub(super) fn from_hex(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     let digits = text.chars().filter(|c| !matches!(c, ':' | '_' | ' ' | '-'));
     let digits: Option<Vec<u8>> = digits.map(|c| c.to_digit(16).map(|d| d as u8)).collect();
     let digits = Zeroizing::new(digits?);
-    // Of an odd number the first digit stands for an octet of its own, as in other programs.
+    // With an odd number of digits, the first digit is a byte of its own, as in other programs.
     let (first, rest) = digits.split_at(digits.len() % 2);
     let pairs = rest.chunks_exact(2).map(|pair| pair.iter().fold(0, |octet, d| octet << 4 | d));
     let octets: Vec<u8> = first.iter().copied().chain(pairs).collect();
     Some(Zeroizing::new(octets)).filter(|all| !all.is_empty())
 }
 
-/// Base64 (RFC 4648 section 4), padded or not.
+/// Decodes base64 (RFC 4648 section 4), with or without padding.
 fn from_base64(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     let value = |c: u8| match c {
         b'A'..=b'Z' => Some(c - b'A'),
@@ -291,8 +297,8 @@ fn from_base64(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     Some(octets).filter(|all| !all.is_empty())
 }
 
-/// What other programs make of a key behind `0x` or `0s`: of base64 they leave out what is no whole group of four
-/// letters. `None` if there is no such prefix, or no such key.
+/// Decodes a key with the prefix `0x` or `0s` as other IKE daemons do: they drop an incomplete last
+/// group of base64. Returns `None` if there is no such prefix or the encoding is invalid.
 pub(crate) fn encoded_elsewhere(word: &str) -> Option<Zeroizing<Vec<u8>>> {
     let (prefix, rest) = word.split_at_checked(2)?;
     match prefix {
@@ -308,7 +314,8 @@ mod tests {
 
     const WORDS: &str = "correct horse battery staple";
 
-    /// Whether `meant` is among the keys of a file with these octets, and what is said about the file.
+    /// Returns whether `meant` is a reading of a key file with this content, and the warnings about
+    /// the file.
     fn reads(octets: &[u8], meant: &[u8]) -> (bool, Vec<&'static str>) {
         let readings = of_file(octets);
         assert!(readings.others.len() < READINGS_MAX);
@@ -322,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn every_habit_of_writing_a_key_gives_the_key_that_was_meant() {
+    fn common_psk_file_encodings_all_yield_the_intended_key() {
         let file = |text: &str| text.as_bytes().to_vec();
         for (octets, said) in [
             (file("correct horse battery staple\n"), None),
@@ -357,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_a_key_stays_one_of_its_readings() {
+    fn whitespace_quotes_and_prefixes_are_also_tried_as_part_of_the_psk() {
         for (octets, meant) in [
             (&b"ends in a blank \n"[..], &b"ends in a blank "[..]),
             (b"\"quoted\"\n", b"\"quoted\""),
@@ -371,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_reading_is_the_one_without_white_space_at_its_end() {
+    fn the_primary_psk_omits_trailing_whitespace_only_if_read_from_a_file() {
         for octets in [&b"0x00ff \r\n"[..], b"\"a\"\n\n", b"\xef\xbb\xbfa\n", b"\x80\x00 \n"] {
             assert_eq!(of_file(octets).psk.as_bytes(), octets.trim_ascii_end());
         }
@@ -379,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_in_the_configuration_is_read_in_the_same_ways() {
+    fn an_inline_psk_gets_the_same_interpretations_as_a_psk_file() {
         for (text, meant) in [
             ("0x616263", "abc"),
             ("0sYWJj", "abc"),
@@ -397,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn no_reading_is_empty_and_what_cannot_be_decoded_is_said() {
+    fn no_psk_interpretation_is_empty_and_invalid_encodings_get_a_warning() {
         for octets in [&b"\"\""[..], b"0x", b"0s", b"''\n", b"0s====", b"\xff\xfe\n\0"] {
             let readings = of_file(octets);
             assert!(readings.others.iter().all(|other| !other.psk.is_empty()), "{octets:?}");
@@ -415,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_random_key_is_left_in_peace_unless_it_ends_in_white_space() {
+    fn a_binary_psk_gets_a_warning_only_if_it_ends_in_whitespace() {
         let random: Vec<u8> = (130..162).chain([7, 200]).collect();
         assert_eq!(reads(&random, &random), (true, vec![]));
         let ending = [&random[..], b"\n"].concat();

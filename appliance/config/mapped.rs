@@ -1,19 +1,20 @@
-//! `mapped_ports`: ports that peers reach under other numbers than the targets serve them at.
+//! Parses and checks `mapped_ports`, which translates the port that peers connect to into the port
+//! that targets listen on.
 
 use super::Addresses;
 use super::read::Problems;
 use holdfast_datapath::MappedPort;
 use std::net::{IpAddr, SocketAddr};
 
-/// Ports that are looked through for each packet once there are any.
+/// The maximum number of port mappings. If there are any, they are searched for every packet.
 pub(super) const MAPPED_PORTS_MAX: usize = 64;
-/// How one is written, for whoever wrote something else.
+/// The description of the expected syntax, for error messages.
 const FORM: &str = "a port mapping such as \"443 -> 8443\" or, for one service address, \"203.0.113.8:443 -> 8443\"";
 
-/// Reads one.
+/// Parses one port mapping.
 ///
 /// # Errors
-/// What is wrong with the text, and what it should look like.
+/// Returns a message that shows the expected syntax.
 pub(super) fn mapped_port(text: &str) -> Result<MappedPort, String> {
     let read = || {
         let (from, served) = text.split_once("->")?;
@@ -27,7 +28,7 @@ pub(super) fn mapped_port(text: &str) -> Result<MappedPort, String> {
     read().ok_or_else(|| format!("{text:?} is not {FORM}"))
 }
 
-/// Checks all of them.
+/// Checks that the mappings name only service addresses and do not conflict with each other.
 pub(super) fn check(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
     let all = &addresses.mapped_ports;
     let services: Vec<IpAddr> = addresses.services().collect();

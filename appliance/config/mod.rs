@@ -1,13 +1,13 @@
-//! The configuration of one member: a TOML file that becomes a [`Config`] or a list of problems.
+//! Parses and validates a member's TOML configuration file into a [`Config`] or a list of problems.
 //!
 //! ```text
-//!   text --toml--> table with places --Section--> values --check--> Config
-//!                                        |                   |
-//!                                        +--- Problem{line, column, what, remedy} ...
+//!   text --toml--> table with offsets --Section--> values --check--> Config
+//!                                         |                   |
+//!                                         +--- Problem{line, column, what, remedy} ...
 //! ```
 //!
-//! Contract: a [`Config`] that exists is sound; every problem of a file is reported at once, each
-//! with its place; no message contains a key.
+//! Every [`Config`] has passed validation. All problems of a file are reported at once, each with
+//! its line and column. No message contains a secret.
 
 mod aliases;
 pub(crate) mod certificates;
@@ -62,144 +62,150 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Most members of a cluster: Raft's majority of more would only be slower.
+/// The maximum number of members in a cluster. A larger Raft quorum would only be slower.
 pub const MEMBERS_MAX: usize = 7;
 /// The largest number of connections.
 pub const CONNECTIONS_MAX: usize = 1_024;
-/// Most certificates of the cluster's own.
+/// The maximum number of gateway certificates (`[[credential]]` entries).
 pub const CREDENTIALS_MAX: usize = 16;
-/// Most authorities, each of which may have several certificates.
+/// The maximum number of `[[ca]]` entries, each of which may have several certificates.
 pub const AUTHORITIES_MAX: usize = 64;
-/// Most addresses that targets serve: a worker looks through them for each connection in a burst.
+/// The maximum number of service addresses. A worker searches them for each flow in a burst.
 pub const SERVICES_MAX: usize = 32;
-/// Most users: with all else, as many as the settings that members share may be. A directory of more is RADIUS's.
+/// The maximum number of local users, chosen so that all settings fit into the replicated
+/// configuration. Larger user bases need RADIUS.
 pub const USERS_MAX: usize = 2_048;
-/// Most RADIUS servers: the second is for when the first is away, and peers do not wait for a third.
+/// The maximum number of RADIUS servers. The second is a fallback, and peers would not wait for a
+/// third.
 pub const RADIUS_MAX: usize = 2;
-/// Most queues of a port, one worker each.
+/// The maximum number of queues per port. Each queue has its own worker.
 pub const QUEUES_MAX: u16 = holdfast_datapath::WORKERS_MAX as u16;
 
-/// What the passwords of users are compared with, by their names.
+/// The password hashes of the local users, by user name.
 pub type Users = BTreeMap<String, PasswordHash>;
 
-/// Everything one member needs to know.
+/// The validated configuration of one member.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// This member.
+    /// The `[member]` section.
     pub member: Member,
-    /// The cluster it belongs to.
+    /// The `[cluster]` section.
     pub cluster: Cluster,
-    /// What a member that may own the addresses needs besides; a witness has none of it.
+    /// The sections for carrying traffic, or `None` for a witness.
     pub traffic: Option<Traffic>,
-    /// What is logged and how.
+    /// The logging options.
     pub log: Log,
-    /// What was taken as it stands and may not be what is meant, in the order of the file.
+    /// The faults and warnings about values that were accepted but may be mistakes, in file order.
     pub warnings: Vec<Warning>,
 }
 
-/// The sections of a member that may come to own the addresses and carry traffic.
+/// The sections of a member that can become the owner (the active node) and carry traffic.
 #[derive(Debug, Clone)]
 pub struct Traffic {
-    /// Which member should own the addresses.
+    /// The failback policy.
     pub takeover: Takeover,
-    /// The addresses it may come to speak for.
+    /// The cluster's addresses and networks.
     pub addresses: Addresses,
     /// The port towards the peers.
     pub outside: Port,
     /// The port towards the targets.
     pub inside: Port,
-    /// The way to the target on this member's own host, if there is one.
+    /// The link to the target on this member's own host, if there is such a target.
     pub local: Option<Local>,
-    /// How DPDK is started.
+    /// The DPDK options.
     pub dpdk: Dpdk,
-    /// IKE in general.
+    /// The IKE options that apply to all connections.
     pub ike: Ike,
-    /// What happens to packets at the ends of tunnels.
+    /// The rules for processing packets that enter or leave a tunnel.
     pub tunnel: TunnelRules,
-    /// What proves us to peers that want a certificate.
+    /// The certificates and private keys that authenticate the gateway to peers.
     pub credentials: Vec<Arc<Credential>>,
-    /// Who may connect.
+    /// The IKE connections, which define the peers that may connect.
     pub connections: Vec<Connection>,
-    /// Who logs in there by name and password.
+    /// The local users, who log in with a name and a password.
     pub users: Users,
-    /// Who knows others that may log in.
+    /// The RADIUS servers, which authenticate other users.
     pub radius: Vec<Server>,
-    /// Who serves.
+    /// The targets (backend servers).
     pub targets: Vec<TargetConfig>,
-    /// Where `holdfast-target` finds this member; `None` when no target runs it.
+    /// The address on which this member listens for `holdfast-target` agents, or `None` if no
+    /// target runs the agent.
     pub notice_address: Option<SocketAddr>,
 }
 
-/// `[member]`.
+/// The `[member]` section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Which of the cluster's members this is; at least 1.
+    /// This member's ID, which is at least 1.
     pub id: u64,
-    /// Where the log and the incarnation are kept.
+    /// The directory that stores the replicated log and the incarnation number.
     pub data_dir: PathBuf,
     /// The operator's Unix socket.
     pub socket: PathBuf,
-    /// The group of the system whose users may use it as well, by name or number.
+    /// The system group, by name or number, whose users may also use the socket.
     pub socket_group: Option<String>,
-    /// The group of the system whose users may look at everything but keys and packets, by name or number.
+    /// The system group, by name or number, with read-only access to everything except keys and
+    /// packets.
     pub read_group: Option<String>,
 }
 
-/// What a member does.
+/// The role of a member in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Everything: it votes, and it may come to own the common address.
+    /// A member that votes and can become the owner of the common address.
     Full,
-    /// It votes, stores the log and never owns; without ports and workers.
+    /// A member that votes and stores the log but never becomes the owner. It has no ports or
+    /// workers.
     Witness,
 }
 
-/// Who makes an upgrade final, once every member runs the newer release.
+/// The way an upgrade is finalized once every member runs the newer release.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Finalize {
-    /// The cluster.
+    /// The cluster finalizes the upgrade automatically.
     #[default]
     ByItself,
-    /// An operator, with `holdfast cluster finalize`: until then the release before can return.
+    /// An operator runs `holdfast cluster finalize`. Until then, a rollback to the previous release
+    /// is possible.
     ByHand,
 }
 
-/// `[cluster]`.
+/// The `[cluster]` section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
-    /// How fast failures are noticed.
+    /// The speed of failure detection.
     pub timing: Timing,
-    /// Whether this member was added to a running cluster: until it has heard from it, it votes
-    /// for nobody. Means nothing once it has.
+    /// Whether this member was added to a running cluster. Such a member does not vote until it has
+    /// heard from the cluster; afterwards the option has no effect.
     pub join: bool,
-    /// Up to which level the cluster may go: an upgrade is held back there.
+    /// The highest feature level that the cluster may move to. An upgrade stops at this level.
     pub level_max: Option<u32>,
-    /// Who has it rise.
+    /// Whether the feature level rises automatically or on an operator's command.
     pub finalize: Finalize,
-    /// Every member, this one included, in ascending order. For the first start: later the
-    /// replicated log says who the members are.
+    /// All members, including this one. The list applies to the first start; afterwards the
+    /// replicated log defines the membership.
     pub members: Vec<ClusterMember>,
-    /// The cluster's certificate authority, PEM.
+    /// The path of the cluster's CA certificate (PEM).
     pub ca: PathBuf,
-    /// This member's certificate, PEM.
+    /// The path of this member's certificate (PEM).
     pub certificate: PathBuf,
-    /// This member's private key, PEM.
+    /// The path of this member's private key (PEM).
     pub key: PathBuf,
 }
 
-/// How fast the failure of an owner is noticed.
+/// A preset for how quickly the failure of the owner is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Timing {
-    /// A few tens of milliseconds at most; for metal with isolated cores.
+    /// At most a few tens of milliseconds, for bare metal with isolated cores.
     Brisk,
-    /// Tens of milliseconds; for machines that run nothing else.
+    /// Tens of milliseconds, for dedicated machines.
     Default,
-    /// Some hundreds of milliseconds; for crowded machines.
+    /// A few hundred milliseconds, for shared or heavily loaded machines.
     Relaxed,
 }
 
 impl Timing {
-    /// The clockwork of elections that it names.
+    /// Returns the election timers of this preset.
     #[must_use]
     pub const fn clockwork(self) -> holdfast_replica::Timing {
         match self {
@@ -210,29 +216,29 @@ impl Timing {
     }
 }
 
-/// One `[[cluster.member]]`.
+/// A `[[cluster.member]]` entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClusterMember {
-    /// The member's number.
+    /// The member's ID.
     pub id: u64,
-    /// Where it listens for the others.
+    /// The address on which the member listens for other members.
     pub address: SocketAddr,
-    /// Where it does so in another network, which may go on when the first one fails.
+    /// The member's address on a second network, which may keep working if the first fails.
     pub second_address: Option<SocketAddr>,
-    /// What it does.
+    /// The member's role.
     pub role: Role,
-    /// The higher, the sooner it should own; among equals the lowest id.
+    /// The member's priority for becoming the owner. The highest value wins, then the lowest ID.
     pub preference: u8,
 }
 
-/// `[takeover]`.
+/// The `[takeover]` section.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Takeover {
-    /// Whether a preferred member gets the address back.
+    /// The policy for failing back to a preferred member.
     pub takeback: Takeback,
-    /// A member gets the address back only after it has been fit for so long, seconds.
+    /// The time in seconds for which a member must be healthy before a failback to it.
     pub hold_down_s: u32,
-    /// Without a packet for so long nothing flows, seconds.
+    /// The time in seconds without a packet after which traffic counts as idle.
     pub idle_s: u32,
 }
 
@@ -242,43 +248,45 @@ impl Default for Takeover {
     }
 }
 
-/// `[addresses]`.
+/// The `[addresses]` section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Addresses {
-    /// The common address, outside.
+    /// The common address (cluster VIP) on the outside network.
     pub common: Ipv4Addr,
-    /// The inside address.
+    /// The cluster's address on the inside network.
     pub inside: Ipv4Addr,
     /// Inner IPv4 addresses that the targets serve.
     pub service: Vec<Ipv4Addr>,
-    /// The inside address and the first address that the targets serve for IPv6 inside tunnels, when there is any.
+    /// The IPv6 inside address and the first IPv6 service address, if tunnels carry IPv6.
     pub ipv6: Option<AddressesV6>,
-    /// The others of IPv6 that they serve.
+    /// The IPv6 service addresses after the first.
     pub more_ipv6: Vec<Ipv6Addr>,
-    /// What is directly reachable outside.
+    /// The directly connected outside network.
     pub outside_prefix: Prefix,
-    /// The next hop for everything else outside.
+    /// The default gateway on the outside network.
     pub outside_gateway: Option<Ipv4Addr>,
-    /// Where peers reach the cluster over IPv6, when there is a common address for them.
+    /// The IPv6 common address with its network and gateway, if peers can connect over IPv6.
     pub outside_ipv6: Option<OutsideV6>,
-    /// All others at which peers reach the cluster.
+    /// The additional common addresses.
     pub further: Vec<Further>,
-    /// Ports of services that the targets serve under other numbers.
+    /// The service ports that are translated to other ports on the targets.
     pub mapped_ports: Vec<MappedPort>,
-    /// What is directly reachable inside.
+    /// The directly connected inside network.
     pub inside_prefix: Prefix,
-    /// The same for IPv6; `None` where every address of it is.
+    /// The directly connected IPv6 inside network. With `None`, every IPv6 address counts as
+    /// directly connected.
     pub inside_prefix_v6: Option<holdfast_datapath::Prefix>,
-    /// The next hop inside for what peers send to nobody there.
+    /// The next hop for packets from peers to destinations beyond the inside network.
     pub inside_gateway: Option<Ipv4Addr>,
-    /// Whether peers reach hosts inside that are no targets.
+    /// Whether peers can reach inside hosts that are not targets.
     pub inside_hosts: bool,
-    /// The virtual router (RFC 9568) whose stations have the addresses that move.
+    /// The virtual router ID (RFC 9568) that determines the virtual MAC addresses of the addresses
+    /// that fail over.
     pub virtual_router: Option<u8>,
 }
 
 impl Addresses {
-    /// Whether a host with this address is reached inside without a router.
+    /// Returns whether `host` is directly reachable on the inside network.
     pub(crate) fn is_inside(&self, host: IpAddr) -> bool {
         match host {
             IpAddr::V4(host) => self.inside_prefix.contains(host),
@@ -286,57 +294,57 @@ impl Addresses {
         }
     }
 
-    /// What peers may reach at the services.
+    /// Returns one traffic selector for each service address.
     fn served(&self) -> Vec<TrafficSelector> {
         self.services().map(|it| TrafficSelector::any_of(AddressRange::only(it))).collect()
     }
 
-    /// All addresses that the targets serve.
+    /// Returns all service addresses, which the targets serve.
     pub(crate) fn services(&self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.service.iter().copied().map(IpAddr::from);
         let v6 = self.ipv6.iter().map(|own| own.service).chain(self.more_ipv6.iter().copied());
         v4.chain(v6.map(IpAddr::from))
     }
 
-    /// All addresses that the targets serve, but for the first of each version of IP.
+    /// Returns all service addresses except the first of each IP version.
     pub(crate) fn more_services(&self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.service.iter().skip(1).copied().map(IpAddr::from);
         v4.chain(self.more_ipv6.iter().copied().map(IpAddr::from))
     }
 
-    /// Whether the targets serve another address than those that peers connect to. Phones and Windows send packets for
-    /// these beside the tunnel.
+    /// Returns whether any service address differs from the first common address of its IP version.
+    /// Phones and Windows send packets for the address that they connected to outside the tunnel.
     fn serves_phones(&self) -> bool {
         let common_v6 = self.outside_ipv6.map(|own| IpAddr::from(own.common));
         self.services().any(|it| it != IpAddr::from(self.common) && Some(it) != common_v6)
     }
 }
 
-/// `[outside]` and `[inside]`.
+/// The `[outside]` or `[inside]` section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
     /// A PCI address, a port's name or a virtual device with its arguments.
     pub device: String,
-    /// The network's tag on the device; `None` for frames without one.
+    /// The VLAN ID of the network, or `None` for untagged frames.
     pub vlan: Option<VlanId>,
-    /// What this member alone answers for on this network.
+    /// This member's own IPv4 address on the network, which does not fail over.
     pub address: Option<Ipv4Addr>,
-    /// The same of IPv6.
+    /// This member's own IPv6 address on the network.
     pub address_ipv6: Option<Ipv6Addr>,
-    /// The interface by which this member's kernel has that address: for programs of the host.
+    /// The kernel interface that gets `address`, for use by programs on the host.
     pub kernel: Option<String>,
-    /// This member's own network there, where it is not that of the others.
+    /// This member's network, if it differs from that of the other members.
     pub network: Option<Prefix>,
-    /// Its router there.
+    /// This member's own router on the network.
     pub gateway: Option<Ipv4Addr>,
-    /// Receive and transmit queues, one worker each.
+    /// The number of receive and transmit queues, each with its own worker.
     pub queues: u16,
-    /// The largest packet behind the Ethernet header, in bytes; `None` leaves it to the device.
+    /// The MTU in bytes, excluding the Ethernet header. `None` uses the device's MTU.
     pub mtu: Option<u16>,
 }
 
 impl Port {
-    /// A device with so many queues on a network without a tag, where this member has no address of its own.
+    /// Creates an untagged port on which this member has no address of its own.
     #[must_use]
     pub fn new(device: impl Into<String>, queues: u16) -> Self {
         Self {
@@ -352,13 +360,13 @@ impl Port {
         }
     }
 
-    /// Whether the device is a bond of several links.
+    /// Returns whether the device is a bond of several links.
     #[must_use]
     pub fn is_bond(&self) -> bool {
         self.device.parse::<Device>().is_ok_and(|device| device.links().next().is_some())
     }
 
-    /// Whether both networks are on one device.
+    /// Returns whether both ports use the same device.
     #[must_use]
     pub fn shares_device_with(&self, other: &Self) -> bool {
         let device = |port: &Self| port.device.parse::<Device>().ok();
@@ -366,75 +374,76 @@ impl Port {
     }
 }
 
-/// `[local]`.
+/// The `[local]` section: the link to a target on this member's own host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Local {
-    /// Our end: a port's name or a virtual device with its arguments.
+    /// The DPDK end of the link: a port name, or a virtual device with its arguments.
     pub device: String,
-    /// The host's end: an interface of the kernel.
+    /// The host's end of the link: a kernel interface.
     pub interface: String,
 }
 
-/// `[dpdk]`.
+/// The `[dpdk]` section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dpdk {
-    /// Virtual devices that the ports are made of, as those of a bond.
+    /// Virtual devices that the ports are built from, such as the links of a bond.
     pub devices: Vec<String>,
     /// Whether to use huge pages.
     pub hugepages: Hugepages,
     /// The memory for packets, in MiB. `None` derives it from the rings and the holding buffers.
     pub memory_mb: Option<u32>,
-    /// The packet rate of one worker that its holding buffers should cover. `None` uses the default for the ports.
+    /// The packet rate of one worker that its holding buffers should cover. `None` uses the default
+    /// for the ports.
     pub peak_pps_per_worker: Option<u32>,
     /// The commit time that the holding buffers should cover.
     pub commit_time_ms: u32,
-    /// Connections each worker remembers, rounded up to a power of two.
+    /// The size of each worker's flow table, rounded up to a power of two.
     pub flows: usize,
-    /// The CPU of each worker; empty leaves it to the system.
+    /// The CPU of each worker. An empty list leaves the choice to the scheduler.
     pub cpus: Vec<usize>,
-    /// What a worker does when there is nothing to do.
+    /// The behaviour of a worker that has no packets.
     pub idle: Idle,
-    /// Frames that each queue of a port can hold before a worker takes them. `None` fits the rings to the memory.
+    /// The size of each receive ring. `None` fits the rings to the memory.
     pub rx_descriptors: Option<u16>,
-    /// Frames that each queue of a port can hold before it sends them. `None` fits the rings to the memory.
+    /// The size of each transmit ring. `None` fits the rings to the memory.
     pub tx_descriptors: Option<u16>,
-    /// Whether DPDK's own telemetry can be asked.
+    /// Whether DPDK's telemetry is enabled.
     pub telemetry: bool,
-    /// The implementation of AES-GCM; `None` takes the fastest that works here.
+    /// The AES-GCM implementation. `None` selects the fastest that this CPU supports.
     pub aead: Option<holdfast_crypto::Level>,
 }
 
 /// Whether to use huge pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hugepages {
-    /// When the system has some.
+    /// Use huge pages if the system has any.
     Auto,
-    /// Never.
+    /// Never use huge pages.
     Off,
 }
 
-/// What a worker does when there is nothing to do.
+/// The behaviour of a worker that has no packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Idle {
-    /// Polls on: lowest latency, a whole core.
+    /// Keep polling, which gives the lowest latency but uses a whole core.
     Busy,
-    /// Sleeps for growing moments: several members can share a machine.
+    /// Sleep for increasing intervals, so that several members can share a machine.
     Adaptive,
 }
 
-/// `[ike]`.
+/// The `[ike]` section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ike {
-    /// Who we say we are.
+    /// The gateway's IKE identity.
     pub local_id: Identity,
-    /// Who else we are, for peers that ask for one of these.
+    /// Further identities of the gateway, for peers that request one of them.
     pub other_local_ids: Vec<Identity>,
-    /// Our UDP port for ESP and IKE with peers behind NATs; the same on all members.
+    /// The local UDP port for IKE and ESP with NAT traversal. It is the same on all members.
     pub nat_traversal_port: u16,
 }
 
-/// The number the cluster knows the target `name` by: a digest of it (FNV-1a), so that members agree on it whatever the
-/// order of their files.
+/// Returns the cluster-wide ID of the target `name`. The ID is the FNV-1a hash of the name, so
+/// members agree on it regardless of the order of entries in their files.
 #[must_use]
 pub fn target_id(name: &str) -> u64 {
     name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
@@ -442,29 +451,29 @@ pub fn target_id(name: &str) -> u64 {
     })
 }
 
-/// `[log]`.
+/// The `[log]` section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Log {
-    /// A level, or filters as `tracing` understands them.
+    /// A log level, or filter directives in the syntax of `tracing`.
     pub level: String,
-    /// Lines for people or JSON.
+    /// The output format.
     pub format: LogFormat,
 }
 
-/// The form of log lines.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
 impl Config {
-    /// Reads and checks a file; paths in it are relative to its folder.
+    /// Reads and validates a file. Paths in the file are relative to its directory.
     ///
     /// # Errors
-    /// Every problem of the file, or why it cannot be read.
+    /// Returns every problem in the file, or the reason why it cannot be read.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         Self::of_file(path, &text::read(path)?)
     }
@@ -476,21 +485,21 @@ impl Config {
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
-    /// Checks the text of a file that lies in `folder`.
+    /// Parses and validates the text of a file. Paths in the text are relative to `folder`.
     ///
     /// # Errors
-    /// Every problem of the text, in the order of their places.
+    /// Returns every problem in the text, in file order.
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Problem>> {
         sections::parse(text, Home { folder, is_open: false, is_wish: false })
     }
 
-    /// Whether this member votes and never owns.
+    /// Returns whether this member is a witness, which votes but never becomes the owner.
     #[must_use]
     pub const fn is_witness(&self) -> bool {
         self.traffic.is_none()
     }
 
-    /// This member's own entry in the list of members.
+    /// Returns this member's address from the member list.
     #[must_use]
     pub fn own_address(&self) -> Option<SocketAddr> {
         self.cluster.members.iter().find(|peer| peer.id == self.member.id).map(|p| p.address)
@@ -499,7 +508,7 @@ impl Config {
 
 #[cfg(test)]
 impl Config {
-    /// The sections of a member that is no witness.
+    /// Returns the traffic sections. Panics for a witness.
     pub(crate) fn carrying(&self) -> &Traffic {
         self.traffic.as_ref().unwrap()
     }

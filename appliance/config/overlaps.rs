@@ -1,4 +1,5 @@
-//! Finds address ranges of different owners that overlap, by sorting them instead of comparing every pair.
+//! Finds address ranges of different owners that overlap, by sorting them instead of comparing
+//! every pair.
 
 use holdfast_ipsec::AddressRange;
 use std::cmp::Reverse;
@@ -16,7 +17,8 @@ pub(super) fn nested(ranges: Vec<Owned>) -> Meetings {
     sweep(ranges, |a, b| a.0 == b.0, |earlier, range| earlier.covers(range))
 }
 
-/// Finds the ranges that share addresses with a range of another owner. Each overlap is reported for one of the two.
+/// Finds the ranges that share addresses with a range of another owner. Each overlap is reported
+/// for one of the two.
 pub(super) fn overlapping(ranges: Vec<Owned>) -> Meetings {
     sweep(ranges, |_, _| false, |earlier, range| earlier.intersect(range).is_some())
 }
@@ -57,8 +59,9 @@ fn keep_furthest(furthest: &mut Vec<Owned>, entry: Owned) {
     furthest.truncate(2);
 }
 
-/// Visits the ranges in the order of their first addresses, and compares each with the earlier range of another owner
-/// that reaches furthest. Ranges that `are_peers` are not compared with each other.
+/// Visits the ranges in the order of their first addresses, and compares each with the earlier
+/// range of another owner that reaches furthest. Ranges that `are_peers` are not compared with each
+/// other.
 fn sweep(
     mut ranges: Vec<Owned>,
     are_peers: fn(&Owned, &Owned) -> bool,
@@ -66,7 +69,8 @@ fn sweep(
 ) -> Meetings {
     ranges.sort_by_cached_key(|(range, owner)| (range.first(), Reverse(end(range)), *owner));
     let mut meetings = Meetings::new();
-    // The two ranges with different owners that reach furthest, of which at least one is not the current owner's.
+    // The two ranges with different owners that reach furthest, of which at least one is not the
+    // current owner's.
     let mut furthest: Vec<Owned> = Vec::new();
     for group in ranges.chunk_by(are_peers) {
         for (range, owner) in group {

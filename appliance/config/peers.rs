@@ -1,4 +1,4 @@
-//! What connections say of their peers that may not be what is meant.
+//! Checks the peer identities, keys and networks of connections for likely mistakes.
 
 use super::Traffic;
 use super::overlaps::nested;
@@ -50,7 +50,7 @@ pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identi
     meanings
 }
 
-/// Warns of peers that could be taken for each other, or that do not get what they ask for.
+/// Reports peers that could be mistaken for each other, or that cannot get the intended connection.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     reachability(config, places, problems);
     gateway_proofs(&config.connections, places, problems);
@@ -113,7 +113,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
     }
 }
 
-/// Reports connections that no peer can get, and peers whose connection changes at cluster level 15.
+/// Reports connections that no peer can get, and peers whose connection changes at cluster
+/// level 15.
 fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     let connections = &config.connections;
     let pair = |own: usize, other: usize| {
@@ -145,8 +146,9 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
 
 /// Warns of EAP connections whose pre-shared key never authenticates the gateway.
 ///
-/// The gateway authenticates itself before EAP names the user. Unless a `remote_id` matches the client's IKE identity, it
-/// uses its certificate if any EAP connection at that address does, and otherwise the key of the first such connection.
+/// The gateway authenticates itself before EAP names the user. Unless a `remote_id` matches the
+/// client's IKE identity, it uses its certificate if any EAP connection at that address does, and
+/// otherwise the key of the first such connection.
 fn gateway_proofs(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
     let has_key = |it: &Connection| it.local_auth == LocalAuth::Psk;
     let candidates = connections.iter().zip(places).filter(|(it, _)| {
@@ -166,7 +168,8 @@ fn gateway_proofs(connections: &[Connection], places: &[usize], problems: &Probl
             (connection.common.is_none() || is_at_all(it))
                 && own.any(|own| it.ike_proposals.iter().any(|other| other.intersects(own)))
         };
-        // The search ends at the connection itself, or at one that shows the same key to all its clients.
+        // The search ends at the connection itself, or at one that shows the same key to all its
+        // clients.
         let mut before =
             ranked.iter().take_while(|(it, _)| !(is_same(it) && is_at_all(it) && allows_all(it)));
         let Some((winner, place)) = before.find(|(it, _)| !is_same(it) && competes(it)) else {
@@ -195,7 +198,7 @@ fn gateway_proofs(connections: &[Connection], places: &[usize], problems: &Probl
     }
 }
 
-/// Reports identities of ours that no peer can ask for.
+/// Reports values of `local_id` that are wildcards or are not understood.
 pub(super) fn check_local_ids(identities: &[Identity], offset: usize, problems: &Problems<'_>) {
     for identity in identities {
         let text = identity.to_string();
@@ -212,7 +215,8 @@ pub(super) fn check_local_ids(identities: &[Identity], offset: usize, problems: 
     }
 }
 
-/// Warns of named peers whose key also opens another connection.
+/// Warns of connections with a `remote_id` whose pre-shared key is also valid for another
+/// connection.
 fn shared_keys(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
     let keyed = connections.iter().zip(places).filter(|(it, _)| it.remote_auth == RemoteAuth::Psk);
     let mut holders: BTreeMap<&[u8], Vec<(usize, &str)>> = BTreeMap::new();
@@ -235,7 +239,7 @@ fn shared_keys(connections: &[Connection], places: &[usize], problems: &Problems
     }
 }
 
-/// Warns of networks that one connection takes out of the wider network of another.
+/// Warns of a connection's remote network that lies within the wider network of another connection.
 fn nested_networks(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
     let ranges = connections.iter().enumerate().flat_map(|(index, connection)| {
         connection.remote_ts.iter().map(move |selector| (selector.addresses, index))
@@ -256,13 +260,13 @@ fn keys(connection: &Connection) -> impl Iterator<Item = &holdfast_crypto::Secre
     std::iter::once(&connection.psk).chain(connection.other_keys.iter().map(|other| &other.psk))
 }
 
-/// Whether it is of a kind that certificates do not have.
+/// Returns whether the identity is of a type that certificates cannot contain.
 const fn is_mute(identity: &Identity) -> bool {
     matches!(identity, Identity::KeyId(_) | Identity::Other(..))
 }
 
-/// Returns a name that is written in a notation which has a meaning in other products only, and what to write instead.
-/// The name in a login may be any text, so less is odd there.
+/// Returns the name and a suggested fix if an identity uses a notation that only other products
+/// understand. An EAP user name may be any text, so fewer checks apply if `is_login` is set.
 fn odd(identity: &Identity, is_login: bool) -> Option<(&str, &'static str)> {
     let (Identity::Fqdn(name) | Identity::Email(name)) = identity else { return None };
     let is_domain = !is_login && matches!(identity, Identity::Fqdn(_));

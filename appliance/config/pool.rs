@@ -1,4 +1,5 @@
-//! `[[pool]]`: addresses that peers get inside the tunnel, and what they are told beside.
+//! Parses `[[pool]]`: the inner addresses that are leased to peers, and the DNS settings that are
+//! sent with them.
 
 use super::prefix::addresses;
 use super::read::{Section, list, number, parsed, text};
@@ -8,17 +9,20 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use toml::de::DeValue;
 
-/// Most pools: one for each group of peers that is told apart by its addresses.
+/// The maximum number of pools. Each group of peers that is distinguished by its addresses needs
+/// one.
 pub(super) const POOLS_MAX: usize = 256;
-/// Bytes of a domain's name (RFC 1035, 2.3.4).
+/// The maximum length of a domain name in bytes (RFC 1035, 2.3.4).
 const DOMAIN_BYTES_MAX: usize = 253;
-/// DNS servers, and domains, that peers are told: an answer fits into a datagram or two.
+/// The maximum number of DNS servers, and of domains, in a pool, so that a response fits into one
+/// or two datagrams.
 const TOLD_MAX: usize = 16;
 /// The largest `devices_per_user`: one login can probe so many devices.
 const DEVICES_MAX: u64 = 256;
-/// The number of entries in `reserved`, each of which every login looks at.
+/// The maximum number of entries in `reserved`. Every login checks all of them.
 const RESERVED_MAX: usize = 64;
-/// The number of entries in `addresses`, each of which a login compares with every entry of `reserved`.
+/// The maximum number of entries in `addresses`. A login compares each with every entry of
+/// `reserved`.
 const RANGES_MAX: usize = 65_536;
 const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-10.9.0.99";
 
@@ -77,7 +81,8 @@ fn range(value: &DeValue<'_>) -> Result<AddressRange, String> {
 fn leased(value: &DeValue<'_>) -> Result<AddressRange, String> {
     Ok(match range(value)? {
         range if text(value)?.contains('-') => range,
-        // The first and the last address of a network are no host's (RFC 919, 7); of IPv6 the first (RFC 4291, 2.6.1).
+        // The first and last IPv4 address of a network are not host addresses (RFC 919, 7), nor is
+        // the first IPv6 address (RFC 4291, 2.6.1).
         AddressRange::V4(first, last) if last.to_bits() - first.to_bits() > 1 => {
             let (first, last) = (first.to_bits() + 1, last.to_bits() - 1);
             AddressRange::V4(Ipv4Addr::from_bits(first), Ipv4Addr::from_bits(last))
@@ -114,14 +119,14 @@ fn domain(value: &DeValue<'_>) -> Result<String, String> {
     Ok(plain.to_owned())
 }
 
-/// Identities, and the addresses that are theirs alone.
+/// Reads the table that assigns fixed addresses to identities.
 fn fixed(value: &DeValue<'_>) -> Result<Vec<(Identity, IpAddr)>, String> {
     const TABLE: &str = "must be a table such as { \"ann@example.org\" = \"10.9.0.7\" }";
     let table = value.as_table().ok_or(TABLE)?;
     let address = parsed::<IpAddr>("an IP address such as 10.9.0.7");
     let own = table.iter().map(|(identity, value)| {
         let Ok(identity) = identity.get_ref().parse();
-        // One of IPv4 and one of IPv6, if need be.
+        // A list allows both an IPv4 and an IPv6 address.
         let addresses = match value.get_ref() {
             many if many.as_array().is_some() => list(&address)(many)?,
             one => vec![address(one)?],
@@ -185,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_pool_options_are_reported() {
         let good = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]";
         for (pool, connection, what) in [
             (good, "pool = \"q\"", "there is no [[pool]] named \\\"q\\\""),
@@ -217,9 +222,9 @@ mod tests {
         }
     }
 
-    /// Phones send packets for the address that they dialled beside the tunnel.
+    /// Phones send packets for the address that they connected to outside the tunnel.
     #[test]
-    fn a_pool_wants_a_service_that_is_not_the_common_address() {
+    fn a_pool_is_reported_if_the_common_address_is_the_only_service_address() {
         let good = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]";
         assert!(problems(good, "pool = \"p\"").contains("cannot reach any service"));
         let text = with(good, "pool = \"p\"")

@@ -1,4 +1,5 @@
-//! `[outside]`, `[inside]`, `[local]` and `[dpdk]`: the ports of this member, and what drives them.
+//! Parses and checks `[outside]`, `[inside]`, `[local]` and `[dpdk]`: this member's network ports
+//! and DPDK options.
 
 use super::read::{Problems, Section, flag, list, number, parsed, text, word};
 use super::sections::{ADDRESS, Places, explained, prefix};
@@ -10,18 +11,20 @@ use holdfast_dpdk_wrap::Device;
 use holdfast_packet::VlanId;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// What every link of IPv6 carries, and the longest packets that Ethernet cards take.
+/// The MTU limits: the minimum that IPv6 requires, and the largest packet that Ethernet NICs
+/// accept.
 const MTU_MIN: u64 = 1_280;
 const MTU_MAX: u64 = 9_600;
 
-/// The outside port. Its network may be another than that of the other members.
+/// Reads the outside port, whose network may differ from that of the other members.
 pub(super) fn outside(s: Section<'_, '_>) -> Option<Port> {
     let network = s.optional("network", prefix).map(|at| at.value);
     let gateway = s.optional("gateway", parsed::<Ipv4Addr>(ADDRESS)).map(|at| at.value);
     inside(s).map(|(port, ..)| Port { network, gateway, ..port })
 }
 
-/// The inside port, and where its device and its queues stand.
+/// Reads the inside port, and returns it with the byte offsets of its `device` and `queues`
+/// options.
 pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
     let device = s.required("device", |value| {
         let _known: Device = explained(value)?;
@@ -53,7 +56,7 @@ pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
     Some((port, places.0, places.1))
 }
 
-/// The way to the target on this host.
+/// Reads the link to the target on this host.
 pub(super) fn local(s: Section<'_, '_>) -> Option<Local> {
     let device = s.required("device", |value| {
         let _known: Device = explained(value)?;
@@ -84,7 +87,8 @@ impl Default for Dpdk {
     }
 }
 
-/// Returns the defaults of `[dpdk]`. A PCI NIC fills its queues faster than a worker wakes up, and needs more memory.
+/// Returns the defaults of `[dpdk]`. A PCI NIC fills its queues faster than a worker wakes up, and
+/// needs more memory.
 pub(super) fn dpdk_defaults(ports: [&Option<Port>; 2]) -> Dpdk {
     let is_card =
         |port: &Port| port.device.parse::<Device>().is_ok_and(|d| d.cards().next().is_some());
@@ -115,7 +119,7 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dp
     let peak_pps_per_worker =
         s.optional("peak_pps_per_worker", number(1_000, 100_000_000)).map(|at| at.value);
     let commit_time_ms = s.or("commit_time_ms", default.commit_time_ms, number(1, 1_000)).value;
-    // A rate asks for the memory that it needs, also with virtual ports.
+    // A configured packet rate determines the memory size, even with virtual ports.
     let memory_mb = memory_mb.or(default.memory_mb.filter(|_| peak_pps_per_worker.is_none()));
     let flows = s.or("flows", default.flows, number(1 << 10, 1 << 24)).value;
     let cpus = s.or("cpus", default.cpus, list(number(0, 1_023)));
@@ -143,8 +147,8 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dp
     }
 }
 
-/// Whether the port's frames come from an interface of this host's kernel, which may have left
-/// checksums to it.
+/// Returns whether the port receives its frames from a kernel interface, where checksum offload may
+/// leave checksums incomplete.
 pub(super) fn sits_on_the_kernel(port: &Port) -> bool {
     port.device.parse::<Device>().is_ok_and(|device| device.interface().is_some())
 }
@@ -194,7 +198,7 @@ pub(super) fn check(config: &Traffic, places: &Places, problems: &Problems<'_>) 
     }
 }
 
-/// What this member has beside what moves with the ownership.
+/// Checks this member's own addresses, which do not fail over.
 pub(super) fn check_addresses(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     let shared = &config.addresses;
     let outside_v6 = shared.outside_ipv6;

@@ -1,4 +1,5 @@
-//! Prefixes: of IPv4 for networks, of either version of IP for what passes through tunnels.
+//! Parses network prefixes: IPv4 prefixes for networks, and IPv4 or IPv6 prefixes for traffic
+//! selectors.
 
 use super::read::text;
 use holdfast_datapath::Prefix as Network;
@@ -16,31 +17,31 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// One address.
+    /// Returns the /32 prefix of one address.
     #[must_use]
     pub const fn host(address: Ipv4Addr) -> Self {
         Self { address, length: 32 }
     }
 
-    /// The first address of the prefix.
+    /// Returns the first address of the prefix.
     #[must_use]
     pub const fn address(self) -> Ipv4Addr {
         self.address
     }
 
-    /// Bits that all addresses share, 0 to 32.
+    /// Returns the prefix length, from 0 to 32.
     #[must_use]
     pub const fn length(self) -> u8 {
         self.length
     }
 
-    /// The last address of the prefix.
+    /// Returns the last address of the prefix.
     #[must_use]
     pub fn last(self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.address.to_bits() | !self.mask())
     }
 
-    /// Whether `address` lies within.
+    /// Returns whether the prefix contains `address`.
     #[must_use]
     pub fn contains(self, address: Ipv4Addr) -> bool {
         address.to_bits() & self.mask() == self.address.to_bits()
@@ -69,7 +70,7 @@ impl FromStr for Prefix {
     }
 }
 
-/// How many bits the addresses of a network share: `16`, or the mask `255.255.0.0`.
+/// Parses an IPv4 prefix length, given as a number (`16`) or as a netmask (`255.255.0.0`).
 pub(crate) fn length_v4(text: &str) -> Option<u8> {
     if let Ok(mask) = text.parse::<Ipv4Addr>() {
         let (ones, bits) = (mask.to_bits().leading_ones(), mask.to_bits().count_ones());
@@ -84,10 +85,10 @@ impl fmt::Display for Prefix {
     }
 }
 
-/// A network of IPv6.
+/// Parses an IPv6 prefix.
 ///
 /// # Errors
-/// What is wrong with the value, and what may be meant.
+/// Returns a message that describes the mistake and suggests a correct form.
 pub(super) fn network_v6(value: &DeValue<'_>) -> Result<Network, String> {
     let text = text(value)?;
     match addresses(&text)? {
@@ -102,10 +103,10 @@ pub(super) fn network_v6(value: &DeValue<'_>) -> Result<Network, String> {
     }
 }
 
-/// The addresses of a prefix of either version of IP, or a single address.
+/// Parses an IPv4 or IPv6 prefix, or a single address, into an address range.
 ///
 /// # Errors
-/// What is wrong with the text, and what may be meant.
+/// Returns a message that describes the mistake and suggests a correct form.
 pub(super) fn addresses(text: &str) -> Result<AddressRange, String> {
     if !text.contains(':') {
         let prefix: Prefix = text.parse()?;
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_and_a_single_address_are_prefixes() {
+    fn the_default_route_and_a_single_address_parse_as_prefixes() {
         let all: Prefix = "0.0.0.0/0".parse().unwrap();
         assert!(all.contains([203, 0, 113, 9].into()));
         let one: Prefix = "10.0.0.1".parse().unwrap();
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_are_of_either_version_of_ip() {
+    fn selectors_accept_ipv4_and_ipv6_prefixes() {
         let network = AddressRange::prefix_v6("fd77::".parse().unwrap(), 64);
         assert_eq!(addresses("fd77::/64"), Ok(network));
         let host = "fd77::10".parse().unwrap();
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn bits_beyond_the_length_are_refused_with_what_is_meant() {
+    fn a_prefix_with_host_bits_is_refused_with_a_suggestion() {
         let error = "192.0.2.7/24".parse::<Prefix>().unwrap_err();
         assert!(error.contains("192.0.2.0/24"), "{error}");
         assert!("192.0.2.0/33".parse::<Prefix>().is_err());

@@ -1,8 +1,9 @@
-//! Checks what a start needs besides a valid text: the cluster's certificate files, room in the replicated
-//! configuration, memory for packets, and the devices, addresses and groups of the machine.
+//! Checks what a start needs besides a valid text: the cluster's certificate files, room in the
+//! replicated configuration, memory for packets, and the devices, addresses and groups of the
+//! machine.
 //!
-//! A file is often checked on another machine than its member's. Whatever is missing there is not a fault, but is
-//! reported as not checked.
+//! A file is often checked on another machine than its member's. Whatever is missing there is not a
+//! fault, but is reported as not checked.
 
 use super::read::Problems;
 use super::shared::Document;
@@ -23,12 +24,12 @@ use std::sync::Arc;
 use toml::de::DeTable;
 use zeroize::Zeroizing;
 
-/// A valid file, with everything that was found when the steps of a start were tried.
+/// A valid configuration with the results of the startup checks.
 #[derive(Debug)]
 pub struct Checked<T> {
     /// The configuration.
     pub config: T,
-    /// All faults and warnings, in the order of their places.
+    /// All faults and warnings, in file order.
     pub findings: Vec<Warning>,
     /// One sentence for each thing that could not be checked on this machine.
     pub unchecked: Vec<String>,
@@ -119,7 +120,8 @@ impl<'t> Preflight<'t> {
         self.problems.fault(value.map_or(0, |value| value.span().start), what, remedy);
     }
 
-    /// Records that this machine lacks something, which is a fault only on the machine that the file is for.
+    /// Records that this machine lacks something, which is a fault only on the machine that the
+    /// file is for.
     fn lacks(&mut self, place: Place, what: &str, remedy: &str) {
         let [section, option] = place;
         if self.is_home {
@@ -296,8 +298,8 @@ fn is_local(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// Checks that the other side of a TLS connection would accept one of the certificates in a file as its holder's. A
-/// start does not check this, but nobody would talk to the program.
+/// Checks that a TLS peer would accept a certificate in the file as belonging to this member or
+/// target. Startup does not check this, but every connection to the program would fail.
 fn verify(
     ca: &Path,
     certificate: &Path,

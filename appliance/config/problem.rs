@@ -1,19 +1,19 @@
-//! What is wrong with a configuration, and where.
+//! Configuration errors and warnings, with their positions in the file.
 
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-/// One problem of a file.
+/// A problem at one position of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// Line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// Column in characters, from 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
-    /// What is wrong; never contains a key.
+    /// The description of the problem. It never contains a secret.
     pub what: String,
-    /// What to do about it; may be empty.
+    /// The suggested fix, which may be empty.
     pub remedy: String,
 }
 
@@ -24,12 +24,13 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Something that is taken as it stands, and that may not be what is meant.
+/// A report about a value that is accepted but may be a mistake.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Warning {
-    /// What it is, and where.
+    /// The description and the position.
     pub problem: Problem,
-    /// Whether nobody can mean it: `holdfast config check` fails then, and a member starts all the same.
+    /// Whether the value is certainly a mistake. If so, `holdfast config check` fails, but a member
+    /// still starts.
     pub is_fault: bool,
     /// Whether `holdfast status` reports the fault while this configuration is in force.
     pub is_in_status: bool,
@@ -45,7 +46,7 @@ impl fmt::Display for Warning {
     }
 }
 
-/// Why there is no configuration. The operator is at fault.
+/// The reason why a configuration cannot be loaded. The operator must fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -53,7 +54,7 @@ pub enum ConfigError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
     /// The file has problems.
@@ -61,7 +62,7 @@ pub enum ConfigError {
     Invalid {
         /// The file.
         path: PathBuf,
-        /// Its problems, in the order of their places.
+        /// The problems, in file order.
         problems: Vec<Problem>,
     },
 }
@@ -72,7 +73,7 @@ fn list(path: &std::path::Path, problems: &[Problem]) -> String {
     lines.join("\n")
 }
 
-/// Line and column, both from 1, of a byte offset in `text`.
+/// Returns the line and column, both starting at 1, of a byte offset in `text`.
 pub(super) fn place(text: &str, offset: usize) -> (usize, usize) {
     let before = text.get(..offset.min(text.len())).unwrap_or(text);
     let line_start = before.rfind('\n').map_or(0, |newline| newline.saturating_add(1));
@@ -86,7 +87,7 @@ mod tests {
     use super::place;
 
     #[test]
-    fn places_count_lines_and_characters_from_one() {
+    fn offsets_convert_to_one_based_lines_and_character_columns() {
         assert_eq!(place("ab\nçd", 0), (1, 1));
         assert_eq!(place("ab\nçd", 2), (1, 3));
         assert_eq!(place("ab\nçd", 3), (2, 1));

@@ -1,4 +1,5 @@
-//! The pre-shared keys of a `[[connection]]`: the present one, and the one before it while peers change over.
+//! Reads the pre-shared keys of a `[[connection]]`: the current key and, during a rotation, the
+//! previous key.
 
 use super::files::{SECRET_BYTES_MAX, read_secret};
 use super::key::{self, Readings};
@@ -7,13 +8,14 @@ use super::sections::{Home, path_in};
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// What gives a connection its key: a text, a file of its own, or the octets of such a file in hexadecimal.
+/// The options that set the current key: inline text, a key file, or the bytes of such a file in
+/// hexadecimal.
 pub(crate) const PRESENT: [&str; 3] = ["psk", "psk_file", "psk_octets"];
-/// What gives it the key that is valid beside that one.
+/// The options that set the previous key, which stays valid alongside the current key.
 pub(crate) const FORMER: [&str; 3] = ["former_psk", "former_psk_file", "former_psk_octets"];
 
-/// Every key that lets a peer of the connection in, the present one first; none is needed where both sides prove
-/// themselves with certificates.
+/// Returns every pre-shared key that the connection accepts, the current key first. `is_needed` is
+/// false if neither side authenticates with a pre-shared key.
 pub(super) fn keys(s: &Section<'_, '_>, home: Home<'_>, is_needed: bool) -> Option<Readings> {
     let present = one(s, home, PRESENT, "the pre-shared key");
     let former = one(s, home, FORMER, "the previous pre-shared key");
@@ -43,7 +45,8 @@ pub(super) fn keys(s: &Section<'_, '_>, home: Home<'_>, is_needed: bool) -> Opti
     Some(keys)
 }
 
-/// The key that is given in one of these forms, from the file itself or from another one; `name` is for messages.
+/// Reads the key that is given by one of the options in `forms`. Messages refer to the key as
+/// `name`.
 fn one(
     s: &Section<'_, '_>,
     home: Home<'_>,

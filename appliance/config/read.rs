@@ -1,4 +1,5 @@
-//! Reading tables key by key: every key that is asked for is known, every other one is a problem.
+//! Reads TOML tables option by option. An option that the parser never asks for is reported as
+//! unknown.
 
 use super::aliases::{self, Alias};
 pub(super) use super::findings::Problems;
@@ -6,7 +7,7 @@ use std::cell::RefCell;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// How different a misspelt key may be from the one that is suggested (Jaro-Winkler).
+/// The minimum Jaro-Winkler similarity between a misspelled option and the suggested name.
 const SIMILARITY_MIN: f64 = 0.75;
 
 /// The length above which an unknown key is not compared with the known ones.
@@ -14,7 +15,7 @@ const KEY_BYTES_MAX: usize = 100;
 /// The largest number of items in a list: more networks than fit into one shared setting.
 const LIST_ITEMS_MAX: usize = 100_000;
 
-/// A value and where it stands.
+/// A value and its byte offset in the file.
 #[derive(Debug, Clone)]
 pub(super) struct At<T> {
     pub(super) value: T,
@@ -24,9 +25,9 @@ pub(super) struct At<T> {
 /// One table that is being read.
 #[derive(Debug)]
 pub(super) struct Section<'p, 'i> {
-    /// The keys that lead here; empty for the file itself.
+    /// The TOML keys that lead to this table. The path is empty for the root table.
     path: Vec<&'static str>,
-    /// Whether it is one of several: `[[target]]`.
+    /// Whether the table is an entry of an array of tables, such as `[[target]]`.
     repeated: bool,
     offset: usize,
     table: &'p DeTable<'i>,
@@ -48,7 +49,7 @@ impl<'p, 'i> Section<'p, 'i> {
         Self { path, repeated: false, offset, table, problems, asked: RefCell::default() }
     }
 
-    /// The section as the operator writes it: `[member]`, `[[target]]`.
+    /// Returns the section's header as the operator writes it: `[member]`, `[[target]]`.
     fn name(&self) -> String {
         match (self.path.join("."), self.repeated) {
             (path, _) if path.is_empty() => "the file".into(),
@@ -61,7 +62,7 @@ impl<'p, 'i> Section<'p, 'i> {
         self.path.iter().copied().chain([key]).collect()
     }
 
-    /// Where the section begins.
+    /// Returns the byte offset at which the section begins.
     pub(super) const fn offset(&self) -> usize {
         self.offset
     }
@@ -99,7 +100,7 @@ impl<'p, 'i> Section<'p, 'i> {
         self.table.get(self.spelling(key))
     }
 
-    /// The value of `key` if it is there and `parse` understands it.
+    /// Returns the value of `key` if it is present and valid. An error from `parse` is recorded.
     pub(super) fn optional<T>(
         &self,
         key: &'static str,
@@ -144,17 +145,17 @@ impl<'p, 'i> Section<'p, 'i> {
         self.optional(key, parse).unwrap_or(At { value: default, offset: self.offset })
     }
 
-    /// Where the value of a key stands, if it is there; asking makes the key a known one.
+    /// Returns the byte offset of the value of `key`, if present, and marks the option as known.
     pub(super) fn place_of(&self, key: &'static str) -> Option<usize> {
         self.find(key).map(|value| value.span().start)
     }
 
-    /// Whether the key is there, understood or not.
+    /// Returns whether `key` is present, even if its value is invalid.
     pub(super) fn has(&self, key: &'static str) -> bool {
         self.table.contains_key(self.spelling(key))
     }
 
-    /// A table within this one.
+    /// Returns a nested table, if present.
     pub(super) fn table(&self, key: &'static str) -> Option<Self> {
         let found = self.find(key)?;
         let key = self.spelling(key);
@@ -169,7 +170,7 @@ impl<'p, 'i> Section<'p, 'i> {
         Some(Self::new(self.path_to(key), found.span().start, table, self.problems))
     }
 
-    /// A table that must be there.
+    /// Returns a nested table, and records an error if it is missing.
     pub(super) fn required_table(&self, key: &'static str) -> Option<Self> {
         if !self.has(key) {
             self.ask(key);
@@ -192,7 +193,8 @@ impl<'p, 'i> Section<'p, 'i> {
         }
     }
 
-    /// The tables of an array within this one, at most `most` of them. A file may mix both names of the array.
+    /// Returns the entries of an array of tables, which may have at most `most`. A file may mix
+    /// both names of the array.
     pub(super) fn tables(&self, key: &'static str, most: usize) -> Vec<Self> {
         self.ask(key);
         self.check_count(key, most);
@@ -233,7 +235,7 @@ impl<'p, 'i> Section<'p, 'i> {
         })
     }
 
-    /// Ends the reading: every key nobody asked for is a problem.
+    /// Finishes the section, and reports every option that was not asked for as unknown.
     pub(super) fn finish(self) {
         let (section, kind) = (self.name(), self.kind());
         let asked = self.asked.into_inner();
@@ -261,7 +263,8 @@ impl<'p, 'i> Section<'p, 'i> {
     }
 }
 
-/// "did you mean ...?" for a key that resembles a known one, else the known ones.
+/// Returns "did you mean ...?" if `name` resembles a known option, and otherwise lists the known
+/// options.
 fn nearest(name: &str, section: &str, known: &[&str]) -> String {
     let likeness = |known: &&str| {
         let spellings = aliases::spellings(section, known);
@@ -275,7 +278,7 @@ fn nearest(name: &str, section: &str, known: &[&str]) -> String {
     }
 }
 
-/// Texts, not empty.
+/// Parses a non-empty string.
 pub(super) fn text(value: &DeValue<'_>) -> Result<String, String> {
     match value.as_str() {
         Some("") => Err("must not be empty".into()),
@@ -284,7 +287,7 @@ pub(super) fn text(value: &DeValue<'_>) -> Result<String, String> {
     }
 }
 
-/// Whatever can be parsed from a text; `form` says how it looks.
+/// Returns a parser for any `FromStr` type. `form` describes the expected syntax in error messages.
 pub(super) fn parsed<T: std::str::FromStr>(
     form: &'static str,
 ) -> impl Fn(&DeValue<'_>) -> Result<T, String> {
@@ -294,12 +297,12 @@ pub(super) fn parsed<T: std::str::FromStr>(
     }
 }
 
-/// True or false.
+/// Parses a boolean.
 pub(super) fn flag(value: &DeValue<'_>) -> Result<bool, String> {
     value.as_bool().ok_or_else(|| "must be true or false".into())
 }
 
-/// Whole numbers from `least` to `most`.
+/// Returns a parser for integers from `least` to `most`, inclusive.
 pub(super) fn number<T: TryFrom<u64>>(
     least: u64,
     most: u64,
@@ -315,7 +318,7 @@ pub(super) fn number<T: TryFrom<u64>>(
     }
 }
 
-/// One of several words, each with its meaning.
+/// Returns a parser that maps each keyword in `words` to its value.
 pub(super) fn word<T: Copy>(
     words: &'static [(&'static str, T)],
 ) -> impl Fn(&DeValue<'_>) -> Result<T, String> {
@@ -330,7 +333,7 @@ pub(super) fn word<T: Copy>(
     }
 }
 
-/// A list whose items `item` understands.
+/// Returns a parser for a list whose elements are parsed by `item`.
 pub(super) fn list<'i, T>(
     item: impl Fn(&DeValue<'i>) -> Result<T, String>,
 ) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {

@@ -1,4 +1,4 @@
-//! The sections of the file, each read into its type.
+//! Parses each section of a member's configuration file into its type.
 
 use super::certificates::Certificates;
 use super::commons::{FURTHER, Further};
@@ -34,38 +34,41 @@ use std::str::FromStr;
 use std::sync::Arc;
 use toml::de::{DeTable, DeValue};
 
-/// Where the operator's socket is unless the file says otherwise.
+/// The default path of the operator's Unix socket.
 pub const SOCKET_DEFAULT: &str = "/run/holdfast/holdfast.sock";
 
 pub(super) const ADDRESS: &str = "an IPv4 address such as 192.0.2.1";
 pub(super) const ANY_ADDRESS: &str = "an IP address such as 192.0.2.1 or 2001:db8::1";
-/// Numbers are granted a thousand and more at a time, and a lifetime is looked at when they are: fewer
-/// packets, or octets than these have, would be a rekey every few seconds.
+/// The minimum volume lifetimes of a Child SA. Sequence numbers are granted in blocks of a thousand
+/// or more, and the lifetime is checked at each grant. Lower limits would cause a rekey every few
+/// seconds.
 pub(crate) const PACKETS_MIN: u64 = 100_000;
 pub(crate) const BYTES_MIN: u64 = 100_000_000;
 
-/// Longer than any sensible lifetime; keeps sums far from overflow.
+/// The maximum SA lifetime. It exceeds any sensible value and keeps sums far from overflow.
 pub(crate) const LIFETIME_S_MAX: u64 = 30 * 24 * 3_600;
-/// A day: whoever waits longer wants never.
+/// The maximum failback delay, one day. For longer delays, disable failback instead.
 const TAKEBACK_S_MAX: u64 = 24 * 3_600;
-/// How long the connections of a silent target wait for it: longer than a migration, a restart of its switch
-/// or a change of its spanning tree takes, shorter than people wait.
+/// The default time for which flows wait for an unresponsive target. It is longer than a VM
+/// migration, a switch restart or a spanning tree change, and shorter than users will wait.
 const PATIENCE_S: u32 = 30;
-/// TCP gives up by itself after a quarter of an hour.
+/// The maximum grace period. TCP itself gives up after about 15 minutes.
 const PATIENCE_S_MAX: u64 = 3_600;
-/// Longest Unix socket path the system takes.
+/// The maximum length of a Unix socket path.
 const SOCKET_BYTES_MAX: usize = 107;
 
-/// The largest number of selectors in all connections together: three times as many as the shared settings can spell out.
+/// The largest number of selectors in all connections together: three times as many as the shared
+/// settings can spell out.
 const SELECTORS_TOTAL_MAX: usize = 1 << 20;
 
 /// A pool with the selectors of all its addresses.
 type KnownPool = (Arc<AddressPool>, Vec<TrafficSelector>);
 
-/// Places of values that checks across sections point at.
+/// The byte offsets of the values that checks across sections refer to in their messages.
 #[derive(Debug, Default)]
 pub(super) struct Places {
-    /// Whether the local sections may be placeholders, so that only the members can check what depends on them.
+    /// Whether the local sections may be placeholders, so that only the members can check what
+    /// depends on them.
     pub(super) is_wish: bool,
     pub(super) member_id: usize,
     pub(super) members: Vec<usize>,
@@ -82,14 +85,14 @@ pub(super) struct Places {
     pub(super) local: usize,
 }
 
-/// Where the text comes from.
+/// The origin of a configuration text.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Home<'a> {
-    /// What paths in it are relative to.
+    /// The directory that relative paths are resolved against.
     pub(super) folder: &'a Path,
-    /// Whether every user of the machine may read or change it.
+    /// Whether every user of the machine can read or write the file.
     pub(super) is_open: bool,
-    /// Whether digests stand in it for private keys that the cluster has.
+    /// Whether the text may have digests in place of private keys that the cluster already has.
     pub(super) is_wish: bool,
 }
 
@@ -98,7 +101,8 @@ pub(super) fn parse(text: &str, home: Home<'_>) -> Result<Config, Vec<Problem>> 
     parse_with(text, home, check::across_sections)
 }
 
-/// Parses the whole text, and calls `across_sections` to check that the sections are consistent with each other.
+/// Parses the whole text, and calls `across_sections` to check that the sections are consistent
+/// with each other.
 pub(super) fn parse_with(
     text: &str,
     home: Home<'_>,
@@ -165,7 +169,7 @@ fn whole(file: Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Option<C
     Some(Config { member, cluster: cluster?, traffic: traffic?, log, warnings: Vec::new() })
 }
 
-/// The sections of a member that may own the addresses.
+/// Reads the sections of a member that can become the owner.
 fn traffic(file: &Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Option<Traffic> {
     let addresses = file.required_table("addresses").and_then(|s| addresses(s, places));
     let outside = file.required_table("outside").and_then(ports::outside);
@@ -245,7 +249,7 @@ fn traffic(file: &Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Optio
     for target in &mut targets {
         target.behind = addresses.inside_gateway.filter(|_| !addresses.is_inside(target.address));
     }
-    // Unless told, it is whom peers look for.
+    // By default, the gateway's identities are the addresses that peers connect to.
     let others = addresses.commons().skip(1).filter(|_| local_ids.is_empty());
     let by_address: Vec<_> = others.map(Identity::from).collect();
     let mut local_ids = local_ids.into_iter();
@@ -292,7 +296,7 @@ const TRAFFIC: [&str; 16] = [
     "targets",
 ];
 
-/// A witness owns nothing, so nothing but the cluster means anything to it.
+/// Reports every traffic section as an error, because a witness carries no traffic.
 fn refuse_traffic(file: &Section<'_, '_>) {
     for key in TRAFFIC {
         if let Some(offset) = file.place_of(key) {
@@ -369,10 +373,11 @@ fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<Clu
     })
 }
 
-/// The file with the private key for TLS; whoever can read it is this member.
+/// Reads the path of the TLS private key, and warns if every user can read the file. Anyone with
+/// the key can impersonate its holder.
 pub(super) fn private_key(s: &Section<'_, '_>, folder: &Path) -> Option<PathBuf> {
     let At { value: path, offset } = s.required("key", path_in(folder))?;
-    // It may be checked on another machine, where it is not.
+    // The key may be missing, because the configuration may be checked on another machine.
     if std::fs::metadata(&path).is_ok_and(|file| is_open(&file)) {
         let what =
             format!("the private key {} is readable by every user of this machine", path.display());
@@ -381,7 +386,7 @@ pub(super) fn private_key(s: &Section<'_, '_>, folder: &Path) -> Option<PathBuf>
     Some(path)
 }
 
-/// Whether every user of the machine may read or change a file.
+/// Returns whether every user of the machine can read or write a file.
 pub(super) fn is_open(file: &Metadata) -> bool {
     file.permissions().mode() & 0o006 != 0
 }
@@ -441,7 +446,7 @@ fn addresses(s: Section<'_, '_>, places: &mut Places) -> Option<Addresses> {
     })
 }
 
-/// The addresses of each version of IP; `None` when nothing is said.
+/// Splits addresses by IP version. The IPv4 list is `None` if `addresses` is `None`.
 fn by_version(addresses: Option<Vec<IpAddr>>) -> (Option<Vec<Ipv4Addr>>, Vec<Ipv6Addr>) {
     let (mut v4, mut v6) = (Vec::new(), Vec::new());
     let is_given = addresses.is_some();
@@ -454,7 +459,8 @@ fn by_version(addresses: Option<Vec<IpAddr>>) -> (Option<Vec<Ipv4Addr>>, Vec<Ipv
     (is_given.then_some(v4), v6)
 }
 
-/// IPv6 inside the tunnels takes an address to serve and one to send replies through.
+/// Returns the addresses for IPv6 inside tunnels, which needs both a service address and an inside
+/// address as the next hop for replies.
 fn addresses_v6(
     s: &Section<'_, '_>,
     inside: Option<At<Ipv6Addr>>,
@@ -478,7 +484,7 @@ fn addresses_v6(
     None
 }
 
-/// Peers reach the cluster over IPv6 at one address, on a network of which more must be known.
+/// Reads the IPv6 common address, with its required network and its optional gateway.
 fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
     let address = || parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::100");
     let common = s.optional("common_ipv6", address());
@@ -509,7 +515,7 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
         let what = format!("common_ipv6 {} is not within outside_prefix_ipv6", common.value);
         problem(common.offset, what, "correct the address or the prefix");
     }
-    // Routers are mostly known by the address that their station has of its own.
+    // IPv6 routers are usually identified by their link-local address.
     let reachable = |gateway: Ipv6Addr| {
         gateway.is_unicast_link_local() || prefix.value.contains(gateway.into())
     };
@@ -559,7 +565,7 @@ fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
     }
 }
 
-/// A DSCP, or `None` for the inner packet's.
+/// Parses a DSCP value. Returns `None` for "copy", which uses the DSCP of the inner packet.
 fn code_point(value: &DeValue<'_>) -> Result<Option<u8>, String> {
     if value.as_str() == Some("copy") {
         return Ok(None);
@@ -577,7 +583,7 @@ fn ike(s: Section<'_, '_>) -> (Vec<Identity>, u16) {
     (local_ids.map(|at| at.value).unwrap_or_default(), port)
 }
 
-/// A UDP port for ESP, which must not be IKE's own (RFC 7296, 2.23).
+/// Parses the UDP port for NAT traversal, which must not be IKE's port 500 (RFC 7296, 2.23).
 fn esp_port(value: &DeValue<'_>) -> Result<u16, String> {
     match number(1, u16::MAX.into())(value)? {
         PORT_IKE => {
@@ -688,17 +694,17 @@ fn connection(
     })
 }
 
-/// What a peer may use.
+/// Reads the limits on a peer's bandwidth and share of a worker.
 fn limits(s: &Section<'_, '_>) -> Limits {
     let mbps: u64 = s.or("limit_mbps", 0, number(0, 1_000_000)).value;
     let bytes_per_s = mbps.saturating_mul(125_000);
-    // A tenth of a second, as a TCP connection needs it to come near the rate.
+    // The default burst is 100 ms of traffic, which TCP needs to approach the rate limit.
     let burst_kb = s.or("limit_burst_kb", bytes_per_s / 10_000, number(0, 1 << 30)).value;
     let share_percent = s.or("worker_share_percent", 0, number(0, 100)).value;
     Limits { bytes_per_s, burst_bytes: burst_kb.saturating_mul(1_000), share_percent }
 }
 
-/// The pool that a connection names, whose addresses take the place of `remote_ts`.
+/// Returns the pool that a connection names. The pool's addresses replace `remote_ts`.
 fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool> {
     let At { value: name, offset } = s.optional("pool", text)?;
     if let Some(place) = s.place_of("remote_ts") {
@@ -709,7 +715,7 @@ fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool
             "remove remote_ts: the pool defines the peers' inner addresses",
         );
     }
-    // One that could not be read is named where it stands.
+    // An invalid pool has already been reported at its own definition.
     let found = pools?.iter().find(|(pool, _)| pool.name == name).cloned();
     if found.is_none() {
         s.problems().add(
@@ -721,7 +727,7 @@ fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool
     Some(found.unwrap_or_default())
 }
 
-/// A lifetime by volume: 0 for none, or at least so much.
+/// Returns a parser for a volume lifetime, which is 0 for no limit or at least `least`.
 fn volume(least: u64) -> impl Fn(&DeValue<'_>) -> Result<u64, String> {
     move |value| match number(0, i64::MAX as u64)(value) {
         Ok(volume) if volume == 0 || volume >= least => Ok(volume),
@@ -758,7 +764,7 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     })
 }
 
-/// `tcp:80`, `http:80/health` or `tls:443/www.example.org`.
+/// Parses a health check: `tcp:80`, `http:80/health` or `tls:443/www.example.org`.
 fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
     let text = text(value)?;
     let wrong = || {
@@ -809,7 +815,7 @@ pub(super) fn log(s: Section<'_, '_>) -> Log {
     Log { level: level.value, format }
 }
 
-/// One identity, or a list of them.
+/// Parses one identity or a list of identities.
 fn identities(value: &DeValue<'_>) -> Result<Vec<Identity>, String> {
     if value.as_array().is_none() {
         return identity(value).map(|one| vec![one]);
@@ -826,7 +832,7 @@ fn identity(value: &DeValue<'_>) -> Result<Identity, String> {
     explained(value)
 }
 
-/// Whatever can be parsed from a text and says itself what is wrong with it.
+/// Parses a string with `FromStr`, and uses the type's own error message.
 pub(super) fn explained<T: FromStr<Err: Display>>(value: &DeValue<'_>) -> Result<T, String> {
     text(value)?.parse().map_err(|error: T::Err| error.to_string())
 }
@@ -835,7 +841,7 @@ pub(super) fn prefix(value: &DeValue<'_>) -> Result<Prefix, String> {
     explained(value)
 }
 
-/// The addresses of a traffic selector.
+/// Parses a prefix into a traffic selector for all protocols and ports.
 fn selected(value: &DeValue<'_>) -> Result<TrafficSelector, String> {
     Ok(TrafficSelector::any_of(super::prefix::addresses(&text(value)?)?))
 }

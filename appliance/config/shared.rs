@@ -1,4 +1,4 @@
-//! The part of a configuration that all members of a cluster share, as the replicated log has it.
+//! The cluster-wide part of a configuration, in the form that the replicated log stores.
 //!
 //! ```text
 //!   holdfast.toml --Document::load--+--> own part: [member] [cluster] [outside] [inside] [dpdk] [local] [targets] [log]
@@ -8,11 +8,12 @@
 //!   own part + settings of the log --Document::config--> Config
 //! ```
 //!
-//! A list has one setting for each entry, every other section one for each key: so two people who change
-//! different things do not undo each other's.
+//! A list has one setting per entry, and every other section has one setting per option. Two
+//! operators who change different things therefore do not undo each other's changes.
 //!
-//! Contract: what comes out of a file and goes back into one is read alike, keys to the octet; keys in files of
-//! their own (`psk_file`) go along. Settings have the released spelling of every option, whichever one the file has.
+//! Splitting a file into settings and rendering them again preserves the meaning, and preserves
+//! secrets byte for byte. The content of key files (`psk_file`) is embedded. Settings have the
+//! released spelling of every option, regardless of the spelling in the file.
 
 mod own;
 mod spelling;
@@ -36,12 +37,13 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::{Zeroize, Zeroizing};
 
-/// Sections whose keys are settings of their own, in the order in which they are written.
+/// The sections in which each option is a separate setting, in the order in which they are
+/// rendered.
 const SECTIONS: [&str; 4] = ["takeover", "addresses", "ike", "tunnel"];
-/// Lists whose entries are settings of their own, by their names.
+/// The lists in which each entry is a separate setting, identified by the entry's name.
 const LISTS: [&str; 7] =
     ["pool", "credential", "authority", "connection", "user", "radius", "target"];
-/// Between two entries of a list, so that others fit in between.
+/// The gap between the ranks of consecutive list entries, which leaves room to insert others.
 const RANK_STEP: u64 = 1 << 20;
 
 /// Returns every spelling of the sections and lists that all members share.
@@ -49,7 +51,7 @@ pub(super) fn shared_sections() -> impl Iterator<Item = &'static str> {
     SECTIONS.into_iter().chain(LISTS).flat_map(|name| aliases::spellings("", name))
 }
 
-/// A configuration file, taken apart.
+/// A configuration file, split into the member's own sections and the cluster-wide settings.
 pub struct Document {
     folder: PathBuf,
     own: Table,
@@ -72,7 +74,7 @@ impl Document {
     /// Reads a file that [`Config::load`] accepts.
     ///
     /// # Errors
-    /// As that does, and when the file of a key cannot be read.
+    /// Fails if the file, or a key file that it names, cannot be read or split into settings.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = Zeroizing::new(text::read(path)?);
         let folder = path.parent().unwrap_or(Path::new("."));
@@ -82,10 +84,11 @@ impl Document {
         })
     }
 
-    /// Takes the text of a file in `folder` apart.
+    /// Splits the text of a file into local sections and cluster-wide settings. Paths are relative
+    /// to `folder`.
     ///
     /// # Errors
-    /// The first problem that keeps it from being taken apart; [`Config::parse`] names them all.
+    /// Returns the first problem that prevents the split. [`Config::parse`] reports all problems.
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Problem> {
         text::check_size(text).map_err(|(offset, what)| problem(text, offset, &what))?;
         let mut own: Table = toml::from_str(text).map_err(|error| {
@@ -120,11 +123,12 @@ impl Document {
         Ok(Self { folder: folder.to_owned(), own, shared })
     }
 
-    /// Reads what an operator wants the shared part to be: a member's whole file, or the sections of
-    /// `holdfast config show` alone, in which digests stand for keys.
+    /// Reads the cluster-wide settings that an operator wants to apply. The file is either a
+    /// member's whole file, or the output of `holdfast config show`, in which digests replace
+    /// secrets.
     ///
     /// # Errors
-    /// Every problem of the file, or why it cannot be read.
+    /// Returns every problem in the file, or the reason why it cannot be read.
     pub fn load_wish(path: &Path) -> Result<SettingMap, ConfigError> {
         let text = Zeroizing::new(text::read(path)?);
         let folder = path.parent().unwrap_or(Path::new("."));
@@ -132,12 +136,12 @@ impl Document {
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
-    /// Reads what [`Self::load_wish`] reads, from a text whose files lie in `folder`.
+    /// Parses a text like [`Self::load_wish`] does. Paths are relative to `folder`.
     ///
     /// # Errors
-    /// Every problem of the text.
+    /// Returns every problem in the text.
     pub fn parse_wish(text: &str, folder: &Path) -> Result<SettingMap, Vec<Problem>> {
-        // The count limits come first, because taking the text apart reads the files of every entry.
+        // The count limits come first, because splitting the text reads the files of every entry.
         sections::check_counts(text)?;
         let document = Self::parse(text, folder);
         let rest = match &document {
@@ -148,14 +152,14 @@ impl Document {
             }
             _ => String::new(),
         };
-        // Behind the text, so that places in it stay.
+        // Placeholders are appended, so that line numbers in the text stay correct.
         let whole = keys_for_digests(&[text, "\n", &rest].concat());
         sections::parse(&whole, Home { folder, is_open: false, is_wish: true })?;
         let mut document = document.map_err(|problem| vec![problem])?;
         Ok(std::mem::take(&mut document.shared))
     }
 
-    /// What the file says of the part that all members share.
+    /// Returns the cluster-wide settings in the file.
     #[must_use]
     pub const fn settings(&self) -> &SettingMap {
         &self.shared
@@ -196,15 +200,16 @@ impl Document {
         Some(Problem { line: 1, column: 1, what, remedy })
     }
 
-    /// The configuration of this member with `settings` in place of those in the file.
+    /// Returns this member's configuration with `settings` in place of the file's cluster-wide
+    /// settings.
     ///
     /// # Errors
-    /// Every problem; their places are those in a text that nobody sees.
+    /// Returns every problem. The positions refer to a generated text that the operator never sees.
     pub fn config(&self, settings: &SettingMap) -> Result<Config, Vec<Problem>> {
         let own = Zeroizing::new(toml::to_string(&self.own).unwrap_or_default());
         let parse = |spelling| {
             let shared = render_in(settings, spelling);
-            // A list or a section may stand in either part, and none in both.
+            // Each list or section is in only one of the two parts, so they can be concatenated.
             let text = Zeroizing::new([own.as_str(), "\n", shared.as_str()].concat());
             sections::parse(&text, Home { folder: &self.folder, is_open: false, is_wish: false })
         };
@@ -214,18 +219,18 @@ impl Document {
     }
 }
 
-/// What all members of a cluster with these settings go by, for whoever only reads about it. Digests may stand for keys:
-/// credentials without theirs are left out.
+/// Builds a configuration for inspection from cluster-wide settings and placeholder local sections.
+/// Digests may replace secrets; credentials without their private key are omitted.
 ///
 /// # Errors
-/// Every problem; their places are those in a text that nobody sees.
+/// Returns every problem. The positions refer to a generated text that the operator never sees.
 pub fn config_of(settings: &SettingMap) -> Result<Config, Vec<Problem>> {
     let text = Zeroizing::new([render(settings).as_str(), "\n", &anybody(settings)].concat());
     let home = Home { folder: Path::new("."), is_open: false, is_wish: true };
     sections::parse(&keys_for_digests(&text), home)
 }
 
-/// A text in which the digests of keys are read as keys.
+/// Renames the digest options in a text, so that the digests are parsed in place of the secrets.
 fn keys_for_digests(text: &str) -> Zeroizing<String> {
     let text = Zeroizing::new(text.replace("psk_digest", "psk"));
     users::FILES.into_iter().fold(text, |text, (as_text, _)| {
@@ -233,7 +238,7 @@ fn keys_for_digests(text: &str) -> Zeroizing<String> {
     })
 }
 
-/// The own part of some member that could use these settings.
+/// Returns placeholder local sections that are compatible with these settings.
 fn anybody(settings: &SettingMap) -> String {
     let hosts = settings.iter().filter(|(name, _)| name.starts_with("target."));
     let hosts = hosts.filter_map(|(_, setting)| {
@@ -248,7 +253,7 @@ fn anybody(settings: &SettingMap) -> String {
          [targets]\nlisten = \"127.0.0.1:1\"\n\
          [cluster]\nca = \"ca\"\ncertificate = \"certificate\"\nkey = \"key\"\n"
     );
-    // Three, for two would be a problem of their own.
+    // Add three members, because a cluster of two is an error.
     let more = (1..).filter(|id| !hosts.contains(id)).take(3);
     for (port, id) in (2..).zip(hosts.iter().copied().chain(more)) {
         let member = format!("[[cluster.member]]\nid = {id}\naddress = \"127.0.0.1:{port}\"\n");
@@ -263,7 +268,8 @@ pub fn render(settings: &SettingMap) -> Zeroizing<String> {
     render_in(settings, Spelling::Documented)
 }
 
-/// Returns settings as the text of a file, in the spelling that the log stores and that every release reads.
+/// Returns settings as the text of a file, in the spelling that the log stores and that every
+/// release reads.
 #[must_use]
 pub fn render_as_stored(settings: &SettingMap) -> Zeroizing<String> {
     render_in(settings, Spelling::Released)
@@ -297,7 +303,7 @@ fn render_in(settings: &SettingMap, spelling: Spelling) -> Zeroizing<String> {
     text
 }
 
-/// The settings of a section or list, in their order.
+/// Returns the settings of a section or list, sorted by rank.
 fn of_kind<'a>(settings: &'a SettingMap, kind: &str) -> BTreeMap<(u64, &'a str), &'a Setting> {
     let entries = settings.iter().filter_map(|(name, setting)| {
         let (found, rest) = name.split_once('.')?;
@@ -306,7 +312,8 @@ fn of_kind<'a>(settings: &'a SettingMap, kind: &str) -> BTreeMap<(u64, &'a str),
     entries.collect()
 }
 
-/// The lines of one setting; nothing for what this program never writes.
+/// Returns the TOML text of a setting. Invalid UTF-8, which this program never writes, gives an
+/// empty string.
 #[must_use]
 pub fn text_of(setting: &Setting) -> &str {
     std::str::from_utf8(setting.text().as_bytes()).unwrap_or_default()
@@ -315,13 +322,14 @@ pub fn text_of(setting: &Setting) -> &str {
 fn setting(rank: u64, lines: Table) -> Setting {
     let lines: Vec<Zeroizing<String>> =
         lines.into_iter().map(|(key, value)| line(key, value)).collect();
-    // Whole from the start: a text that grows leaves copies behind.
+    // Allocate the full size at once, because a growing buffer would leave copies of secrets
+    // behind.
     let mut bytes = Vec::with_capacity(lines.iter().map(|line| line.len()).sum());
     lines.iter().for_each(|line| bytes.extend_from_slice(line.as_bytes()));
     Setting::new(rank, SecretBytes::new(bytes))
 }
 
-/// A key with its value in one line, whatever that is: who leaves keys out does so by lines.
+/// Renders an option and its value on a single line, because secrets are redacted line by line.
 fn line(key: String, value: Value) -> Zeroizing<String> {
     let written = |value| {
         let mut table = Table::from_iter([(key, value)]);
@@ -332,7 +340,7 @@ fn line(key: String, value: Value) -> Zeroizing<String> {
     match value {
         Value::String(text) if text.contains(['\n', '\r']) => {
             let text = Zeroizing::new(text);
-            // What JSON writes TOML reads, but for one character.
+            // A JSON string is a valid TOML string, except that TOML requires DEL to be escaped.
             let quoted = Zeroizing::new(serde_json::to_string(&*text).unwrap_or_default());
             let quoted = Zeroizing::new(quoted.replace('\u{7f}', "\\u007f"));
             Zeroizing::new(written(Value::from("")).replace("\"\"", &quoted))
@@ -345,7 +353,8 @@ fn line(key: String, value: Value) -> Zeroizing<String> {
     }
 }
 
-/// Keys and certificates in files of their own become part of the entry: keys to the octet, the others in PEM.
+/// Embeds the files that an entry names: pre-shared keys byte for byte, passwords as text, and
+/// certificates as PEM.
 fn take_files_in(entry: &mut Table, folder: &Path) -> Result<(), String> {
     for (as_text, in_file) in users::FILES {
         let Some(Value::String(file)) = entry.remove(in_file) else { continue };
@@ -367,12 +376,12 @@ fn take_files_in(entry: &mut Table, folder: &Path) -> Result<(), String> {
     super::certificates::take_files_in(entry, folder)
 }
 
-/// Two digits for each octet.
+/// Encodes bytes as lowercase hexadecimal.
 #[must_use]
 pub fn to_hex(octets: &[u8]) -> String {
     let mut text = String::with_capacity(octets.len().saturating_mul(2));
     for octet in octets {
-        // Nothing can fail in a text.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{octet:02x}");
     }
     text
@@ -383,7 +392,7 @@ fn problem(text: &str, offset: usize, what: &str) -> Problem {
     Problem { line, column, what: what.to_owned(), remedy: String::new() }
 }
 
-/// Tables are not wiped by themselves, and a key may be among their texts.
+/// Zeroizes all strings in a table. They may be secrets, and tables are not wiped on drop.
 pub(super) fn wipe_table(table: &mut Table) {
     for (_, value) in table.iter_mut() {
         wipe(value);
@@ -414,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_taken_apart_and_put_together_says_the_same() {
+    fn splitting_a_file_into_settings_and_rejoining_them_preserves_the_configuration() {
         let folder = tempfile::tempdir().unwrap();
         for key in [&b"swordfish-swordfish\n"[..], b"\xff\x00\x01 \n", b" \"0x00ff\" "] {
             write_key(folder.path(), key);
@@ -433,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_and_each_entry_of_a_list_is_a_setting_of_its_own() {
+    fn each_option_and_each_list_entry_is_a_separate_setting() {
         let folder = tempfile::tempdir().unwrap();
         write_key(folder.path(), b"abc\n");
         let document = Document::parse(EXAMPLE, folder.path()).unwrap();
@@ -446,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shared_part_can_be_edited_by_itself() {
+    fn cluster_wide_settings_can_be_edited_without_the_local_sections() {
         let folder = tempfile::tempdir().unwrap();
         write_key(folder.path(), b"abc\n");
         let text = EXAMPLE
@@ -492,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_one_line_of_its_text() {
+    fn a_psk_with_line_breaks_is_rendered_on_one_line() {
         let text = "[[connection]]\nname = \"a\"\npsk = \"one\\ntwo\\u007f\\\"\"\nremote_ts = []\n";
         let document = Document::parse(text, Path::new("/")).unwrap();
         let lines: Vec<_> = text_of(&document.settings()["connection.a"]).lines().collect();
@@ -500,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_texts_of_users_stay_what_they_are() {
+    fn entry_names_with_special_characters_survive_a_round_trip() {
         let name = "a.b \"c\"\\ ü #[[x]]";
         let text = format!(
             "[[target]]\nname = {name:?}\naddress = \"192.0.2.9\"\n[tunnel]\nflow_label = 'sa'\n"

@@ -9,74 +9,76 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use toml::de::DeValue;
 
-/// Where the program's state is shown unless the file says otherwise.
+/// The default path of the agent's state file.
 pub const STATE_DEFAULT: &str = "/run/holdfast-target/state.json";
 
-/// The longest name of a network device the kernel takes (IFNAMSIZ without its final zero).
+/// The maximum length of a network device name (IFNAMSIZ without the terminating zero).
 const DEVICE_BYTES_MAX: usize = 15;
 
-/// Services that are tried in one round.
+/// The maximum number of TCP health checks.
 const CHECKS_MAX: usize = 16;
 
-/// Everything `holdfast-target` needs to know.
+/// The validated configuration of the `holdfast-target` agent.
 #[derive(Debug, Clone)]
 pub struct TargetProgram {
     /// This target's name, as in the members' configuration.
     pub name: String,
-    /// Where the program's state is shown.
+    /// The path of the file in which the agent publishes its state.
     pub state: PathBuf,
-    /// The cluster's certificate authority, PEM.
+    /// The path of the cluster's CA certificate (PEM).
     pub ca: PathBuf,
-    /// This target's certificate, PEM.
+    /// The path of this target's certificate (PEM).
     pub certificate: PathBuf,
-    /// This target's private key, PEM.
+    /// The path of this target's private key (PEM).
     pub key: PathBuf,
-    /// Every member and where it listens for targets.
+    /// The ID of every member, and the address on which that member listens for targets.
     pub members: Vec<(u64, SocketAddr)>,
     /// The host's side of the inside network.
     pub network: TargetNetwork,
-    /// How marked packets are received; `None` when packets come in clear.
+    /// The options for receiving authenticated GUE packets, or `None` if packets arrive
+    /// unencapsulated.
     pub marks: Option<MarkReception>,
-    /// What is looked at to tell the owner how this host is.
+    /// The health checks whose results the agent reports to the owner.
     pub health: HealthChecks,
     /// The member on this host, if there is one.
     pub local: Option<LocalDelivery>,
-    /// What is logged and how.
+    /// The logging options.
     pub log: Log,
-    /// What was taken as it stands and may not be what is meant, in the order of the file.
+    /// The faults and warnings about values that were accepted but may be mistakes, in file order.
     pub warnings: Vec<Warning>,
 }
 
-/// `[network]`.
+/// The `[network]` section.
 #[derive(Debug, Clone)]
 pub struct TargetNetwork {
     /// The interface to the inside network.
     pub interface: String,
-    /// The inside address: the next hop of replies.
+    /// The cluster's inside address, which is the next hop for replies.
     pub inside: Ipv4Addr,
-    /// The router of this host, where the inside address is in another network.
+    /// This host's IPv4 router, if the inside address is in another network.
     pub gateway: Option<Ipv4Addr>,
-    /// The same for IPv6.
+    /// This host's IPv6 router, if the inside address is in another network.
     pub gateway_v6: Option<Ipv6Addr>,
-    /// The inside address for IPv6, the next hop of its replies, where IPv6 is served.
+    /// The cluster's IPv6 inside address, which is the next hop for IPv6 replies, if IPv6 is
+    /// served.
     pub inside_v6: Option<Ipv6Addr>,
-    /// The addresses served here, the common address among them.
+    /// The service addresses of this host, which may include the common address.
     pub service: Vec<IpAddr>,
-    /// The peers' inner networks, whose packets come through the members only.
+    /// The peers' inner networks. Packets from these networks must arrive through the cluster.
     pub protected: Vec<Network>,
 }
 
-/// A network of either version of IP.
+/// An IPv4 or IPv6 prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
-    /// Its first address.
+    /// The first address of the network.
     pub address: IpAddr,
-    /// Bits that all its addresses share.
+    /// The prefix length.
     pub length: u8,
 }
 
 impl Network {
-    /// Whether it is one of IPv6.
+    /// Returns whether this is an IPv6 network.
     #[must_use]
     pub const fn is_v6(&self) -> bool {
         self.address.is_ipv6()
@@ -89,38 +91,39 @@ impl fmt::Display for Network {
     }
 }
 
-/// `[marks]`.
+/// The `[gue]` section (alias `[marks]`), which configures the reception of authenticated GUE
+/// packets.
 #[derive(Debug, Clone)]
 pub struct MarkReception {
-    /// This host's own address on the inside network, where marked packets arrive.
+    /// This host's own address on the inside network, at which GUE packets arrive.
     pub address: IpAddr,
-    /// The tun device through which they reach the host; made by the program.
+    /// The TUN device that delivers decapsulated packets to the host. The agent creates the device.
     pub device: String,
 }
 
-/// `[health]`.
+/// The `[health]` section.
 #[derive(Debug, Clone)]
 pub struct HealthChecks {
-    /// Where a connection must be accepted.
+    /// The addresses that must accept a TCP connection.
     pub tcp: Vec<SocketAddr>,
-    /// Pause between two rounds.
+    /// The pause between two rounds of checks, in milliseconds.
     pub interval_ms: u64,
 }
 
-/// `[local]`.
+/// The `[local]` section, for a target on a member's host.
 #[derive(Debug, Clone)]
 pub struct LocalDelivery {
-    /// The member on this host.
+    /// The ID of the member on this host.
     pub member: u64,
-    /// The device through which it delivers while it is the owner.
+    /// The device through which that member delivers packets while it is the owner.
     pub device: String,
 }
 
 impl TargetProgram {
-    /// Reads and checks a file; paths in it are relative to its folder.
+    /// Reads and validates a file. Paths in the file are relative to its directory.
     ///
     /// # Errors
-    /// Every problem of the file, or why it cannot be read.
+    /// Returns every problem in the file, or the reason why it cannot be read.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         Self::of_file(path, &super::text::read(path)?)
     }
@@ -131,10 +134,10 @@ impl TargetProgram {
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
-    /// Checks the text of a file that lies in `folder`.
+    /// Parses and validates the text of a file. Paths in the text are relative to `folder`.
     ///
     /// # Errors
-    /// Every problem of the text, in the order of their places.
+    /// Returns every problem in the text, in file order.
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Problem>> {
         let problems = Problems::of(text);
         let Some(table) = super::text::tables(text, &problems) else {
@@ -266,7 +269,7 @@ fn network(s: Section<'_, '_>) -> Option<TargetNetwork> {
 
 fn network_of(value: &DeValue<'_>) -> Result<Network, String> {
     let range = prefix::addresses(&text(value)?)?;
-    // What was written as a prefix is one.
+    // The range was parsed from a prefix, so it always has a prefix length.
     let length = range.prefix_length().unwrap_or_default();
     let address = match range {
         AddressRange::V4(first, _) => first.into(),
@@ -275,7 +278,7 @@ fn network_of(value: &DeValue<'_>) -> Result<Network, String> {
     Ok(Network { address, length })
 }
 
-/// `None` inside when the section says that nothing is required.
+/// Reads `[gue]`. Returns `Some(None)` if the section has `require = false`.
 fn marks(s: Section<'_, '_>) -> Option<Option<MarkReception>> {
     let require = s.required("require", flag);
     let address = s.required("address", parsed::<IpAddr>(ANY_ADDRESS));
@@ -314,7 +317,7 @@ fn local(s: Section<'_, '_>) -> Option<LocalDelivery> {
     Some(LocalDelivery { member: member?.value, device: device?.value })
 }
 
-/// A network device's name that needs no quoting anywhere.
+/// Parses a network device name, and accepts only names that never need quoting.
 pub(super) fn device(value: &DeValue<'_>) -> Result<String, String> {
     let name = text(value)?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
@@ -342,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_is_sound() {
+    fn the_example_agent_configuration_is_valid() {
         let config = TargetProgram::parse(EXAMPLE, Path::new("/etc/holdfast")).unwrap();
         assert_eq!((config.name.as_str(), config.members.len()), ("web1", 3));
         assert_eq!(config.certificate, Path::new("/etc/holdfast/target-web1.pem"));
@@ -351,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_left_out_may_be_left_out() {
+    fn omitted_agent_options_get_their_defaults() {
         let text: Vec<&str> = EXAMPLE.lines().filter(|line| !line.contains("# default")).collect();
         let config = TargetProgram::parse(&text.join("\n"), Path::new("/")).unwrap();
         assert_eq!(config.state, Path::new(STATE_DEFAULT));
@@ -359,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_is_served_beside_ipv4() {
+    fn the_agent_accepts_a_dual_stack_configuration() {
         let text = EXAMPLE
             .replacen("# inside_ipv6", "inside_ipv6", 1)
             .replacen("\"198.51.100.100\"]", "\"198.51.100.100\", \"2001:db8::100\"]", 1)
@@ -371,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_with_their_place() {
+    fn invalid_agent_options_are_reported() {
         for (from, to, expected) in [
             ("name = \"web1\"", "nam = \"web1\"", "did you mean \"name\"?"),
             ("interface = \"eth1\"", "interface = \"eth1; rm\"", "is not an interface name"),

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 
 const EXAMPLE: &str = include_str!("example.toml");
 
-/// The example with its key in place, as it would lie in `folder`.
+/// Writes the example's key file into `folder`, and returns the example.
 fn example_in(folder: &Path) -> String {
     let key = folder.join("road.psk");
     fs::write(&key, "swordfish-swordfish\n").unwrap();
@@ -19,7 +19,7 @@ fn example() -> String {
     EXAMPLE.replace("psk_file = \"road.psk\"", "psk = \"swordfish-swordfish\"")
 }
 
-/// The problems of the example after `from` in it became `to`.
+/// Returns the problems of the example after replacing `from` with `to`.
 fn problems_after(from: &str, to: &str) -> Vec<String> {
     let text = example();
     assert!(text.contains(from), "the example does not contain {from:?}");
@@ -30,7 +30,7 @@ fn problems_after(from: &str, to: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_example_is_sound() {
+fn the_example_member_configuration_is_valid() {
     let folder = tempfile::tempdir().unwrap();
     let config = Config::parse(&example_in(folder.path()), folder.path()).unwrap();
     assert_eq!(config.member.id, 1);
@@ -48,10 +48,11 @@ fn the_example_is_sound() {
     assert_ne!(config.carrying().targets[0].id, config.carrying().targets[1].id);
 }
 
-/// What is wrong with a text.
+/// A function that returns the problems of a configuration text.
 type Parser = fn(&str) -> Vec<Problem>;
 
-/// The keys that the parser knows under `header`, as it lists them for one that resembles none.
+/// Returns the options that the parser knows under `header`, taken from its message about an
+/// unknown option.
 fn known_keys(header: &str, parse: Parser) -> Vec<String> {
     let problems = parse(&format!("{header}\nxyzzy = 1\n"));
     let unknown = problems.iter().find(|problem| problem.what.contains("\"xyzzy\""));
@@ -63,7 +64,7 @@ fn known_keys(header: &str, parse: Parser) -> Vec<String> {
         .collect()
 }
 
-/// Whether the example has `key = ` below `header`; lines may be commented out.
+/// Returns whether the example has `key = ` below `header`, even if commented out.
 fn explains(example: &str, header: &str, key: &str) -> bool {
     let mut section = "";
     example.lines().map(|line| line.trim_start_matches("# ")).any(|line| {
@@ -84,7 +85,7 @@ fn problems_of_target(text: &str) -> Vec<Problem> {
 }
 
 #[test]
-fn every_key_that_the_parser_knows_is_explained_in_its_example() {
+fn every_option_appears_in_the_example_files() {
     const TARGET: &str = include_str!("target-example.toml");
     for (example, parse) in [(EXAMPLE, problems_of_member as Parser), (TARGET, problems_of_target)]
     {
@@ -103,7 +104,7 @@ fn every_key_that_the_parser_knows_is_explained_in_its_example() {
 }
 
 #[test]
-fn the_proposals_of_the_example_are_understood_and_those_of_esp_are_the_defaults() {
+fn the_example_proposals_parse_and_its_esp_proposals_are_the_defaults() {
     let text = example().replace("# ike_proposals =", "ike_proposals =");
     let text = text.replace("# esp_proposals =", "esp_proposals =");
     let config = Config::parse(&text, Path::new("/")).unwrap();
@@ -112,7 +113,7 @@ fn the_proposals_of_the_example_are_understood_and_those_of_esp_are_the_defaults
 }
 
 #[test]
-fn connections_that_differ_in_the_algorithms_of_ike_are_named() {
+fn connections_with_different_ike_proposals_get_a_warning() {
     let other =
         "[[connection]]\nname = \"old\"\npsk = \"another\"\nremote_ts = [\"10.78.0.0/16\"]\n";
     let warnings = |settings: &str| {
@@ -130,7 +131,7 @@ fn connections_that_differ_in_the_algorithms_of_ike_are_named() {
 }
 
 #[test]
-fn weak_algorithms_are_taken_by_name_and_told() {
+fn explicitly_listed_weak_algorithms_are_accepted_with_a_warning() {
     let text = example()
         .replace(
             "# ike_proposals = [",
@@ -163,7 +164,7 @@ fn a_takeover_policy_is_read() {
 }
 
 #[test]
-fn checksums_are_finished_where_a_port_is_an_interface_of_the_kernel() {
+fn finish_checksums_defaults_to_true_if_a_port_is_a_kernel_interface() {
     let text = example().replace("finish_checksums = true", "");
     let (outside, inside) = ("net_af_packet0,iface=out0", "net_af_packet1,iface=in0");
     for (cards, finishes) in
@@ -180,7 +181,7 @@ fn checksums_are_finished_where_a_port_is_an_interface_of_the_kernel() {
 }
 
 #[test]
-fn rules_of_the_tunnel_are_read() {
+fn tunnel_options_are_parsed() {
     let text = example()
         .replace("affinity = \"flow\"", "affinity = \"peer\"")
         .replace("# fail_open = true", "fail_open = true")
@@ -216,7 +217,7 @@ fn transport_mode_needs_targets_that_serve_the_common_address() {
 }
 
 #[test]
-fn what_may_be_left_out_may_be_left_out() {
+fn omitted_member_options_get_their_defaults() {
     let shortened: Vec<&str> =
         EXAMPLE.lines().filter(|line| !line.ends_with("default") || line.contains("=")).collect();
     let required: Vec<&str> =
@@ -253,7 +254,7 @@ fn memory_and_rings_are_automatic_with_a_nic_and_memory_also_with_a_rate() {
 }
 
 #[test]
-fn targets_that_run_holdfast_target_need_a_place_to_come_to() {
+fn targets_that_run_the_agent_require_targets_listen() {
     let listen = "[targets]\nlisten = \"10.99.0.1:7001\"\n";
     for (from, to) in [
         ("delivery = \"clear\"", "delivery = \"gue\""),
@@ -274,7 +275,7 @@ fn targets_that_run_holdfast_target_need_a_place_to_come_to() {
 }
 
 #[test]
-fn a_target_on_a_members_host_is_marked_and_has_a_way_to_it() {
+fn a_target_on_a_members_host_requires_gue_and_a_local_section() {
     let local = "[local]\ndevice = \"net_af_packet2,iface=hf1\"\ninterface = \"hf0\"\n";
     let with = |target: &str, local: &str| {
         let text = example().replacen("delivery = \"clear\"", target, 1);
@@ -303,7 +304,7 @@ fn a_target_on_a_members_host_is_marked_and_has_a_way_to_it() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_its_place_and_the_nearest_known_key() {
+fn an_unknown_option_is_refused_with_its_position_and_a_suggestion() {
     let line_of =
         |needle: &str| 1 + example().lines().position(|line| line.contains(needle)).unwrap();
     for (from, to, section, suggestion) in [
@@ -348,7 +349,7 @@ fn an_unknown_key_is_refused_with_its_place_and_the_nearest_known_key() {
 }
 
 #[test]
-fn values_that_cannot_be_are_refused() {
+fn invalid_option_values_are_refused() {
     for (from, to, expected) in [
         ("id = 1  ", "id = 0  ", "id: must be an integer from 1"),
         ("id = 1  ", "id = \"1\"", "id: must be an integer"),
@@ -474,7 +475,7 @@ fn a_member_has_up_to_32_workers() {
 }
 
 #[test]
-fn ipv6_is_served_at_one_address_and_answered_through_another() {
+fn ipv6_in_tunnels_requires_a_service_address_and_an_inside_address() {
     let service = ("service = [", "service = [\"2001:db8::100\", ");
     let inside = ("inside_prefix", "inside_ipv6 = \"fd00::100\"\ninside_prefix");
     let remote = ("remote_ts = [", "remote_ts = [\"fd77::/64\", ");
@@ -524,7 +525,7 @@ fn ipv6_is_served_at_one_address_and_answered_through_another() {
 }
 
 #[test]
-fn further_common_addresses_have_a_way_out_each_and_connections_name_none_that_is_not_there() {
+fn further_common_addresses_and_references_to_them_are_validated() {
     let with = |further: &str, common: &str| {
         let further = format!("further_common = [{further}]\ninside_prefix");
         let text = example().replace("local_id = ", "# ").replacen("inside_prefix", &further, 1);
@@ -556,7 +557,7 @@ fn further_common_addresses_have_a_way_out_each_and_connections_name_none_that_i
 }
 
 #[test]
-fn mapped_ports_lead_from_one_port_to_one() {
+fn port_mappings_must_be_one_to_one() {
     let with = |mapped: &str| {
         let mapped = format!("mapped_ports = [{mapped}]\ninside_prefix");
         Config::parse(&example().replacen("inside_prefix", &mapped, 1), Path::new("/etc/holdfast"))
@@ -583,7 +584,7 @@ fn mapped_ports_lead_from_one_port_to_one() {
 }
 
 #[test]
-fn clients_that_get_addresses_here_need_a_service_beside_the_common_address() {
+fn phones_need_a_service_address_other_than_the_common_address() {
     let with = |service: &str| {
         let text = example().replacen("service = [\"198.51.100.100\"]", service, 1);
         Config::parse(&text, Path::new("/etc/holdfast")).unwrap().traffic.unwrap().addresses
@@ -596,7 +597,7 @@ fn clients_that_get_addresses_here_need_a_service_beside_the_common_address() {
 }
 
 #[test]
-fn peers_may_come_over_ipv6_where_its_network_is_told() {
+fn common_ipv6_requires_a_matching_outside_prefix_ipv6() {
     let with = |lines: &str| {
         let text = example().replacen("inside_prefix", &format!("{lines}\ninside_prefix"), 1);
         Config::parse(&text, Path::new("/etc/holdfast"))
@@ -638,7 +639,7 @@ fn every_problem_is_reported_at_once_in_the_order_of_the_file() {
 }
 
 #[test]
-fn a_missing_section_is_named() {
+fn missing_required_sections_are_reported() {
     let problems = Config::parse("", Path::new("/")).unwrap_err();
     let whats: Vec<_> = problems.iter().map(|p| p.what.as_str()).collect();
     for section in ["member", "cluster", "addresses", "outside", "inside"] {
@@ -649,7 +650,7 @@ fn a_missing_section_is_named() {
 
 #[test]
 fn no_message_and_no_debug_output_contains_a_key() {
-    // The key stands in the very line that is wrong.
+    // The pre-shared key is on the line that has the error.
     for to in [
         "psk = \"swordfish-swordfish\" oops",
         "psk = \"swordfish-swordfish\", 1",
@@ -674,7 +675,7 @@ fn a_key_file_that_others_may_read_is_refused_with_the_remedy() {
 }
 
 #[test]
-fn a_key_file_that_can_be_read_in_several_ways_is_named_and_every_way_is_a_key() {
+fn an_ambiguous_psk_file_gets_a_warning_and_every_interpretation_is_accepted() {
     let folder = tempfile::tempdir().unwrap();
     let text = example_in(folder.path());
     fs::write(folder.path().join("road.psk"), "\u{feff}\"swordfish\"\r\n").unwrap();
@@ -693,7 +694,7 @@ fn a_key_file_that_can_be_read_in_several_ways_is_named_and_every_way_is_a_key()
 }
 
 #[test]
-fn the_key_before_is_valid_beside_the_present_one_in_every_way_it_can_be_read() {
+fn every_interpretation_of_the_previous_psk_stays_valid() {
     let folder = tempfile::tempdir().unwrap();
     let text = example_in(folder.path()).replace("# previous_psk_file", "previous_psk_file");
     let old = folder.path().join("road-old.psk");
@@ -709,7 +710,7 @@ fn the_key_before_is_valid_beside_the_present_one_in_every_way_it_can_be_read() 
 }
 
 #[test]
-fn private_files_that_every_user_may_read_are_named() {
+fn world_readable_files_with_secrets_get_a_warning() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("holdfast.toml");
     let key = folder.path().join("member-1.key");
@@ -733,7 +734,7 @@ fn private_files_that_every_user_may_read_are_named() {
 }
 
 #[test]
-fn a_file_is_loaded_with_paths_relative_to_its_folder() {
+fn paths_are_relative_to_the_directory_of_the_configuration_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("holdfast.toml");
     fs::write(&file, example_in(folder.path())).unwrap();
@@ -749,7 +750,7 @@ fn a_file_is_loaded_with_paths_relative_to_its_folder() {
     assert!(missing.contains("nowhere.toml"));
 }
 
-/// A witness's whole file.
+/// The complete configuration file of a witness.
 const WITNESS: &str = "\
 [member]
 id = 3
@@ -776,7 +777,7 @@ fn witness_problems(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_witness_needs_nothing_but_its_cluster() {
+fn a_witness_needs_only_the_member_and_cluster_sections() {
     let config = Config::parse(WITNESS, Path::new("/etc/holdfast")).unwrap();
     assert!(config.is_witness());
     assert_eq!(config.cluster.timing, Timing::Brisk);
@@ -784,7 +785,7 @@ fn a_witness_needs_nothing_but_its_cluster() {
 }
 
 #[test]
-fn a_witness_with_ports_or_of_two_minds_is_refused() {
+fn a_witness_with_ports_or_inconsistent_roles_is_refused() {
     let with_port = format!("{WITNESS}\n[outside]\ndevice = \"net_null0\"\n");
     let problems = witness_problems(&with_port);
     assert!(
@@ -799,7 +800,7 @@ fn a_witness_with_ports_or_of_two_minds_is_refused() {
     assert!(problems.iter().any(|p| p.contains("every member is a witness")), "{problems:?}");
 }
 
-/// The blocks of TOML in a page of the manual.
+/// Returns the TOML blocks in a page of the manual.
 fn configurations(page: &str) -> Vec<String> {
     let blocks = page.split("```toml\n").skip(1);
     blocks.filter_map(|block| block.split_once("```")).map(|(text, _)| text.to_owned()).collect()
@@ -815,7 +816,7 @@ fn the_first_cluster_of_the_manual_is_valid() {
 }
 
 #[test]
-fn the_manuals_connection_to_a_site_is_sound() {
+fn the_site_to_site_example_in_the_manual_is_valid() {
     let shown = configurations(include_str!("../../docs/peers.md"));
     let site = shown.iter().find(|text| text.contains("aws-1")).unwrap();
     let site = site.replace("psk_file = \"aws-1.psk\"", "psk = \"for the test\"");

@@ -1,4 +1,4 @@
-//! The text of a configuration file, whatever program saved it.
+//! Reads the text of a configuration file, and explains encoding and copy-and-paste mistakes.
 
 use super::files::{self, CONFIG_BYTES_MAX};
 use super::key::is_invisible;
@@ -10,15 +10,17 @@ use toml::de::DeTable;
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
-/// The largest number of tokens in a text. The largest configuration that a cluster can share has half as many.
+/// The largest number of tokens in a text. The largest configuration that a cluster can share has
+/// half as many.
 const TOKENS_MAX: usize = 3_000_000;
-/// The largest number of brackets, braces and dots that can open a table or a list. Each costs the parser up to a KiB.
+/// The largest number of brackets, braces and dots that can open a table or a list. Each costs the
+/// parser up to a KiB.
 const OPENINGS_MAX: usize = 200_000;
 
 /// Reads a file that must be UTF-8.
 ///
 /// # Errors
-/// Why it cannot be read, or where it is something else: the remedy differs.
+/// Returns the reason why the file cannot be read, or the position at which it is not UTF-8.
 pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
     let bytes = files::read_plain(path, CONFIG_BYTES_MAX)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
@@ -28,7 +30,7 @@ pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
 
 fn decode(octets: Vec<u8>) -> Result<String, Problem> {
     let wide = octets.starts_with(b"\xff\xfe") || octets.starts_with(b"\xfe\xff");
-    // Of two octets for each letter one is zero, which no text of UTF-8 has.
+    // In UTF-16, each ASCII character includes a zero byte, which UTF-8 text does not contain.
     if wide || octets.contains(&0) {
         return Err(problem((1, 1), "the file is encoded in UTF-16 instead of UTF-8"));
     }
@@ -39,7 +41,7 @@ fn decode(octets: Vec<u8>) -> Result<String, Problem> {
     })
 }
 
-/// The tables of a text. What is wrong is told without the line itself, which may hold a key.
+/// Parses a text as TOML. Errors do not quote the offending line, which may contain a secret.
 pub(super) fn tables<'i>(text: &'i str, problems: &Problems<'_>) -> Option<Spanned<DeTable<'i>>> {
     if let Err((offset, what)) = check_size(text) {
         problems.exceed(offset, what, "check that this is a Holdfast configuration file");
@@ -82,8 +84,8 @@ pub(super) fn check_size(text: &str) -> Result<(), (usize, String)> {
     Ok(())
 }
 
-/// What comes along when a text is copied from a page or saved by an old program, with its offset and what to do:
-/// TOML's own complaint would not name it.
+/// Finds an artifact of copying from a web page or of an old editor, which the TOML parser's error
+/// would not explain. Returns the offset, a description and a fix.
 fn foreign(text: &str) -> Option<(usize, &'static str, &'static str)> {
     if text.contains('\r') && !text.contains('\n') {
         let what = "the lines of this file end with a carriage return only";
@@ -98,7 +100,7 @@ fn foreign(text: &str) -> Option<(usize, &'static str, &'static str)> {
                 "delete the line",
             ));
         }
-        // Texts in quotes, and comments, may have any letter.
+        // Quoted strings and comments may contain any character.
         let plain = line.split(['"', '\'', '#']).next().unwrap_or_default();
         if let Some(at) = plain.find(['“', '”', '„', '‘', '’']) {
             let what = "this is a typographic (curly) quotation mark, which TOML does not accept";
@@ -132,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_utf_8_is_named_with_its_place() {
+    fn a_file_that_is_not_utf_8_is_refused_with_the_position() {
         let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
         for (octets, expected) in [
             (wide("\u{feff}[member]"), "1:1: the file is encoded in UTF-16 instead of UTF-8; save"),
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_along_with_a_copied_text_is_named() {
+    fn copy_and_paste_artifacts_get_specific_error_messages() {
         for (text, expected) in [
             ("```toml\n[member]\n```\n", "1:1: this line is a Markdown code fence"),
             (

@@ -1,4 +1,5 @@
-//! `[[user]]` and `[[radius]]`: who logs in by name and password, and the servers that know others.
+//! Parses `[[user]]` and `[[radius]]`: local users with passwords, and the RADIUS servers that
+//! authenticate other users.
 
 use super::files::{SECRET_BYTES_MAX, read_secret};
 use super::key::as_saved_elsewhere;
@@ -14,19 +15,19 @@ use std::path::Path;
 use toml::de::DeValue;
 use zeroize::Zeroizing;
 
-/// What is one line of text, or a file with one.
+/// The secrets that are one line of text, as pairs of the inline option and the file option.
 pub(super) const FILES: [(&str, &str); 2] = [PASSWORD, SECRET];
 const PASSWORD: (&str, &str) = ("password", "password_file");
 const SECRET: (&str, &str) = ("secret", "secret_file");
 
-/// Octets of a name: as many as EAP peers and RADIUS servers take.
+/// The maximum length of a user name in bytes, which is what EAP peers and RADIUS servers accept.
 const NAME_BYTES_MAX: usize = 253;
-/// Characters of a password (RFC 2759 section 4).
+/// The maximum length of a password in characters (RFC 2759 section 4).
 const PASSWORD_CHARS_MAX: usize = 256;
-/// Where RADIUS servers are asked about users, unless told; accounting is at the next port.
+/// The default RADIUS authentication port. Accounting uses the authentication port + 1.
 const PORT_ACCESS: u16 = 1_812;
 
-/// Every user with what its password is compared with.
+/// Reads all users and hashes their passwords.
 pub(super) fn users(file: &Section<'_, '_>, home: Home<'_>) -> Option<Users> {
     let mut users = Users::new();
     let mut spellings = BTreeMap::new();
@@ -78,7 +79,7 @@ fn user(s: Section<'_, '_>, home: Home<'_>) -> Option<(String, PasswordHash)> {
     Some((name, PasswordHash::of(&password)))
 }
 
-/// The servers to ask, the first one first.
+/// Reads the RADIUS servers, in the order in which they are tried.
 pub(super) fn radius(file: &Section<'_, '_>, home: Home<'_>) -> Option<Vec<Server>> {
     let sections = file.tables("radius", RADIUS_MAX).into_iter();
     sections.map(|section| server(section, home)).collect()
@@ -106,7 +107,7 @@ fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
     without.or_else(|_| text.parse()).map_err(|_| format!("{text:?} {form}"))
 }
 
-/// A line that is given as a text or in a file.
+/// Reads a one-line secret that is given inline or in a file.
 fn line(
     s: &Section<'_, '_>,
     home: Home<'_>,
@@ -148,16 +149,17 @@ fn of_file(path: &Path) -> Result<Zeroizing<String>, String> {
     line_of(&octets).map_err(|what| format!("{}: {what}", path.display()))
 }
 
-/// The one line of a file, without its end.
+/// Returns the only line of a file, without its line ending.
 ///
 /// # Errors
-/// Why it is none, in words that follow a name.
+/// Returns a message, meant to follow the file name, if the file is empty, is not UTF-8 or has
+/// several lines.
 pub(crate) fn line_of(octets: &[u8]) -> Result<Zeroizing<String>, &'static str> {
     let octets = as_saved_elsewhere(Zeroizing::new(octets.to_vec()));
     let text = std::str::from_utf8(&octets).map_err(|_| "the file is not valid UTF-8")?;
     let mut lines = text.lines();
     let line = lines.next().unwrap_or_default();
-    // Lines behind it in which nobody sees anything are an editor's.
+    // Trailing blank lines, which editors add, are ignored.
     let is_alone = lines.all(|line| line.trim().is_empty()) && !line.contains('\r');
     match line {
         _ if !is_alone => Err("the file has more than one line"),
@@ -179,7 +181,7 @@ mod tests {
     const ALICE: &str = "[[user]]\nname = \"alice\"\npassword = \"hush\"\n";
     const SERVER: &str = "[[radius]]\nname = \"one\"\naddress = \"10.0.0.2\"\nsecret = \"s3\"\n";
 
-    /// The example, its peers proving themselves this way, and more.
+    /// Parses the example with the given `auth` method and with `more` appended.
     fn parse(auth: &str, more: &str) -> Result<Config, Vec<Problem>> {
         let example =
             include_str!("example.toml").replace("psk_file = \"road.psk\"", "psk = \"x\"");
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn users_log_in_by_password_or_by_what_a_server_knows() {
+    fn eap_uses_local_passwords_or_radius_depending_on_the_configuration() {
         let config = parse("eap", ALICE).unwrap();
         assert_eq!(
             config.carrying().users,
@@ -232,9 +234,9 @@ mod tests {
         assert!(config.warnings.iter().any(|it| it.to_string().contains("count as the same name")));
     }
 
-    /// The example proves the gateway by key.
+    /// In the example, the gateway authenticates with a pre-shared key.
     #[test]
-    fn a_gateway_that_every_user_can_pose_as_is_named() {
+    fn eap_with_a_gateway_psk_gets_an_impersonation_warning() {
         let warned = |auth| {
             let warnings = parse(auth, ALICE).unwrap().warnings;
             warnings.iter().any(|it| it.to_string().contains("can impersonate the gateway"))
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_a_user_or_a_server_is_named() {
+    fn invalid_user_and_radius_entries_are_refused() {
         for (auth, more, complaint) in [
             ("eap", ALICE.repeat(2), "the user \"alice\" is defined twice"),
             ("eap", ALICE.replace("alice", "OFFICE\\\\alice"), "must not contain a Windows domain"),
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_a_line_with_all_its_blanks() {
+    fn a_password_file_has_one_line_whose_spaces_are_kept() {
         let read = |octets: &[u8]| line_of(octets).map(|line| line.to_string());
         assert_eq!(read(b"hush"), Ok("hush".to_owned()));
         assert_eq!(read(b" hush \r\n"), Ok(" hush ".to_owned()));

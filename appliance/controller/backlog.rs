@@ -1,8 +1,9 @@
 //! The commands that the workers have not taken yet.
 //!
-//! Commands stay in the order in which the member issued them, and none is lost. Frames to transmit are the exception.
-//! A frame never overtakes a command, because the frame may depend on an SA or on the lease. But later commands
-//! overtake a frame that cannot be sent yet, and frames are dropped when too many wait.
+//! Commands stay in the order in which the member issued them, and none is lost. Frames to transmit
+//! are the exception. A frame never overtakes a command, because the frame may depend on an SA or
+//! on the lease. But later commands overtake a frame that cannot be sent yet, and frames are
+//! dropped when too many wait.
 
 mod frames;
 #[cfg(test)]
@@ -14,8 +15,8 @@ use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The maximum number of waiting commands, not counting frames. A takeover with every SA of the cluster makes three
-/// commands per SA pair, so a worker that leaves more waiting is broken.
+/// The maximum number of waiting commands, not counting frames. A takeover with every SA of the
+/// cluster makes three commands per SA pair, so a worker that leaves more waiting is broken.
 const WAITING_MAX: usize = 1 << 20;
 
 /// When this many IKE frames wait to be sent, unauthenticated IKE messages are left in their rings.
@@ -24,19 +25,19 @@ const IKE_CONGESTED: usize = 1_024;
 /// The worker that sends the frames of the kernel ports.
 const KERNEL_SENDER: u32 = 0;
 
-/// One order.
+/// A pending command for the workers.
 #[derive(Debug)]
 pub(super) enum Order {
-    /// For one worker's ring.
+    /// A command for one worker's ring.
     Command(u32, WorkerCommand),
-    /// For all workers. It names SAs, so those must have gone before.
+    /// New tables for all workers. The tables refer to SAs, which must have been sent first.
     Tables(Arc<Tables>),
-    /// For all workers: the end of a lease that begins. What they had from an earlier ownership must
-    /// have been taken from them before.
+    /// The expiry time of a new lease, for all workers. State from an earlier ownership must have
+    /// been removed from the workers first.
     Lease(Nanos),
 }
 
-/// Orders that wait, first in, first out.
+/// A FIFO queue of pending commands.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     orders: VecDeque<Order>,
@@ -48,7 +49,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Appends an order.
+    /// Appends a command.
     pub(super) fn push(&mut self, order: Order) {
         if let Order::Command(_, command) = &order
             && let Some(lane) = lane_of(command)
@@ -70,7 +71,8 @@ impl Backlog {
         self.dropped_frames += u64::from(has_dropped);
     }
 
-    /// A lease begins behind the orders before it. While it waits its end may still move.
+    /// Queues the start of a lease after all earlier commands, or updates its expiry time if it is
+    /// already queued.
     pub(super) fn begin_lease(&mut self, end: Nanos) {
         let waiting = self.orders.iter_mut().find_map(|order| match order {
             Order::Lease(end) => Some(end),
@@ -82,13 +84,13 @@ impl Backlog {
         }
     }
 
-    /// There is no lease any more: what waits of one does not begin.
+    /// Cancels the start of a lease that is still queued.
     pub(super) fn end_lease(&mut self) {
         self.orders.retain(|order| !matches!(order, Order::Lease(_)));
     }
 
-    /// Passes commands to the workers until one is rejected. `untaken` returns the number of commands in a worker's
-    /// ring.
+    /// Passes commands to the workers until one is rejected. `untaken` returns the number of
+    /// commands in a worker's ring.
     pub(super) fn flush(
         &mut self,
         untaken: impl Fn(u32) -> usize,
@@ -132,7 +134,7 @@ impl Backlog {
         self.dropped_frames
     }
 
-    /// Whether more wait than may.
+    /// Returns whether more than [`WAITING_MAX`] commands are waiting.
     pub(super) fn is_hopeless(&self) -> bool {
         self.orders.len() - self.ordered_frames.iter().sum::<usize>() > WAITING_MAX
     }

@@ -1,4 +1,4 @@
-//! The capture an operator has under way: taps in the workers, and what they have copied.
+//! Packet capture for an operator: installs taps in the workers and collects the copied packets.
 
 use super::Controller;
 use super::backlog::Order;
@@ -9,29 +9,29 @@ use holdfast_datapath::{CaptureReader, Captured, WorkerCommand, tap};
 use holdfast_packet::{Nanos, Side};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Octets that wait to be read, of all workers together: a millisecond to allocate, and a tenth of a
-/// second of a hundred thousand small packets a second.
+/// The total size of all workers' capture buffers, in bytes. It takes a millisecond to allocate,
+/// and holds 100 ms of small packets at 100,000 packets per second.
 const WAITING_BYTES_MAX: usize = 4 << 20;
-/// Packets of a worker that wait to be read.
+/// The maximum number of unread packets per worker.
 const WAITING_PACKETS_MAX: usize = 4_096;
-/// Octets on one page: a tenth of a millisecond of the controller.
+/// The size of one page of packets in bytes, which takes the controller about 0.1 ms.
 const PAGE_BYTES: usize = 128 << 10;
 
-/// One capture.
+/// A running packet capture.
 #[derive(Debug)]
 pub(super) struct Capture {
-    /// It ends when this client has gone.
+    /// The client that started the capture. The capture ends when this client disconnects.
     client: u64,
-    /// One for each worker.
+    /// One reader per worker.
     readers: Vec<CaptureReader>,
     snap_len: usize,
-    /// What the clock of the workers lacks to Unix time. It stays, so that packets do not change places
-    /// when the wall clock is set.
+    /// The offset from the workers' clock to Unix time. It is fixed, so that stepping the wall
+    /// clock does not reorder packets.
     unix_offset_ns: u64,
 }
 
 impl Controller {
-    /// Has the workers copy packets from now on.
+    /// Starts a capture in all workers and returns its first page.
     pub(super) fn begin_capture(&mut self, request: u64, wish: CaptureWish) -> ResponseKind {
         self.end_capture_without_reader();
         let workers = self.parts.workers.count();
@@ -73,7 +73,7 @@ impl Controller {
         self.next_captured(request)
     }
 
-    /// What was copied since the last time.
+    /// Returns the next page of captured packets.
     pub(super) fn next_captured(&mut self, request: u64) -> ResponseKind {
         let asker = self.parts.server.asker(request);
         let Some(capture) = self.capture.as_ref().filter(|capture| Some(capture.client) == asker)
@@ -108,7 +108,7 @@ impl Controller {
         })
     }
 
-    /// Ends the capture of an operator who has gone.
+    /// Ends the capture if its client has disconnected.
     pub(super) fn end_capture_without_reader(&mut self) {
         let server = &self.parts.server;
         if self.capture.take_if(|capture| !server.is_connected(capture.client)).is_none() {
@@ -122,7 +122,8 @@ impl Controller {
 }
 
 impl Capture {
-    /// Packets by time, and whether more wait. Each worker has its share of the page.
+    /// Returns one page of packets sorted by time, and whether more are waiting. Each worker gets
+    /// an equal share of the page.
     fn page(&self) -> (Vec<CapturedPacket>, bool) {
         let share = PAGE_BYTES / self.readers.len().max(1);
         let (mut packets, mut more) = (Vec::new(), false);

@@ -1,4 +1,4 @@
-//! The files that prove this member, read again while it runs.
+//! Reloads this member's cluster certificates at run time.
 
 use super::Controller;
 use crate::clock;
@@ -8,13 +8,14 @@ use crossbeam::channel::{Receiver, Sender, unbounded};
 use holdfast_api::{Done, FailureKind, ResponseKind};
 use std::thread::Builder;
 
-/// Readings that may be under way at once: a few operators and a signal.
+/// The maximum number of concurrent reloads: enough for a few operators and a signal.
 const READINGS_MAX: usize = 8;
 
-/// What was read, and which question asked for it, if one did.
+/// The ID of the request that started a reload, if any, and the result of the reload.
 type News = (Option<u64>, Result<Credentials, PkiError>);
 
-/// Readings of the files, where a slow disk holds nobody up.
+/// The state of certificate reloads, which run in separate threads so that a slow disk cannot block
+/// the controller.
 #[derive(Debug)]
 pub(super) struct CertificateReader {
     report: Sender<News>,
@@ -26,21 +27,21 @@ pub(super) struct CertificateReader {
 
 impl Default for CertificateReader {
     fn default() -> Self {
-        // No more than READINGS_MAX.
+        // The channel holds at most READINGS_MAX results.
         let (report, news) = unbounded();
         Self { report, news, under_way: 0, problem: None }
     }
 }
 
 impl Controller {
-    /// Reads the certificates again, because a question or else a signal asks for it.
+    /// Starts a certificate reload for the request `question`, or for SIGHUP if it is `None`.
     pub(super) fn read_certificates(&mut self, question: Option<u64>) {
         let reader = &mut self.certificates;
         let (report, wake) = (reader.report.clone(), self.parts.foundation.wake());
         let cluster = self.parts.config.cluster.clone();
         let read = move || {
             let read = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key);
-            // Without a receiver the daemon ends.
+            // The send fails only if the daemon is shutting down.
             let _ended = report.send((question, read));
             wake();
         };
@@ -56,7 +57,7 @@ impl Controller {
         }
     }
 
-    /// Uses what was read.
+    /// Applies the results of finished reloads.
     pub(super) fn take_certificates(&mut self) {
         while let Ok((question, read)) = self.certificates.news.try_recv() {
             self.certificates.under_way = self.certificates.under_way.saturating_sub(1);

@@ -1,13 +1,14 @@
-//! How long the replicated log takes to commit what is written into it.
+//! Measures the commit latency of the replicated log.
 
 use holdfast_packet::Nanos;
 use std::collections::VecDeque;
 
-/// Entries under way whose time is taken. What comes beyond them while there is no majority is not measured.
+/// The maximum number of uncommitted entries that are timed. Further entries, as when there is no
+/// quorum, are not measured.
 const UNDER_WAY_MAX: usize = 4_096;
 
-/// Takes the time of each entry from the moment this member has it until it is committed and applied here: at the
-/// leader, the time from proposal to commit.
+/// A timer for each log entry, from its arrival at this member until it is committed and applied
+/// here. On the leader, that is the time from proposal to commit.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
     under_way: VecDeque<(u64, Nanos)>,
@@ -16,7 +17,7 @@ pub(super) struct Commits {
 }
 
 impl Commits {
-    /// This member writes the entry of this index. It replaces one of the same index, and all behind that.
+    /// Starts timing the entry at `index`, which replaces any entries at or after that index.
     pub(super) fn begin(&mut self, now: Nanos, index: u64) {
         while self.under_way.back().is_some_and(|(other, _)| *other >= index) {
             self.under_way.pop_back();
@@ -26,7 +27,7 @@ impl Commits {
         }
     }
 
-    /// Everything up to this index is committed and applied.
+    /// Stops timing the entries up to and including `applied`.
     pub(super) fn end(&mut self, now: Nanos, applied: u64) {
         while let Some((_, begun)) = self.under_way.pop_front_if(|(index, _)| *index <= applied) {
             self.count = self.count.saturating_add(1);
@@ -34,7 +35,7 @@ impl Commits {
         }
     }
 
-    /// How many were measured, and the microseconds of all together.
+    /// Returns the number of measured entries and their total latency in microseconds.
     pub(super) const fn figures(&self) -> (u64, u64) {
         (self.count, self.took_ns / 1_000)
     }
@@ -45,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_timed_one_by_one_and_replaced_ones_are_not() {
+    fn commit_latency_is_measured_per_entry_and_skips_overwritten_entries() {
         let mut commits = Commits::default();
         let at = Nanos::from_ms;
         for index in 5..=8 {
@@ -53,7 +54,7 @@ mod tests {
         }
         commits.end(at(10), 5);
         assert_eq!(commits.figures(), (1, 5_000));
-        // Another leader has something else for 7, and nothing for 8.
+        // A new leader overwrites entry 7 and truncates entry 8.
         commits.begin(at(20), 7);
         commits.end(at(21), 8);
         assert_eq!(commits.figures(), (3, 5_000 + 15_000 + 1_000));

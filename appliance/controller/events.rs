@@ -1,7 +1,8 @@
-//! The member's events as lines of the log, with fields.
+//! Logs the member's events as structured log lines.
 //!
-//! A takeover has one event for each SA, on every member: thousands at once, which the journal would drop, and
-//! the line about the takeover with them. So of each kind a few have lines of their own; the rest is summed up.
+//! A failover produces one event per SA on every member. The journal would drop a burst of
+//! thousands of lines, including the line about the failover itself. Therefore only the first few
+//! events of each kind are logged, and the rest are summarized.
 
 use super::target_names::TargetNames;
 use crate::config::Config;
@@ -10,12 +11,13 @@ use holdfast_member::MemberEvent;
 use holdfast_packet::Nanos;
 use std::mem::{Discriminant, discriminant};
 
-/// Lines for events of one kind in [`PERIOD_MS`]. The journal takes 10000 of a service in half a minute.
+/// The maximum number of lines per event kind in [`PERIOD_MS`]. The journal accepts 10000 lines per
+/// service in 30 seconds.
 const OF_A_KIND_MAX: u32 = 20;
-/// How long events of a kind are counted together.
+/// The length of one rate-limiting period.
 const PERIOD_MS: u64 = 1_000;
 
-/// Writes events, each kind within bounds.
+/// An event logger with a rate limit for each kind of event.
 #[derive(Debug, Default)]
 pub(super) struct EventLog {
     period_ends: Nanos,
@@ -23,7 +25,7 @@ pub(super) struct EventLog {
     pub(super) targets: TargetNames,
 }
 
-/// What came of one kind in this period.
+/// The counts for one kind of event in the current period.
 #[derive(Debug)]
 struct Kind {
     of: Discriminant<MemberEvent>,
@@ -41,7 +43,7 @@ impl EventLog {
         log
     }
 
-    /// Writes an event, or counts it where many of its kind came just before.
+    /// Logs an event, or only counts it if its kind has reached the rate limit.
     pub(super) fn write(&mut self, now: Nanos, mut event: MemberEvent) {
         self.targets.fill_in(&mut event);
         self.let_time_pass(now);
@@ -50,7 +52,7 @@ impl EventLog {
         }
     }
 
-    /// Sums up what had no lines of its own once its period is over.
+    /// Logs a summary of the omitted events once the period has ended.
     pub(super) fn let_time_pass(&mut self, now: Nanos) {
         if now < self.period_ends {
             return;
@@ -83,7 +85,7 @@ impl EventLog {
     }
 }
 
-/// Writes one event. Changes of ownership and what needs a person are warnings.
+/// Logs one event. Ownership changes and events that need an operator's attention are warnings.
 fn log(event: &MemberEvent) {
     match event {
         MemberEvent::OwnershipTaken { owner, previous, child_sas } => tracing::warn!(
@@ -352,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn of_thousands_of_a_kind_a_few_have_lines_and_others_are_not_kept_out_by_them() {
+    fn event_logging_is_rate_limited_separately_for_each_kind() {
         let mut log = EventLog::default();
         let now = Nanos::from_secs(1);
         log.let_time_pass(now);

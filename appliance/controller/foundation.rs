@@ -1,4 +1,4 @@
-//! What everything of a member that waits for the system is registered with, and those parts themselves.
+//! The controller's poll instance, and constructors for the components that register with it.
 
 use super::{
     KERNEL_FIRST, KernelPorts, NOTICE_FIRST, RADIUS_FIRST, SERVER_FIRST, TRANSPORT_FIRST, WAKE,
@@ -16,7 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The poll everything is registered with, before there is a controller.
+/// The poll instance and its waker, which are created before the controller.
 #[derive(Debug)]
 pub struct Foundation {
     pub(super) poll: Poll,
@@ -24,17 +24,17 @@ pub struct Foundation {
 }
 
 impl Foundation {
-    /// A poll with its waker.
+    /// Creates the poll instance and its waker.
     ///
     /// # Errors
-    /// What the system says.
+    /// Fails if the system cannot create either.
     pub fn new() -> io::Result<Self> {
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKE)?);
         Ok(Self { poll, waker })
     }
 
-    /// Wakes the controller, from any thread.
+    /// Returns a function that wakes the controller from any thread.
     pub fn wake(&self) -> impl Fn() + Send + Sync + Clone + use<> {
         let waker = Arc::clone(&self.waker);
         move || {
@@ -43,7 +43,7 @@ impl Foundation {
         }
     }
 
-    /// The operator's socket.
+    /// Creates the control socket.
     ///
     /// # Errors
     /// See [`Server::new`].
@@ -53,9 +53,9 @@ impl Foundation {
         for access in [Access::Full, Access::Reading] {
             let (group, is_wished) = group_of(&config.member, access);
             match server.admit(group, access) {
-                // Only a package makes the groups that are let in unasked.
+                // The default groups exist only if a package has created them.
                 Err(error) if !is_wished && error.kind() == io::ErrorKind::NotFound => {}
-                // Root can still ask, and a member is worth more than its monitoring.
+                // Root still has access, and running the member matters more than monitoring it.
                 Err(error) => {
                     tracing::warn!(event = "socket_group", group, %error, "cannot give group {group} access to the control socket, so its users cannot run `holdfast` commands");
                 }
@@ -65,7 +65,7 @@ impl Foundation {
         Ok(server)
     }
 
-    /// Where targets come to, when any run `holdfast-target`.
+    /// Creates the listener for `holdfast-target` agents, if one is configured.
     ///
     /// # Errors
     /// See [`NoticeListener::new`].
@@ -82,7 +82,7 @@ impl Foundation {
         NoticeListener::new(own, address, targets, credentials, registry, NOTICE_FIRST).map(Some)
     }
 
-    /// The kernel's interfaces on the two networks, where there are any.
+    /// Creates the configured kernel interfaces on the outside and inside networks.
     ///
     /// # Errors
     /// See [`KernelPorts::open`].
@@ -91,10 +91,11 @@ impl Foundation {
         KernelPorts::open(traffic, stations, self.poll.registry(), KERNEL_FIRST)
     }
 
-    /// The way to RADIUS servers. They know the cluster by its name for peers, whoever owns.
+    /// Creates the RADIUS client. It identifies itself by the cluster's IKE identity, which is the
+    /// same for every owner.
     ///
     /// # Errors
-    /// What the system says.
+    /// Fails if the poll registry cannot be cloned.
     pub fn radius(&self, config: &Config) -> io::Result<RadiusSockets> {
         let registry = self.poll.registry().try_clone()?;
         let (name, servers) = config.traffic.as_ref().map_or_else(Default::default, |traffic| {
@@ -103,7 +104,7 @@ impl Foundation {
         Ok(RadiusSockets::new(name, servers, registry, RADIUS_FIRST))
     }
 
-    /// The connections to the other members.
+    /// Creates the transport for connections to the other members.
     ///
     /// # Errors
     /// See [`Ways::new`].

@@ -1,4 +1,5 @@
-//! Decides how much of the workers' events and punted frames the controller handles in each turn.
+//! Decides how much of the workers' events and punted frames the controller handles in each turn
+//! (iteration of its event loop). A punt is a frame that a worker passes to the controller.
 //!
 //! ```text
 //!   one turn:  | events of all workers, in rotation | punts, class by class |   1 ms in total
@@ -7,8 +8,9 @@
 //! * A turn has one budget, however many workers there are, so heartbeats leave on time.
 //! * Events, which include requests for grants, come before punts.
 //! * Each class of punts gets the same time, so a flood in one class does not delay another class.
-//! * Punts take at most half of the time, and less while the controller is nearly always busy. Linux stops a
-//!   real-time thread that has run for 950 ms in one second, and the stop lasts longer than a lease.
+//! * Punts take at most half of the time, and less while the controller is nearly always busy.
+//!   Linux stops a real-time thread that has run for 950 ms in one second, and the stop lasts
+//!   longer than a lease.
 
 mod shell;
 #[cfg(test)]
@@ -17,29 +19,34 @@ mod tests;
 use holdfast_datapath::PuntClass;
 use holdfast_packet::Nanos;
 
-/// The budget of one turn. The work in progress is finished, so a turn can be longer by one event and one punt.
+/// The budget of one turn. The work in progress is finished, so a turn can be longer by one event
+/// and one punt.
 const TURN_US: u64 = 1_000;
-/// The part of the budget that events may use. The rest keeps ARP and IKE going while grants are in demand.
+/// The part of the budget that events may use. The rest keeps ARP and IKE going while grants are in
+/// demand.
 const EVENTS_US: u64 = 750;
 /// The events that are taken from one worker before the next worker is served.
 const EVENTS_PER_VISIT: usize = 8;
 
-/// Classes are compared in steps of this much time. A class that needs little therefore always ties with a flooded
-/// class at worst, and wins the tie if it comes earlier in [`PuntClass::ALL`].
+/// Classes are compared in steps of this much time. A class that needs little therefore always ties
+/// with a flooded class at worst, and wins the tie if it comes earlier in [`PuntClass::ALL`].
 const QUANTUM_NS: u64 = 100_000;
 
 /// The share of time that punts get, in percent.
 const SHARE_MAX: i64 = 50;
 const SHARE_MIN: i64 = 10;
-/// The share is halved after a window in which the controller thread was busier than this, in percent. That accounts
-/// for work that punts cause later, such as commits, and for the cost of waking up.
+/// The share is halved after a window in which the controller thread was busier than this, in
+/// percent. That accounts for work that punts cause later, such as commits, and for the cost of
+/// waking up.
 const BUSY_MAX: u64 = 80;
 /// The share grows by this much after any other window.
 const SHARE_STEP: i64 = 5;
 const WINDOW_MS: u64 = 50;
-/// The time that punts can save up for a burst, and the most that they can owe after the thread was descheduled.
+/// The time that punts can save up for a burst, and the most that they can owe after the thread was
+/// descheduled.
 const CREDIT_MAX_NS: i64 = 20_000_000;
-/// The credit at which a pause ends. Punts are then handled in batches, and not with one wake-up each.
+/// The credit at which a pause ends. Punts are then handled in batches, and not with one wake-up
+/// each.
 const RESUME_CREDIT_NS: i64 = 500_000;
 
 /// One queue for each class of punts, and a last one for the frames that the kernel ports send.
@@ -55,11 +62,13 @@ trait Work {
     fn workers(&self) -> u32;
     /// Handles one event of a worker, and returns whether there was one.
     fn event(&mut self, worker: u32) -> Result<bool, Self::Error>;
-    /// Lets the next punt wake the controller, and returns whether any punt or kernel frame waits already.
+    /// Lets the next punt wake the controller, and returns whether any punt or kernel frame waits
+    /// already.
     fn listen_for_punts(&mut self) -> bool;
     /// Handles one punted frame of a worker, and returns whether there was one.
     fn punt(&mut self, worker: u32, class: PuntClass) -> Result<bool, Self::Error>;
-    /// Passes on a few frames from the kernel ports, and returns whether there were any to look for.
+    /// Passes on a few frames from the kernel ports, and returns whether there were any to look
+    /// for.
     fn kernel_frames(&mut self) -> bool;
 }
 
@@ -141,7 +150,8 @@ impl Intake {
 
     fn take_punts<W: Work>(&mut self, work: &mut W, end: Nanos) -> Result<(), W::Error> {
         let was_paused = self.allowance.is_paused();
-        // Health probes are cheap and decide about failovers, so the turns that happen anyway serve them in a pause.
+        // Health probes are cheap and decide about failovers, so the turns that happen anyway serve
+        // them in a pause.
         let mut is_open: [bool; QUEUES] = std::array::from_fn(|at| {
             !was_paused || matches!(PuntClass::ALL.get(at), Some(PuntClass::KnownNeighbour(_)))
         });
@@ -175,7 +185,8 @@ impl Intake {
 }
 
 impl Queue {
-    /// Handles one frame of `class`, or kernel frames if there is no class. Returns whether there was any work.
+    /// Handles one frame of `class`, or kernel frames if there is no class. Returns whether there
+    /// was any work.
     fn serve<W: Work>(&mut self, work: &mut W, class: Option<PuntClass>) -> Result<bool, W::Error> {
         let Some(class) = class else { return Ok(work.kernel_frames()) };
         let workers = work.workers();

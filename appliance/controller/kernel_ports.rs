@@ -1,13 +1,14 @@
-//! What is for this member itself on its ports, and for no worker: an interface of the kernel on each network, so that
-//! programs of the host, such as a BGP daemon, speak there beside the workers.
+//! A kernel (TAP) interface for each data port, so that programs on the host, such as a BGP daemon,
+//! can use the networks that DPDK controls.
 //!
 //! ```text
 //!   worker --punt--> to the member's own address? --> interface --> kernel, bgpd, bfdd
 //!   worker <-transmit------------------------------- interface <--
 //! ```
 //!
-//! The interface has the port's station and the member's address, never one that moves with the ownership: the kernel
-//! would answer peers. Workers let only such frames out that claim no more than that.
+//! The interface has the port's MAC address and the member's own IP address. It never has an
+//! address that moves with the ownership, because the kernel would then answer IPsec peers. Workers
+//! transmit only kernel frames that claim no other addresses.
 
 use crate::config::Traffic;
 use crate::os::{Tap, TapAddress, open_tap};
@@ -21,12 +22,13 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 
-/// Frames that are read from one interface at a time, between two checks of the controller's time budget.
+/// Frames that are read from one interface at a time, between two checks of the controller's time
+/// budget.
 const FRAMES_PER_CALL: usize = 16;
-/// A frame of the usual length, and one of any other that a port may have.
+/// The size of the read buffer, which is large enough for jumbo frames.
 const FRAME_MAX: usize = 9_728;
 
-/// The interfaces there are, outside and inside.
+/// The optional kernel interfaces of the outside and inside ports.
 #[derive(Debug, Default)]
 pub struct KernelPorts {
     ports: [Option<KernelPort>; 2],
@@ -37,17 +39,17 @@ struct KernelPort {
     file: Tap,
     own: Ipv4Addr,
     station: MacAddr,
-    /// There may be more to read, and no event will tell.
+    /// Whether there may be unread frames that no poll event will signal.
     has_more: bool,
-    /// Has the kernel know the address that moves with the ownership.
+    /// The keeper of the kernel routes for the addresses that move with the ownership.
     route: RouteKeeper,
 }
 
 impl KernelPorts {
-    /// Makes the interfaces that the configuration names; their events come under the tokens from `first` on.
+    /// Creates the configured interfaces, and registers them with the poll tokens from `first` on.
     ///
     /// # Errors
-    /// What the system says: above all that the name is taken.
+    /// Returns the system's error, usually because an interface name is in use.
     pub fn open(
         traffic: &Traffic,
         stations: Stations,
@@ -81,13 +83,15 @@ impl KernelPorts {
         Ok(ports)
     }
 
-    /// Has the kernel know that the common addresses are here in this epoch, or is not any more.
+    /// Installs the kernel routes of the common addresses for `epoch`, or removes them if `epoch`
+    /// is `None`.
     pub fn announce(&self, epoch: Option<Epoch>) {
         self.ports.iter().flatten().for_each(|port| port.route.set(epoch));
     }
 
-    /// Gives a frame that a worker shows to the kernel, if it is for this member alone or tells it where a neighbour
-    /// is. Gives whether nobody else is to see it.
+    /// Passes a punted frame to the kernel if it is IPv4 or ARP for this member's own address.
+    /// Returns `true` if the frame is only for the kernel, and `false` if the member must also
+    /// process it.
     pub fn take(&mut self, side: Side, frame: &[u8]) -> bool {
         let Some(Some(port)) = self.ports.get_mut(side.index()) else { return false };
         let Ok(link) = ethernet::View::parse(frame) else { return false };
@@ -109,19 +113,19 @@ impl KernelPorts {
         is_alone
     }
 
-    /// An interface has frames.
+    /// Records that the interface with the index `place` is readable.
     pub fn handle_event(&mut self, place: usize) {
         if let Some(Some(port)) = self.ports.get_mut(place) {
             port.has_more = true;
         }
     }
 
-    /// Whether [`Self::frames`] has something to look at.
+    /// Returns whether [`Self::frames`] may have frames to read.
     pub fn has_unread(&self) -> bool {
         self.ports.iter().flatten().any(|port| port.has_more)
     }
 
-    /// Frames that the kernel sends, for the worker to send; some at a time.
+    /// Reads a limited number of frames that the kernel has sent, for a worker to transmit.
     pub fn frames(&mut self) -> Vec<(Side, Box<[u8]>)> {
         let mut frames = Vec::new();
         for side in Side::ALL {

@@ -1,18 +1,20 @@
-//! The one thread that owns the [`Member`] and everything that talks to the world for it.
+//! The controller thread, which owns the [`Member`] and performs its I/O. One iteration of the
+//! event loop is called a turn.
 //!
 //! ```text
 //!   wait (epoll; the next deadline is a timerfd)
-//!     -> sockets:  transport, operator, signals
-//!     -> inbox:    messages, persisted batches, workers' events, questions  --> Member::handle
-//!     -> timers:   Member::handle_timeout, redials, silent clients
-//!     -> outputs:  lease first seen by workers, batches, messages, orders, answers, log
+//!     -> sockets:  transport, control socket, signals
+//!     -> inbox:    messages, persisted batches, worker events, requests --> Member::handle
+//!     -> timers:   Member::handle_timeout, reconnects, idle clients
+//!     -> outputs:  lease, batches, messages, worker commands, responses, log
 //! ```
 //!
-//! Contract:
-//! * the inbox before timers: an overdue tick must not start an election that a message which is
-//!   already here makes moot;
-//! * outputs are carried out after each input or timeout, in the member's order;
-//! * time is read after what it is used for has arrived.
+//! Guarantees:
+//! * The inbox is processed before timers, so an overdue tick does not start an election that an
+//!   already received message makes unnecessary.
+//! * Outputs are carried out after each input or timeout, in the order in which the member produced
+//!   them.
+//! * The clock is read after the input that it timestamps has arrived.
 
 mod backlog;
 mod capture;
@@ -83,92 +85,97 @@ const SIGNALS: Token = Token(2);
 const KERNEL_FIRST: usize = 8;
 const SERVER_FIRST: usize = 16;
 const TRANSPORT_FIRST: usize = 1_024;
-/// Far behind whatever the transport counts up to.
+/// The first poll token for target agents, far above any token of the transport.
 const NOTICE_FIRST: usize = 1 << 40;
-/// Far behind those of targets.
+/// The first poll token for RADIUS, far above any token for target agents.
 const RADIUS_FIRST: usize = 1 << 41;
 
-/// Events of one turn of the poll.
+/// The maximum number of poll events per turn.
 const EVENTS_MAX: usize = 256;
 
-/// The number of results of the public-key threads that are handled in one turn. Each takes about 100 µs.
+/// The number of results of the public-key threads that are handled in one turn. Each takes about
+/// 100 µs.
 const PUBLIC_KEY_RESULTS_MAX: usize = 8;
 
-/// How often the statistics are copied.
+/// The interval of periodic tasks, such as copying the statistics.
 const HOUSEKEEPING_MS: u64 = 100;
 
-/// Ticks in one turn of the controller beyond which the log says so: two more and the lease may end.
+/// The duration of a turn, in ticks, above which it is logged. Two more ticks may let the lease
+/// expire.
 const LONG_TURN_TICKS: u64 = 2;
 
-/// Ticks between two looks at the workers at most: a longer silence would not count in full.
+/// The maximum number of ticks between two checks of the workers. A longer gap would not count
+/// fully towards a stall.
 const WORKER_CHECK_TICKS_MAX: u64 = 2;
 
-/// How long a full ring is left alone before it is tried again.
+/// The delay before retrying a worker's full command ring.
 const BACKLOG_RETRY_MS: u64 = 1;
 
-/// How long a member that hears of no leader takes the others to be still to come. Until then the service manager
-/// holds it for starting; a first start must not wait for itself.
+/// The time after which a member that knows no leader reports readiness to the service manager
+/// anyway. Otherwise the first member of a cluster would wait forever.
 const ALONE_MS: u64 = 30_000;
 
-/// How long a member that stops waits for another one to take over.
+/// The maximum time that a stopping member waits for another member to take over.
 const FAREWELL_MS: u64 = 1_000;
 
-/// How long a member that handed over goes on passing frames to its successor before it ends: the
-/// announcements of the first [`FAREWELL_FORWARDING_MS`] have reached the neighbours then.
+/// The time for which a stopping member keeps forwarding frames to the new owner after a
+/// switchover. By then, the new owner's announcements have reached the neighbours.
 const FAREWELL_FORWARDING_MS: u64 = 250;
 
-/// The daemon's own question, when it stops. The server counts its questions up from 1.
+/// The request ID of the switchover on shutdown. The control server numbers its requests from 1.
 const FAREWELL: u64 = 0;
 
-/// Above ordinary threads, below what the kernel runs for itself.
+/// The controller's real-time priority: above normal threads, and below the kernel's real-time
+/// threads.
 pub(crate) const REAL_TIME_PRIORITY: i32 = 10;
 
-/// What the controller is made of.
+/// The components of the controller.
 #[derive(Debug)]
 pub struct Parts {
     /// The configuration.
     pub config: Config,
-    /// The poll that transport and server are registered with.
+    /// The poll instance with which the sockets are registered.
     pub foundation: Foundation,
-    /// The member.
+    /// The member's state machine.
     pub member: Member,
-    /// The connections to the others.
+    /// The connections to the other members.
     pub transport: Ways,
-    /// The targets that are connected, when any may be.
+    /// The listener for target agents, if one is configured.
     pub notices: Option<NoticeListener>,
-    /// The way to RADIUS servers.
+    /// The RADIUS client.
     pub radius: RadiusSockets,
     /// The threads for key exchanges, certificates and EAP-TLS.
     pub public_key: PublicKeyThreads,
-    /// The operator's socket.
+    /// The control socket.
     pub server: Server,
     /// The storage thread.
     pub storage: StorageThread,
     /// The workers.
     pub workers: WorkerSet,
-    /// What asks the targets whether they serve.
+    /// The runner of the targets' health checks.
     pub checker: Checker,
-    /// Monitors file descriptors and BGP sessions.
+    /// The monitor of file descriptors and BGP sessions.
     pub host_watch: crate::host_watch::HostWatch,
-    /// The kernel's interfaces beside the workers.
+    /// The kernel interfaces of the data ports.
     pub kernel_ports: KernelPorts,
     /// The workers' tables.
     pub tables: TablesPublisher,
     /// The workers' lease.
     pub lease: LeaseCell,
-    /// Where the workers' counters are shown.
+    /// The statistics file to which the workers' counters are copied.
     pub statistics: crate::stats::Writer,
-    /// Reads the shared configuration and the member's file.
+    /// The reader of the cluster-wide configuration and the member's file.
     pub settings: SettingsReader,
-    /// A number derived from this cluster's CA certificates, used to refuse certificates of another cluster.
+    /// A number derived from this cluster's CA certificates, used to refuse certificates of another
+    /// cluster.
     pub settings_seed: u64,
-    /// What the guardian of this process is told; `None` where it cannot have one.
+    /// The state shared with the guardian, or `None` if it could not be set up.
     pub ward: Option<Ward>,
     /// The log of the process.
     pub log: Control,
 }
 
-/// The controller.
+/// The event loop that drives the [`Member`].
 #[derive(Debug)]
 pub struct Controller {
     parts: Parts,
@@ -177,47 +184,49 @@ pub struct Controller {
     service: ServiceManager,
     reports: ServiceReports,
     trial: TrialWatch,
-    /// The other members, kept until the cluster level allows the guardian to connect to all of them.
+    /// The other members, kept until the cluster level allows the guardian to connect to all of
+    /// them.
     unguarded: Option<BTreeMap<u64, std::net::SocketAddr>>,
     backlog: Backlog,
     intake: Intake,
     capture: Option<Capture>,
     events: EventLog,
     chronicle: Chronicle,
-    /// The log tells more than configured until then.
+    /// The time at which a temporary log level expires.
     talkative_until: Option<Nanos>,
-    /// What is wrong with the room on the log's disk.
+    /// A description of the lack of disk space for the replicated log, if any.
     shortage: Option<String>,
-    /// The log cannot be stored any more: another process may find a better disk.
+    /// Whether writing the replicated log has failed. A restart may fix such a failure.
     storage_failed: bool,
     counters: Vec<u64>,
     stuck: Vec<bool>,
     ports_up: [Option<bool>; 2],
-    /// Of a bond, a bit for each link; else 0.
+    /// For a bonded port, one bit for each link that is up; otherwise 0.
     links_up: [u32; 2],
     next_housekeeping: Nanos,
     workers_checked: Nanos,
     calendar: Calendar,
     started: Nanos,
     started_unix_ms: u64,
-    /// When the daemon ends, once it was asked to.
+    /// The time at which the daemon exits, once shutdown has begun.
     ends: Option<Nanos>,
-    /// It ends because a port was lost.
+    /// Whether the daemon is exiting because a NIC was reset or removed.
     port_lost: bool,
     rewound: Rewound,
     file_edits: FileEdits,
     certificates: CertificateReader,
     commits: Commits,
     resources: ResourceWatch,
-    /// Something is left to do without any further event.
+    /// Whether work remains that no poll event will signal.
     hurry: bool,
 }
 
 impl Controller {
-    /// Puts the controller together.
+    /// Creates the controller from its components.
     ///
     /// # Errors
-    /// What the system says.
+    /// Fails if the timer, the signal handlers or the watch on the system's trial state cannot be
+    /// set up.
     pub fn new(parts: Parts) -> io::Result<Self> {
         let registry = parts.foundation.poll.registry();
         let timer = Timer::new(registry, TIMER)?;
@@ -262,7 +271,8 @@ impl Controller {
     /// Runs until the daemon is asked to stop.
     ///
     /// # Errors
-    /// [`ControllerError`]; the workers are silent when this returns.
+    /// Returns a [`ControllerError`] if the controller cannot continue. In every case, the workers
+    /// no longer hold the lease when this returns.
     pub fn run(mut self) -> Result<(), ControllerError> {
         if let Err(error) = crate::os::schedule_first_in_first_out(REAL_TIME_PRIORITY) {
             tracing::info!(%error, "cannot use real-time scheduling; high CPU load on this machine may delay a failover");
@@ -280,7 +290,7 @@ impl Controller {
             tracing::info!(%error, "cannot read the kernel log, so a rollback of this virtual machine will not be detected while holdfastd runs");
         }
         let outcome = self.turns();
-        // Whatever happened, nobody speaks for the common address in this member's name.
+        // Whatever the outcome, the workers must stop serving the common address.
         self.parts.lease.set(Nanos::ZERO);
         self.parts.transport.close();
         outcome
@@ -311,7 +321,8 @@ impl Controller {
             if self.parts.radius.has_unread() {
                 self.parts.radius.handle_unread();
             }
-            // A heartbeat takes the place of a standby's tick, but not of what else the member does then.
+            // A received heartbeat replaces a standby's tick, but the member's other periodic work
+            // must still run.
             let was_due = self.is_member_due(clock::now());
             self.take_inbox()?;
             self.let_time_pass(was_due)?;
@@ -333,7 +344,8 @@ impl Controller {
             parts.server.poll_timeout(),
             parts.radius.poll_timeout(),
             Some(self.next_housekeeping),
-            // As a rule they are looked at in the turn of a tick or a heartbeat: to wake up costs more than to look.
+            // Workers are normally checked in the turn of a tick or heartbeat, because a wake-up
+            // costs more than the check.
             Some(self.workers_checked.plus_ns(WORKER_CHECK_TICKS_MAX * tick_ns)),
             retry,
             self.intake.deadline(),
@@ -393,7 +405,7 @@ impl Controller {
         }
     }
 
-    /// Hands over, if this is the owner, and ends soon.
+    /// Starts a switchover if this member is the owner, and schedules the exit.
     fn say_farewell(&mut self) {
         let now = clock::now();
         self.ends = Some(now.plus_ms(FAREWELL_MS));
@@ -401,7 +413,7 @@ impl Controller {
         self.parts.member.handle(now, Input::Operator { id: FAREWELL, request });
     }
 
-    /// Gives the member everything that has arrived.
+    /// Passes all pending input to the member.
     fn take_inbox(&mut self) -> Result<(), ControllerError> {
         self.take_stored()?;
         self.take_messages()?;
@@ -419,7 +431,7 @@ impl Controller {
         while let Some(stored) = self.parts.storage.poll_news() {
             match stored {
                 Stored::Persisted(number) => self.handle(Input::Persisted(number))?,
-                // The member hands over if it owns, and then ends the process.
+                // The member switches over if it is the owner, and then ends the process.
                 Stored::Failed(error) => {
                     self.storage_failed = true;
                     self.handle(Input::StorageFailed(error))?;
@@ -637,7 +649,8 @@ impl Controller {
         Ok(())
     }
 
-    /// A stuck worker serves nobody: that is known as soon as a dead member would be.
+    /// Reports stalled workers to the member. A stall stops traffic, so it must be detected as fast
+    /// as a crashed member.
     fn look_after_workers(&mut self, now: Nanos) -> Result<(), ControllerError> {
         for worker in 0..self.parts.workers.count() {
             let stalled = self.parts.workers.is_stuck(worker, now);
@@ -655,7 +668,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Shows what workers and ports count, and tells the member how much passed.
+    /// Publishes the worker and port counters, and reports the packet count to the member.
     fn tell_figures(&mut self) -> Result<(), ControllerError> {
         if self.parts.workers.count() == 0 {
             return Ok(());
@@ -677,7 +690,7 @@ impl Controller {
         self.carry_out()
     }
 
-    /// Carries out everything the member wants.
+    /// Carries out all pending outputs of the member.
     fn carry_out(&mut self) -> Result<(), ControllerError> {
         self.commits.end(clock::now(), self.parts.member.state().applied());
         while let Some(output) = self.parts.member.poll_output() {
@@ -723,7 +736,7 @@ impl Controller {
                         true => self.parts.public_key.ask_tls(ike, peer, question),
                         false => self.parts.radius.ask(now, ike, peer, *question),
                     }
-                    // It may have an answer at once.
+                    // The request may already have been answered.
                     self.hurry = true;
                 }
                 Output::RunJob(job) => self.parts.public_key.run(job),
@@ -753,10 +766,11 @@ impl Controller {
         self.give_orders()
     }
 
-    /// A lease that begins does so behind the orders before it: no worker may use under it what it has
-    /// from an earlier ownership. One that goes on or ends does so at once.
+    /// Sets the workers' lease. A new lease is queued behind earlier commands, so that no worker
+    /// uses state from an earlier ownership under it. Extending or ending a lease takes effect at
+    /// once.
     fn set_lease(&mut self, end: Nanos) {
-        // Whoever was put back has used its numbers.
+        // After a VM rollback, this member's sequence numbers may already have been used.
         let end = if self.rewound.is_told() { Nanos::ZERO } else { end };
         let begins = self.parts.lease.end() == Nanos::ZERO;
         match end {
@@ -809,7 +823,8 @@ impl Controller {
         if self.backlog.is_hopeless() { Err(ControllerError::Backlog) } else { Ok(()) }
     }
 
-    /// The handover is done or cannot be: only stragglers keep the daemon any longer.
+    /// Handles the result of the switchover on shutdown. After a success, the daemon stays up
+    /// briefly to forward late frames.
     fn take_farewell(&mut self, reply: &OperatorReply) {
         let handed_over = matches!(reply, OperatorReply::Done(_));
         let how = if handed_over { "after" } else { "without" };
@@ -832,7 +847,7 @@ impl Controller {
         }
     }
 
-    /// Connections of members and of targets that were refused, by reason.
+    /// Returns the numbers of refused connections from members and targets, by reason.
     fn refusals(&self) -> Vec<(Refusal, u64)> {
         let of_targets = self.parts.notices.iter().flat_map(|n| n.refusals().iter());
         let mut sums: BTreeMap<Refusal, u64> = BTreeMap::new();
@@ -843,7 +858,8 @@ impl Controller {
         sums.into_iter().collect()
     }
 
-    /// Members and targets that show a certificate of an authority that is to go.
+    /// Returns the members and targets that still present a certificate from the CA that is being
+    /// replaced.
     fn of_former_authority(&self) -> Vec<String> {
         let transport = &self.parts.transport;
         let members = transport.of_former_authority().into_iter();

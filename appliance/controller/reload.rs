@@ -1,4 +1,5 @@
-//! Submits edits of the member's configuration file to the cluster, and reports problems with the file in `status`.
+//! Submits edits of the member's configuration file to the cluster, and reports problems with the
+//! file in `status`.
 //!
 //! ```text
 //!   start, reload --> Reading --edits--> Offered --refused--> a problem in `status`; read again later
@@ -18,15 +19,18 @@ use holdfast_member::{
 };
 use holdfast_packet::Nanos;
 
-/// The daemon's own question: what was edited in the file. The server counts its questions up from 1.
+/// The request ID with which the daemon submits edits of its file. The control server numbers its
+/// requests from 1.
 pub(super) const FILE_EDITS: u64 = u64::MAX;
 
-/// How long edits wait before they are offered again to a cluster that could not take them: twice as long each time.
+/// The initial delay before edits that the cluster could not accept are submitted again. It doubles
+/// with each retry.
 const AGAIN_MS: u64 = 2_000;
-/// The longest such pause.
+/// The maximum delay between retries.
 const AGAIN_MS_MAX: u64 = 600_000;
 
-/// The time limit for the result of a reload: longer than a change takes, and shorter than the CLI's timeout.
+/// The time limit for the result of a reload: longer than a change takes, and shorter than the
+/// CLI's timeout.
 const VERDICT_MS: u64 = 20_000;
 
 /// The number of faults of the configuration that `status` lists.
@@ -62,7 +66,7 @@ struct Waiter {
     is_served: bool,
 }
 
-/// Where the edits of this member's file are.
+/// The state of applying the edits in this member's configuration file.
 #[derive(Debug, Default)]
 pub(super) struct FileEdits {
     stage: Stage,
@@ -70,11 +74,13 @@ pub(super) struct FileEdits {
     next: Option<Purpose>,
     /// The time at which refused edits are submitted again.
     look_at: Option<Nanos>,
-    /// The last pause before that.
+    /// The most recent retry delay.
     pause_ms: u64,
-    /// The removals that the last reload found, until they are in force. `None` if no reload is unfinished.
+    /// The removals that the last reload found, until they are in force. `None` if no reload is
+    /// unfinished.
     reloaded: Option<Names>,
-    /// At most one entry for each client of the operator's socket. Each entry waits for at most [`VERDICT_MS`].
+    /// At most one entry for each client of the operator's socket. Each entry waits for at most
+    /// [`VERDICT_MS`].
     waiters: Vec<Waiter>,
     /// The reason why the file, or its edits, were refused.
     refusal: Option<Problem>,
@@ -86,7 +92,7 @@ pub(super) struct FileEdits {
 }
 
 impl FileEdits {
-    /// Returns the own sections whose edits need a restart.
+    /// Returns the member-specific sections whose edits need a restart.
     pub(super) fn at_next_start(&self) -> &[String] {
         &self.at_next_start
     }
@@ -112,7 +118,8 @@ impl FileEdits {
 }
 
 impl Controller {
-    /// Rereads the member's file, for the operator's request `question` or, if that is `None`, for SIGHUP.
+    /// Rereads the member's file, for the operator's request `question` or, if that is `None`, for
+    /// SIGHUP.
     pub(super) fn reload_file(&mut self, question: Option<u64>) {
         let until = clock::now().plus_ms(VERDICT_MS);
         let waiter = question.map(|question| Waiter { question, until, is_served: false });
@@ -231,7 +238,7 @@ impl Controller {
         self.handle(Input::Operator { id: FILE_EDITS, request })
     }
 
-    /// What became of the edits of the file.
+    /// Handles the cluster's response to the submitted edits.
     pub(super) fn take_file_reply(&mut self, reply: &OperatorReply) {
         let Stage::Offered(version) = std::mem::take(&mut self.file_edits.stage) else { return };
         match reply {
@@ -258,7 +265,8 @@ impl Controller {
         }
         tracing::info!(event = "configuration", "{}", problem.what);
         self.file_edits.look_later();
-        // A member that has just started often finds no owner or no revision yet. `status` already reports that.
+        // A member that has just started often finds no owner or no revision yet. `status` already
+        // reports that.
         let is_early = refused.is_temporary() || refused.kind == RefusedKind::Degraded;
         if self.file_edits.reloaded.is_none() && is_early {
             return;

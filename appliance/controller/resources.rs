@@ -1,4 +1,5 @@
-//! Reports overloaded ports to the member, and the state of the resources that only the daemon's I/O layer can observe.
+//! Reports overloaded ports to the member, and the state of the resources that only the daemon's
+//! I/O layer can observe.
 
 use super::{Controller, ControllerError};
 use holdfast_datapath::{CountersView, Metric};
@@ -8,13 +9,15 @@ use holdfast_packet::{Nanos, Side};
 /// The time limit for a sync of an idle disk.
 const IDLE_SYNC_MS: u64 = 1_000;
 
-/// A port's losses count as an overload only if the port received at least this many frames since the last check.
+/// A port's losses count as an overload only if the port received at least this many frames since
+/// the last check.
 const FRAMES_MIN: u64 = 500;
 
 /// If polls return at least this many frames on average, frames are piling up in the receive queue.
 const FRAMES_PER_POLL: u64 = 24;
 
-/// The time for which a rise of a port's loss counters is remembered. The counters are not refreshed for every check.
+/// The time for which a rise of a port's loss counters is remembered. The counters are not
+/// refreshed for every check.
 const LOSS_REMEMBERED_MS: u64 = 500;
 
 /// The resources that were last reported to the member, and the counters at the last check.
@@ -41,15 +44,16 @@ impl Load {
         if std::mem::replace(&mut self.lost, lost) != lost {
             self.lost_until = now.plus_ms(LOSS_REMEMBERED_MS);
         }
-        // A worker that gets little CPU time has a long queue at a low rate, so full bursts count at any rate.
+        // A worker that gets little CPU time has a long queue at a low rate, so full bursts count
+        // at any rate.
         let is_piling_up = frames / FRAMES_PER_POLL >= polls.max(1);
         is_piling_up || frames >= FRAMES_MIN && now < self.lost_until
     }
 }
 
 impl Controller {
-    /// Reports overloads and changed resources to the member. The workers' counters must have been summed up just
-    /// before.
+    /// Reports overloads and changed resources to the member. The workers' counters must have been
+    /// summed up just before.
     pub(super) fn look_at_resources(&mut self, now: Nanos) -> Result<(), ControllerError> {
         let received = [Metric::OutsideRxPackets, Metric::InsideRxPackets];
         for (side, metric) in Side::ALL.into_iter().zip(received) {

@@ -1,4 +1,5 @@
-//! The latest reports of the hook runner and the guardian, for `holdfast status` and `holdfast cluster status`.
+//! The latest reports of the hook runner and the guardian, for `holdfast status` and
+//! `holdfast cluster status`.
 
 use crate::server::refusal;
 use holdfast_api::{Done, FailureKind, Problem, ResponseKind, Service, ServiceReport};

@@ -9,7 +9,8 @@ use holdfast_member::{Input, OperatorRequest, ReadingPurpose, SettingsReply};
 use std::sync::Arc;
 
 impl Controller {
-    /// Takes one result of the threads that read settings. Each may be large, so the next one waits for the next turn.
+    /// Takes one result of the threads that read settings. Each may be large, so the next one waits
+    /// for the next turn.
     pub(super) fn take_settings_news(&mut self) -> Result<(), ControllerError> {
         if let Some(news) = self.parts.settings.poll_news() {
             self.hurry = true;
@@ -57,7 +58,7 @@ impl Controller {
         self.handle(Input::SettingsRead { purpose, outcome })
     }
 
-    /// An operator wants to change the shared configuration.
+    /// Starts an operator's change of the cluster-wide configuration.
     pub(super) fn change_settings(&mut self, id: u64, change: ChangeSettings) {
         let settings = Arc::clone(self.parts.member.state().settings());
         self.translate(id, Job::Change(change, settings));

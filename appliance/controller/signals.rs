@@ -1,4 +1,4 @@
-//! Signals as events of the poll.
+//! Delivers Unix signals as poll events.
 
 use mio::net::UnixStream;
 use mio::{Interest, Registry, Token};
@@ -6,7 +6,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::low_level::pipe;
 use std::io::{self, ErrorKind, Read};
 
-/// Wakes the poll on `SIGTERM`, `SIGINT` (stop) and `SIGHUP`.
+/// A signal handler that wakes the poll on `SIGTERM`, `SIGINT` and `SIGHUP`.
 #[derive(Debug)]
 pub(crate) struct Signals {
     stop: UnixStream,
@@ -20,12 +20,12 @@ impl Signals {
         Ok(Self { stop, hangup })
     }
 
-    /// Whether the daemon was asked to stop since the last call.
+    /// Returns whether `SIGTERM` or `SIGINT` was received since the last call.
     pub(crate) fn take_stop(&mut self) -> bool {
         take(&mut self.stop)
     }
 
-    /// Whether `SIGHUP` came since the last call.
+    /// Returns whether `SIGHUP` was received since the last call.
     pub(crate) fn take_hangup(&mut self) -> bool {
         take(&mut self.hangup)
     }

@@ -1,13 +1,13 @@
-//! How long one turn of the controller took, and how much of that was its own work.
+//! Measures the elapsed time and the CPU time of one iteration of the controller's event loop.
 //!
-//! A turn that takes as long as a lease loses it. Whoever wonders why sees here whether this thread worked
-//! or waited: for its processor, which others had, or for a machine that stood still.
+//! An iteration that lasts as long as the lease causes a failover. The two times show whether the
+//! thread was busy, or was waiting for a CPU or for a paused machine.
 
 use crate::clock;
 use holdfast_packet::Nanos;
 use rustix::time::{ClockId, clock_gettime};
 
-/// A turn under way.
+/// The start times of the current iteration.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stopwatch {
     begun: Nanos,
@@ -19,7 +19,7 @@ impl Stopwatch {
         Self { begun: clock::now(), worked: processor_time() }
     }
 
-    /// Says so in the log when the turn took longer than `most_ns`.
+    /// Logs an event if the iteration took longer than `most_ns`.
     pub(super) fn stop(self, most_ns: u64) {
         let took_ns = clock::now().since(self.begun);
         if took_ns > most_ns {
@@ -35,7 +35,7 @@ impl Stopwatch {
     }
 }
 
-/// Processor time of this thread.
+/// Returns the CPU time of the calling thread.
 pub(super) fn processor_time() -> Nanos {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);

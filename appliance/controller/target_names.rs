@@ -1,11 +1,13 @@
-//! The names of targets for events. The member cannot name a target that was removed, and a witness cannot name any.
+//! The names of targets for events. The member cannot name a target that was removed, and a witness
+//! cannot name any.
 
 use crate::config::target_id;
 use holdfast_cluster::{Settings, TargetId};
 use holdfast_member::MemberEvent;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The number of removed targets whose names are remembered. Events about a target may follow its removal.
+/// The number of removed targets whose names are remembered. Events about a target may follow its
+/// removal.
 const REMOVED_MAX: usize = 1_024;
 
 /// The names of the configured targets and of recently removed targets.
@@ -30,7 +32,8 @@ impl TargetNames {
         self.removed.truncate(REMOVED_MAX);
     }
 
-    /// Reads the names from the cluster-wide configuration if its revision has changed. A witness has no other source.
+    /// Reads the names from the cluster-wide configuration if its revision has changed. A witness
+    /// has no other source.
     pub(super) fn follow(&mut self, settings: &Settings) {
         if std::mem::replace(&mut self.revision, settings.generation()) != settings.generation() {
             self.set(settings.in_force().keys().filter_map(|name| name.strip_prefix("target.")));

@@ -1,4 +1,4 @@
-//! What the controller tells of what happened, and how much its log does.
+//! The controller's event log, temporary log levels and updates to the guardian.
 
 use super::Controller;
 use crate::clock;
@@ -9,18 +9,19 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// Longest time for which the log tells more than configured: a fault that comes once a day is seen in it.
+/// The maximum duration of a temporary log level: long enough to catch a fault that occurs once a
+/// day.
 const TALKATIVE_S_MAX: u32 = 24 * 3_600;
 
 impl Controller {
-    /// Keeps what happened since the last look.
+    /// Moves newly queued events into the event log.
     pub(super) fn take_events(&mut self) {
         let owner = self.parts.member.state().owner();
         self.chronicle.take(owner.map_or(0, |owner| owner.epoch.0));
     }
 
-    /// Holds the cluster level while the appliance's system is on trial, and updates the guardian once the level has
-    /// risen.
+    /// Holds the cluster level while the appliance's system is on trial, and updates the guardian
+    /// once the level has risen.
     pub(super) fn follow_level(&mut self) {
         self.parts.member.set_release_on_trial(self.trial.is_on_trial());
         if self.all_accept_guardians()
@@ -30,13 +31,14 @@ impl Controller {
         }
     }
 
-    /// Returns whether the cluster level guarantees that all members accept guardians. Below that level, a guardian
-    /// connects only to members that have announced support, and standbys do not announce it to each other.
+    /// Returns whether the cluster level guarantees that all members accept guardians. Below that
+    /// level, a guardian connects only to members that have announced support, and standbys do not
+    /// announce it to each other.
     fn all_accept_guardians(&self) -> bool {
         self.parts.member.state().membership().level() >= level::SAFE_OPERATIONS
     }
 
-    /// Tells the guardian of this process whom to tell of its death: those that know what to do about it.
+    /// Gives the guardian the members to notify of a crash: all members that support crash reports.
     pub(super) fn tell_guardian(&mut self, others: &BTreeMap<u64, SocketAddr>) {
         let all_accept = self.all_accept_guardians();
         self.unguarded = (!all_accept).then(|| others.clone());
@@ -56,7 +58,7 @@ impl Controller {
         }
     }
 
-    /// Has the log tell more, or less, for a while.
+    /// Changes the log level temporarily.
     pub(super) fn set_log_level(&mut self, wish: &SetLogLevel) -> ResponseKind {
         if let Err(error) = self.parts.log.tell(Some(&wish.filter)) {
             let next_action = "specify one of these log levels: error, warn, info, debug or trace";

@@ -1,5 +1,5 @@
-//! A deadline as a file descriptor, exact to the nanosecond: the poll's own timeout counts
-//! milliseconds, and a tick is five of them.
+//! A `timerfd` with nanosecond resolution. The poll's own timeout is in milliseconds, which is too
+//! coarse for a 5 ms tick.
 
 use holdfast_packet::Nanos;
 use mio::unix::SourceFd;
@@ -11,7 +11,7 @@ use rustix::time::{
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// Fires once at an absolute moment of [`crate::clock::now`].
+/// A one-shot timer that fires at an absolute time of [`crate::clock::now`].
 #[derive(Debug)]
 pub(super) struct Timer {
     descriptor: OwnedFd,
@@ -26,12 +26,12 @@ impl Timer {
         Ok(Self { descriptor, armed: None })
     }
 
-    /// Fires at `deadline`, or never. A deadline in the past fires at once.
+    /// Arms the timer for `deadline`, or disarms it. A deadline in the past fires at once.
     pub(super) fn set(&mut self, deadline: Option<Nanos>) -> io::Result<()> {
         if self.armed == deadline {
             return Ok(());
         }
-        // Zero would disarm; the clock's first nanosecond is long past.
+        // Zero would disarm the timer, and 1 ns is equally in the past.
         let moment = deadline.map_or(0, |deadline| deadline.0.max(1));
         let it_value = Timespec {
             tv_sec: i64::try_from(moment / 1_000_000_000).unwrap_or(i64::MAX),
@@ -44,11 +44,11 @@ impl Timer {
         Ok(())
     }
 
-    /// It fired.
+    /// Clears the timer after it has fired.
     pub(super) fn acknowledge(&mut self) {
         self.armed = None;
         let mut count = [0u8; 8];
-        // Empty when it was set anew meanwhile.
+        // There is nothing to read if the timer was rearmed in the meantime.
         let _read = rustix::io::read(&self.descriptor, &mut count);
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn it_fires_at_its_deadline_and_not_before_and_can_be_set_again() {
+    fn timer_fires_no_earlier_than_its_deadline_and_can_be_rearmed() {
         let mut poll = Poll::new().unwrap();
         let mut events = Events::with_capacity(4);
         let mut timer = Timer::new(poll.registry(), Token(1)).unwrap();

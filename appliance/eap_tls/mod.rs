@@ -1,13 +1,16 @@
-//! The TLS of users who log in with certificates: rustls between the pieces that EAP carries (RFC 5216, RFC 9190).
+//! The EAP-TLS server (RFC 5216, RFC 9190): runs rustls over the fragments that EAP carries.
 //!
 //! ```text
 //!   Output::AskServer --ask--> Pieces --> rustls --> Pieces --> Input::ServerAnswered
 //! ```
 //!
-//! Contract: TLS 1.2 and 1.3, no resumption. Who is let in has shown a certificate that the connections' authorities stand
-//! for, and its name. A handshake is known to this process alone: one that another owner began is refused.
-//! Sources are served in turn. If a source has used up its share of handshakes, its next handshake waits until another
-//! has ended. The work is done in [`TlsServer::poll_answer`], which must not run on the controller thread.
+//! TLS 1.2 and 1.3 are supported, without resumption. A login succeeds only with a certificate that
+//! the connections' CAs vouch for, and the user's name is taken from it. Handshake state is not
+//! replicated, so a handshake that began on a previous owner is refused.
+//!
+//! Sources are served in turn. If a source has used up its share of handshakes, its next handshake
+//! waits until another has ended. The work is done in [`TlsServer::poll_answer`], which must not
+//! run on the controller thread.
 
 mod parties;
 #[cfg(test)]
@@ -27,19 +30,22 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The number of handshakes at a time, of which one source gets half. Each takes some tens of kilobytes.
+/// The number of handshakes at a time, of which one source gets half. Each takes some tens of
+/// kilobytes.
 const HANDSHAKES_MAX: usize = 1_000;
 /// The number of logins that may wait to start a handshake: more than IKE has half-open SAs.
 const WAITING_MAX: usize = 2_048;
-/// Milliseconds that a handshake is kept without a word of its peer: as long as IKE waits for it.
+/// The idle timeout of a handshake in milliseconds, which equals the time that IKE waits for the
+/// peer.
 const PATIENCE_MS: u64 = 30_000;
-/// Octets that TLS derives, and of those the ones that are the MSK (RFC 5216 section 2.3).
+/// The length of the exported key material in bytes. Its first `MSK_LEN` bytes are the MSK (RFC
+/// 5216 section 2.3).
 const MATERIAL_LEN: usize = 128;
 const MSK_LEN: usize = 64;
-/// What ends TLS 1.3 for the peer, behind the handshake (RFC 9190 section 2.5).
+/// The protected success indication that follows a TLS 1.3 handshake (RFC 9190 section 2.5).
 const COMMITMENT: &[u8] = &[0];
 
-/// Every handshake with a user.
+/// The EAP-TLS server, with all handshakes in progress.
 #[derive(Debug)]
 pub struct TlsServer {
     terms: Option<(Arc<Trust>, Arc<ServerConfig>)>,
@@ -50,7 +56,8 @@ pub struct TlsServer {
     sources: FairTable<IkeSpi>,
     /// The first requests of new handshakes, which wait for room in `sources`.
     waiting: FairQueue<IkeSpi, Asked>,
-    /// Requests that wait only for their turn. Each has an entry in `sources`, which bounds the queue.
+    /// Requests that wait only for their turn. Each has an entry in `sources`, which bounds the
+    /// queue.
     runnable: FairQueue<IkeSpi, Asked>,
     answers: VecDeque<(IkeSpi, Answer)>,
     /// The latest time that the caller has given.
@@ -67,7 +74,8 @@ struct Asked {
 }
 
 impl TlsServer {
-    /// Creates a server that trusts the CAs of these connections and shows the best of these certificates for our identities.
+    /// Creates a server that trusts the CAs of these connections and shows the best of these
+    /// certificates for our identities.
     #[must_use]
     pub fn new(
         connections: &[Connection],
@@ -94,9 +102,10 @@ impl TlsServer {
         matches!(connection.remote_auth, RemoteAuth::EapTls(_))
     }
 
-    /// Goes by other connections and certificates from now on, also for who has begun.
+    /// Replaces the trusted CAs and the gateway's certificates. The new CAs also apply to
+    /// handshakes in progress.
     pub fn set_parties(&mut self, connections: &[Connection], credentials: &[Arc<Credential>]) {
-        // All that want TLS believe the same: the configuration sees to it.
+        // Configuration validation ensures that all EAP-TLS connections trust the same CAs.
         let trust = connections.iter().find_map(|connection| match &connection.remote_auth {
             RemoteAuth::EapTls(trust) => Some(Arc::clone(trust)),
             _ => None,
@@ -141,7 +150,8 @@ impl TlsServer {
         !self.handshakes.is_empty()
     }
 
-    /// Runs the handshake step whose turn it is, which can take many milliseconds, and returns its answer.
+    /// Runs the handshake step whose turn it is, which can take many milliseconds, and returns its
+    /// answer.
     pub fn poll_answer(&mut self) -> Option<(IkeSpi, Answer)> {
         while let Some((ike, source, asked)) = self.waiting.pop_if(|it| self.sources.admits(it)) {
             if asked.until > self.now {
@@ -188,12 +198,12 @@ impl TlsServer {
     }
 }
 
-/// TLS with one peer.
+/// The TLS handshake with one peer.
 #[derive(Debug)]
 struct Handshake {
     tls: ServerConnection,
     pieces: Pieces,
-    /// Why it is refused once it has heard our alert.
+    /// The reason for which the login is refused once the peer has received our alert.
     fault: Option<CertificateFault>,
     has_committed: bool,
     until: Nanos,
@@ -228,7 +238,8 @@ impl Handshake {
         })
     }
 
-    /// Takes what the peer said, and has the answer sent. An error has none.
+    /// Processes TLS data from the peer and queues the reply. Returns an error if there is no reply
+    /// to send.
     fn take(&mut self, peer: SocketAddr, octets: &[u8]) -> Result<(), CertificateFault> {
         let outcome = self.feed(octets);
         if let Err(error) = &outcome {
@@ -237,7 +248,7 @@ impl Handshake {
         }
         let mut said = Vec::new();
         while self.tls.wants_write() {
-            // A vector takes all there is.
+            // Writing to a vector cannot fail.
             self.tls.write_tls(&mut said).map_err(|_| CertificateFault::Tls)?;
         }
         match self.fault {
@@ -264,7 +275,7 @@ impl Handshake {
         Ok(())
     }
 
-    /// The peer has nothing to add.
+    /// Completes the login after the peer's final, empty response.
     fn end(&self, question: &Question, trust: &Trust) -> Result<Answer, CertificateFault> {
         if let Some(fault) = self.fault {
             return Err(fault);
@@ -294,7 +305,7 @@ impl Handshake {
     }
 }
 
-/// What a failure of TLS means for the operator.
+/// Converts a TLS error to the fault that is reported to the operator.
 fn fault_of(error: &Error) -> CertificateFault {
     use CertificateFault as Fault;
     match error {

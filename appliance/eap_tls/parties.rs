@@ -1,4 +1,5 @@
-//! Who both ends of the TLS of users are: our certificates and their keys, and the authorities of theirs.
+//! The rustls configuration for EAP-TLS: the gateway's certificates and keys, and the verification
+//! of client certificates.
 
 use holdfast_ike::Identity;
 use holdfast_pki::{Credential, Name, PkiError, Trust};
@@ -14,7 +15,7 @@ use rustls::{
 };
 use std::sync::Arc;
 
-/// How TLS with users is done.
+/// Builds the TLS server configuration for EAP-TLS.
 pub(super) fn terms(
     trust: &Arc<Trust>,
     credentials: &[Arc<Credential>],
@@ -31,13 +32,14 @@ pub(super) fn terms(
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
     let own = Own::new(credentials, identities);
     let mut terms = builder.with_client_cert_verifier(peers).with_cert_resolver(Arc::new(own));
-    // Who comes again shows its certificate again: it may have been revoked.
+    // Disable resumption, so that every login checks whether the certificate has been revoked.
     terms.session_storage = Arc::new(NoServerSessionStorage {});
     terms.send_tls13_tickets = 0;
     Ok(terms)
 }
 
-/// Our certificates: first those for the earliest of our identities, and otherwise in the order of the configuration.
+/// Our certificates: first those for the earliest of our identities, and otherwise in the order of
+/// the configuration.
 #[derive(Debug)]
 struct Own(Vec<(Arc<Credential>, Arc<CertifiedKey>)>);
 
@@ -54,7 +56,8 @@ impl Own {
 }
 
 impl ResolvesServerCert for Own {
-    /// Ranks as IKE does: the name that the client asks for comes first, then validity, then our own identities.
+    /// Ranks as IKE does: the name that the client asks for comes first, then validity, then our
+    /// own identities.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let asked = hello.server_name().map(|name| Name::Dns(name.to_owned()));
         let unix_s = crate::clock::unix_ms() / 1_000;
@@ -74,7 +77,7 @@ fn certified(credential: &Arc<Credential>) -> Arc<CertifiedKey> {
     Arc::new(CertifiedKey::new(chain, Arc::new(Key(Arc::clone(credential)))))
 }
 
-/// A private key that stays where it is.
+/// A rustls signing key that delegates to the credential, so the private key is not copied.
 #[derive(Debug)]
 struct Key(Arc<Credential>);
 
@@ -94,7 +97,7 @@ impl SigningKey for Key {
     }
 }
 
-/// The same with the way of signing that both ends know.
+/// A signing key with the negotiated signature scheme.
 #[derive(Debug)]
 struct KeyInUse {
     credential: Arc<Credential>,
@@ -112,7 +115,8 @@ impl Signer for KeyInUse {
     }
 }
 
-/// Judges the users' certificates as those of all other peers.
+/// A verifier that applies the same rules to users' certificates as to the certificates of IKE
+/// peers.
 #[derive(Debug)]
 struct Peers {
     trust: Arc<Trust>,
@@ -161,7 +165,7 @@ impl ClientCertVerifier for Peers {
     }
 }
 
-/// What the peer is told of a certificate that is not believed.
+/// Converts a certificate error to the rustls error that determines the alert sent to the peer.
 pub(super) fn refusal(error: PkiError) -> Error {
     Error::InvalidCertificate(match error {
         PkiError::Missing => return Error::NoCertificatesPresented,

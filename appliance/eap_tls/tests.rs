@@ -1,4 +1,4 @@
-//! Users with certificates, whose TLS is rustls as well.
+//! Tests of EAP-TLS logins with rustls clients.
 
 use super::*;
 use holdfast_crypto::SecretBytes;
@@ -24,7 +24,7 @@ fn server(gateway: &str, authority: &str) -> TlsServer {
     TlsServer::new(&[connection], &[credential(gateway).unwrap()], Vec::new())
 }
 
-/// A user's device.
+/// An EAP-TLS client.
 struct User {
     name: &'static str,
     tls: ClientConnection,
@@ -70,7 +70,7 @@ impl User {
             let len = u8::try_from(5 + self.name.len()).unwrap();
             return [&[2, request[1], 0, len, 1], self.name.as_bytes()].concat();
         }
-        // The first one has the bit of the start alone.
+        // The first request has only the Start flag and no TLS data.
         if request[5] != 0x20 {
             match self.pieces.hear_request(request).unwrap() {
                 Heard::Whole(octets) => {
@@ -101,7 +101,8 @@ impl User {
     }
 }
 
-/// Logs in, and tells in how many requests. The gateway is replaced after so many of them.
+/// Runs a login and returns its result and the number of requests. A failover is simulated before
+/// the response to request number `replaced_after`.
 fn log_in(
     server: &mut TlsServer,
     user: &mut User,
@@ -136,7 +137,7 @@ fn log_in(
 }
 
 #[test]
-fn a_user_with_a_certificate_logs_in_by_either_tls() {
+fn eap_tls_login_succeeds_with_tls_1_2_and_1_3() {
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         for (gateway, client) in [(GATEWAY, CLIENT), (GATEWAY_RSA, CLIENT_RSA)] {
             let mut user = User::new(Some(client), AUTHORITY, version);
@@ -153,7 +154,7 @@ fn a_user_with_a_certificate_logs_in_by_either_tls() {
 }
 
 #[test]
-fn who_has_no_certificate_of_the_authority_is_told_why_and_refused() {
+fn eap_tls_login_with_a_missing_or_untrusted_certificate_fails_with_the_reason() {
     use CertificateFault as Fault;
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         for (client, believes, authority, expected) in [
@@ -172,12 +173,12 @@ fn who_has_no_certificate_of_the_authority_is_told_why_and_refused() {
 }
 
 #[test]
-fn a_handshake_that_another_gateway_began_is_refused() {
+fn eap_tls_handshake_interrupted_by_a_failover_is_refused() {
     let new = || User::new(Some(CLIENT_RSA), AUTHORITY, &rustls::version::TLS12);
     let mut server = server(GATEWAY_RSA, AUTHORITY);
     let (outcome, requests) = log_in(&mut server, &mut new(), 0);
     assert!(outcome.is_ok() && requests > 4, "{outcome:?}");
-    // The name and the first word of TLS are nobody's handshake yet.
+    // No handshake state exists yet before the identity or the first TLS message.
     for replaced_after in 1..=requests {
         let (outcome, _) = log_in(&mut server, &mut new(), replaced_after);
         let reason = holdfast_eap::Failure::Certificate(CertificateFault::Interrupted);
@@ -189,7 +190,7 @@ fn a_handshake_that_another_gateway_began_is_refused() {
 }
 
 #[test]
-fn handshakes_that_are_left_make_room() {
+fn abandoned_eap_tls_handshakes_expire_and_free_their_slots() {
     let mut server = server(GATEWAY, AUTHORITY);
     let begin = |server: &mut TlsServer, ms: u64, ike: u64| {
         let mut user = User::new(Some(CLIENT), AUTHORITY, &rustls::version::TLS13);
@@ -205,7 +206,8 @@ fn handshakes_that_are_left_make_room() {
     assert_eq!(server.handshakes.len(), 1);
 }
 
-/// Sends the first fragment of a ClientHello, which creates a handshake without any public-key work.
+/// Sends the first fragment of a ClientHello, which creates a handshake without any public-key
+/// work.
 fn start(server: &mut TlsServer, ike: u64, host: u8) {
     let eap = vec![2, 1, 0, 11, TLS, 0xc0, 0, 0, 0, 200, 0x16];
     let question = Question { user_name: String::new(), eap, conversation: None, is_for_tls: true };
@@ -242,7 +244,7 @@ fn logins_beyond_the_share_of_a_source_wait_and_delay_no_other_source() {
 }
 
 #[test]
-fn the_certificate_that_tls_shows_is_valid_and_for_our_name() {
+fn eap_tls_server_picks_an_unexpired_certificate_for_its_own_name() {
     let made = |name: &str, until: i32| {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut parameters = rcgen::CertificateParams::new([name.to_owned()]).unwrap();

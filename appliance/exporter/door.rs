@@ -14,7 +14,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-/// The time for a whole connection, from the TLS handshake to the end of the answer. Prometheus waits as long by default.
+/// The time for a whole connection, from the TLS handshake to the end of the answer. Prometheus
+/// waits as long by default.
 const CONNECTION_TIME: Duration = Duration::from_secs(10);
 /// The time for one read or write.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -22,10 +23,10 @@ const SILENCE: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The most bytes that are read and discarded after the answer.
 const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
-/// Shorter tokens can be guessed.
+/// The minimum token length. Shorter tokens can be guessed.
 const TOKEN_LEN_MIN: usize = 16;
 
-/// Where requests arrive, and who may ask.
+/// A listening socket of the exporter, with its access policy.
 #[derive(Debug)]
 pub struct Door {
     listener: TcpListener,
@@ -35,10 +36,11 @@ pub struct Door {
     places: Mutex<Places<Arc<TcpStream>>>,
 }
 
-/// Why there is no door.
+/// An error in setting up a listener of the exporter.
 #[derive(Debug, thiserror::Error)]
 pub enum DoorError {
-    /// Anybody could read names of connections and peers' traffic.
+    /// The address is not a loopback address, and TLS or the token is missing. Anyone could read
+    /// connection names and traffic counters.
     #[error(
         "{0} is not a loopback address, so the exporter requires TLS and a token: specify --certificate, --key and --token-file"
     )]
@@ -46,27 +48,29 @@ pub enum DoorError {
     /// A file cannot be used.
     #[error("{path}: {what}")]
     File {
-        /// Which one.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         what: String,
     },
-    /// The address cannot be listened on.
+    /// Binding the listening socket failed.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// Which one.
+        /// The listening address.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
 impl Door {
-    /// Listens on an address. Beyond loopback it needs a certificate and a key for TLS, and a file whose first line is
-    /// the token. Without either, it serves requests for `localhost`, for IP addresses and for the names in `hosts`.
+    /// Listens on `address`. A non-loopback address requires a TLS certificate and key, and a file
+    /// whose first line is the token. With neither TLS nor a token, only requests for `localhost`,
+    /// IP addresses and the names in `hosts` are served.
     ///
     /// # Errors
-    /// [`DoorError`].
+    /// Returns a [`DoorError`] if these requirements are not met, a file is unusable or binding
+    /// fails.
     pub fn new(
         address: SocketAddr,
         certificate: Option<(&Path, &Path)>,
@@ -104,10 +108,10 @@ impl Door {
         Ok(Self { listener, tls, policy, connection_time: CONNECTION_TIME, places })
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the error of `getsockname`.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
@@ -127,7 +131,8 @@ impl Door {
                 // This ends the read or write in which the evicted connection's thread waits.
                 let _closed = evicted.map(|stream| stream.shutdown(Shutdown::Both));
                 let place = Place { door: self, number };
-                // If no thread can be started, only this connection is lost. A client that disconnects gets no answer.
+                // If no thread can be started, only this connection is lost. A client that
+                // disconnects gets no answer.
                 let _started = thread::Builder::new()
                     .name("request".into())
                     .spawn_scoped(scope, move || drop(place.serve(&stream, answer)));
@@ -156,7 +161,8 @@ impl Place<'_> {
                 tls.flush()?;
             }
         }
-        // Closing with unread bytes would send a reset, which can destroy the answer (RFC 9112, section 9.6).
+        // Closing with unread bytes would send a reset, which can destroy the answer (RFC 9112,
+        // section 9.6).
         self.advance(Stage::Closing)?;
         socket.shutdown(Shutdown::Write)?;
         io::copy(&mut stream.take(DISCARDED_BYTES_MAX), &mut io::sink()).map(drop)
@@ -218,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beyond_this_machine_a_certificate_and_a_token_are_needed() {
+    fn non_loopback_exporter_requires_tls_and_short_tokens_are_rejected() {
         let address = "192.0.2.1:9179".parse().unwrap();
         assert!(matches!(Door::new(address, None, None, &[]), Err(DoorError::Open(_))));
         let folder = tempfile::tempdir().unwrap();

@@ -1,16 +1,17 @@
-//! The last hour, for the page's curves.
+//! The last hour of samples, for the graphs on the status page.
 
 use super::sample::Sample;
 use holdfast_packet::Side;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 
-/// An hour of points, one each ten seconds.
+/// The number of points kept: one hour at one point every ten seconds.
 const POINTS_MAX: usize = 360;
-/// Curves of connections and of targets: who has more sees those with the most traffic, and the sum of the others.
+/// The number of connections or targets that get their own curve, chosen by traffic. The rest are
+/// summed into one curve.
 pub(super) const CURVES_MAX: usize = 4;
 
-/// Counters of one moment.
+/// The counter values at one point in time.
 #[derive(Debug, Clone, Default)]
 struct Point {
     unix_ms: u64,
@@ -20,34 +21,34 @@ struct Point {
     drops: BTreeMap<String, u64>,
 }
 
-/// The points there are.
+/// The recent points, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct History {
     points: VecDeque<Point>,
 }
 
-/// A curve: its name, and a value for each moment.
+/// A named time series.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Curve {
     pub(super) name: String,
     pub(super) values: Vec<f64>,
 }
 
-/// The curves of the page. Each has one value less than there are points.
+/// The time series on the status page. Each has one value per interval between two points.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Curves {
-    /// The ends of the intervals, Unix milliseconds.
+    /// The end of each interval, in Unix milliseconds.
     pub(super) unix_ms: Vec<u64>,
-    /// Bits a second on each side.
+    /// Bits per second on the outside and inside ports.
     pub(super) sides: Vec<Curve>,
-    /// Bits a second in the tunnels, both ways, by connection.
+    /// Bits per second in the tunnels, in both directions, by connection.
     pub(super) connections: Vec<Curve>,
-    /// New connections a second, by target.
+    /// New flows per second, by target.
     pub(super) targets: Vec<Curve>,
 }
 
 impl History {
-    /// Adds a moment.
+    /// Adds a point, and drops the oldest point if the history is full.
     pub(super) fn add(&mut self, sample: &Sample) {
         let octets_of = |side: Side| {
             let name = side.name();
@@ -73,7 +74,7 @@ impl History {
         });
     }
 
-    /// The curves from one point to the next.
+    /// Returns the rates between consecutive points.
     pub(super) fn curves(&self) -> Curves {
         let sides = |point: &Point| {
             point.octets.iter().map(|(name, octets)| ((*name).to_owned(), *octets)).collect()
@@ -86,13 +87,13 @@ impl History {
         }
     }
 
-    /// Packets that were dropped since the first point, by reason.
+    /// Returns the number of packets dropped since the first point, by reason.
     pub(super) fn dropped(&self) -> BTreeMap<&str, u64> {
         let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
         for (before, now) in self.points.iter().zip(self.points.iter().skip(1)) {
             for (name, count) in &now.drops {
                 let earlier = before.drops.get(name).copied().unwrap_or_default();
-                // Less than before: the daemon has started since, and counts anew.
+                // A lower value means that the daemon has restarted and reset its counters.
                 let more = count.checked_sub(earlier).unwrap_or(*count);
                 let sum = sums.entry(name).or_default();
                 *sum = sum.saturating_add(more);
@@ -101,7 +102,8 @@ impl History {
         sums
     }
 
-    /// Rates a second of the counters that `of` takes from a point, times `factor`: the greatest, and all others as one.
+    /// Returns the per-second rates of the counters that `of` extracts, multiplied by `factor`. The
+    /// largest get their own curves, and the rest are summed.
     fn rates(&self, factor: f64, of: impl Fn(&Point) -> BTreeMap<String, u64>) -> Vec<Curve> {
         let mut curves: BTreeMap<String, Vec<f64>> = BTreeMap::new();
         let pairs = self.points.iter().zip(self.points.iter().skip(1));
@@ -109,7 +111,7 @@ impl History {
             let seconds = now.unix_ms.saturating_sub(before.unix_ms).max(1) as f64 / 1_000.0;
             let earlier = of(before);
             for (name, count) in of(now) {
-                // A counter that begins anew, or a name that is new, says nothing yet.
+                // A counter that was reset or is new has no rate for this interval.
                 let more = earlier.get(&name).and_then(|earlier| count.checked_sub(*earlier));
                 let values = curves.entry(name).or_default();
                 values.resize(at, 0.0);
@@ -136,7 +138,7 @@ impl History {
     }
 }
 
-/// Few curves keep their places, whichever is the highest now.
+/// Sorts a small number of curves by name, so that their order does not change with their values.
 fn by_name(mut curves: Vec<Curve>) -> Vec<Curve> {
     if curves.len() <= CURVES_MAX {
         curves.sort_by(|a, b| a.name.cmp(&b.name));
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_of_what_came_between_two_points() {
+    fn history_rates_are_the_counter_differences_between_points() {
         let mut history = History::default();
         history.add(&sample(0, &[("a", 100)]));
         history.add(&sample(10, &[("a", 1_100), ("b", 5_000)]));
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_the_most_traffic_has_a_curve_and_the_others_one() {
+    fn busiest_connections_get_their_own_curves_and_the_rest_are_summed() {
         let names: Vec<String> = (0..1_000).map(|n| format!("c{n:03}")).collect();
         let with = |factor: u64| -> Vec<(&str, u64)> {
             names.iter().zip(1..).map(|(name, n)| (name.as_str(), n * factor)).collect()

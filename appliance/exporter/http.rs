@@ -1,4 +1,5 @@
-//! HTTP/1.1 for the exporter: parses one request, decides what its client may see, and builds the response.
+//! HTTP/1.1 for the exporter: parses one request, decides what its client may see, and builds the
+//! response.
 
 use holdfast_crypto::PrfAlgorithm;
 use httparse::Status;
@@ -12,7 +13,7 @@ const HEAD_BYTES_MAX: usize = 8_192;
 /// The maximum number of header fields in a request.
 const HEADERS_MAX: usize = 64;
 
-/// What Prometheus asks for first.
+/// The OpenMetrics content type, which Prometheus prefers.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The paths that load balancers probe. Any client may see their status codes.
@@ -23,8 +24,8 @@ const VERDICTS: [&str; 3] = ["/owner", "/ready", "/live"];
 pub(super) enum Policy {
     /// Clients that present this bearer token.
     Token(String),
-    /// Clients that ask for `localhost`, an IP address or one of these names. A web page that has pointed its own name
-    /// at 127.0.0.1 (DNS rebinding) asks for that name.
+    /// Clients that ask for `localhost`, an IP address or one of these names. A web page that has
+    /// pointed its own name at 127.0.0.1 (DNS rebinding) asks for that name.
     Hosts(Vec<String>),
     /// Every client: TLS on loopback, where the certificate defeats DNS rebinding.
     Anyone,
@@ -42,7 +43,7 @@ pub(super) struct Request {
     authorization: String,
 }
 
-/// What is answered.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub(super) struct Answer {
     status: u16,
@@ -75,7 +76,8 @@ impl Answer {
         Self { status, ..self }
     }
 
-    /// Returns the status line and the header fields. `fields` are further lines, each with its line ending.
+    /// Returns the status line and the header fields. `fields` are further lines, each with its
+    /// line ending.
     fn head(&self, fields: &str) -> String {
         let reason = match self.status {
             200 => "OK",
@@ -108,7 +110,8 @@ fn date_field(now: ASN1Time) -> String {
 }
 
 impl Policy {
-    /// Returns the response to a request's head. `answer` is called only for what the client may see.
+    /// Returns the response to a request's head. `answer` is called only for what the client may
+    /// see.
     pub(super) fn respond(&self, head: &[u8], answer: &impl Fn(&Request) -> Answer) -> Vec<u8> {
         let (answer, allow) = match parse(head) {
             Some(Ok(request)) => self.decide(&request, answer),
@@ -210,8 +213,8 @@ impl Request {
         kind.eq_ignore_ascii_case("bearer") && same(given.trim().as_bytes(), token.as_bytes())
     }
 
-    /// Returns whether the request is for one of `names`, or for a host that no DNS server controls. The port is
-    /// ignored, because `ssh -L` may forward from any port.
+    /// Returns whether the request is for one of `names`, or for a host that no DNS server
+    /// controls. The port is ignored, because `ssh -L` may forward from any port.
     fn is_for(&self, names: &[String]) -> bool {
         // Browsers always name the host. Scripts and HAProxy often do not.
         let Some(host) = self.host.as_deref().filter(|it| !it.is_empty()) else { return true };
@@ -219,7 +222,8 @@ impl Request {
         let v6 = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         name.parse::<Ipv4Addr>().is_ok()
             || v6.is_some_and(|address| address.parse::<Ipv6Addr>().is_ok())
-            // No public domain has a name without a dot. Reverse proxies send the names of their upstreams.
+            // No public domain has a name without a dot. Reverse proxies send the names of their
+            // upstreams.
             || !name.contains('.')
             || name.rsplit('.').next() == Some("localhost")
             || names.iter().any(|allowed| host_name(allowed) == name)
@@ -233,7 +237,8 @@ fn host_name(host: &str) -> String {
     with_port.map_or(host, |(name, _)| name).trim_end_matches('.').to_ascii_lowercase()
 }
 
-/// Whether both are equal, in a time that tells nothing of where they differ: their digests are compared.
+/// Returns whether both are equal. It compares digests, so that the timing does not reveal where
+/// they differ.
 fn same(one: &[u8], other: &[u8]) -> bool {
     let digest = |of: &[u8]| PrfAlgorithm::HmacSha256.prf(b"holdfast exporter", &[of]);
     digest(one).as_bytes() == digest(other).as_bytes()
@@ -273,7 +278,7 @@ mod tests {
     const BEARER: &str = "authorization: bearer correct horse battery";
 
     #[test]
-    fn a_request_may_come_in_pieces_and_others_are_refused_by_name() {
+    fn split_http_requests_are_parsed_and_invalid_requests_are_rejected() {
         let status = |pieces: &[&'static [u8]]| status_of_pieces(&Policy::Anyone, pieces);
         assert_eq!(
             status(&[b"GET /met", b"rics?x=1 HTTP/1.1\r\nHost: a\r\n", b"\r\n"]),
@@ -288,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_but_the_verdicts_needs_the_token() {
+    fn all_paths_except_probes_require_the_token() {
         for path in ["/", "/metrics", "/data.json", "/owner/../metrics"] {
             assert_eq!(get(&token(), path, BEARER), format!("200 {path}"));
             assert!(get(&token(), path, "Authorization: Bearer correct horse").starts_with("401"));
@@ -297,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_has_its_status_without_the_token_and_its_body_with_it() {
+    fn probes_return_a_status_without_the_token_and_a_body_only_with_it() {
         for (path, status) in [("/owner", 200), ("/ready", 503), ("/live", 200)] {
             assert_eq!(get(&token(), path, "Host: 10.0.0.4"), format!("{status} "));
             assert_eq!(get(&token(), path, BEARER), format!("{status} {path}"));
@@ -311,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_check_of_haproxy_gets_the_verdict() {
+    fn haproxy_default_options_check_gets_the_probe_status() {
         for (path, status) in [("/owner", "200 "), ("/ready", "503 ")] {
             let head = format!("OPTIONS {path} HTTP/1.0\r\n\r\n");
             assert_eq!(summary(&response(&token(), head.as_bytes())), status);
@@ -319,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn head_gets_the_fields_of_get_and_no_body() {
+    fn head_request_gets_the_headers_of_get_and_no_body() {
         let head = response(&Policy::Anyone, b"HEAD /metrics HTTP/1.1\r\n\r\n");
         assert_eq!(summary(&head), "200 ");
         assert!(head.contains("\r\nContent-Length: 8\r\n"), "{head}");

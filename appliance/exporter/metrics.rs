@@ -1,4 +1,4 @@
-//! The figures of a sample in the form that Prometheus reads (OpenMetrics).
+//! Encodes a sample in the OpenMetrics format for Prometheus.
 
 mod families;
 #[cfg(test)]
@@ -14,12 +14,13 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use std::fmt;
 
-/// Everything as text. While the member does not answer that alone is told.
+/// Returns all metrics as text, or only `holdfast_up` with the value 0 if the daemon did not
+/// answer.
 pub(super) fn text(sample: Result<&Sample, &str>) -> String {
     let mut registry = Registry::with_prefix("holdfast");
     registry.register_collector(Box::new(Figures(sample.ok().cloned())));
     let mut text = String::new();
-    // A string takes everything.
+    // Writing to a string cannot fail.
     let _written = encode(&mut text, &registry);
     text
 }
@@ -71,7 +72,7 @@ mod tests {
     use holdfast_api::{ClusterStatus, DropReason, MemberInfo, Ownership, Role, Status, Target};
 
     #[test]
-    fn a_scrape_tells_connections_that_are_down_and_escapes_names() {
+    fn a_scrape_includes_connections_that_are_down_and_escapes_names() {
         let mut sample = Sample { status: Status::default(), ..Sample::default() };
         sample.status.role = Role::Owner.into();
         sample.connections.insert("a \"b\"\\\n".into(), Connection::default());
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_sees_the_owner_only_while_that_leads_and_is_connected() {
+    fn owner_seen_metric_is_1_only_while_the_owner_leads_and_is_connected() {
         for (leader, connected, seen) in
             [(Some(2), true, 1), (Some(2), false, 0), (Some(3), true, 0), (None, true, 0)]
         {
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_does_not_answer_is_down() {
+    fn up_metric_is_0_when_the_daemon_does_not_answer() {
         let text = text(Err("no socket"));
         assert!(text.contains("holdfast_up 0.0") && !text.contains("owner"), "{text}");
     }

@@ -1,7 +1,8 @@
-//! `holdfast exporter`: figures of one member for Prometheus, answers for load balancers, and a page for people.
+//! `holdfast exporter`: serves one member's Prometheus metrics, health probes for load balancers,
+//! and a status page.
 //!
-//! What it is: a process of its own, so that no scrape holds the controller up. What it is not: it decides nothing, and
-//! everything it tells the member has answered on its socket.
+//! The exporter is a separate process, so that a scrape cannot delay the controller. It makes no
+//! decisions and only reports what the member provides.
 //!
 //! ```text
 //!   member's socket, statistics segment --Source--> Sample --+--> /metrics              OpenMetrics
@@ -9,12 +10,14 @@
 //!                                   every ten seconds --> History --> /data.json, the page at /
 //! ```
 //!
-//! Contract:
-//! * a sample is at most 1 s old and a probe result 0.2 s; more clients do not cause more requests to the daemon;
-//! * a probe result costs the daemon one `status` request and never waits for a sample;
-//! * counters of connections go on over rekeys and over restarts of the daemon, while this process lives; each member
-//!   tells what it did itself, so `sum(rate(...))` over the members is right across a takeover;
-//! * names of connections and targets are the only text of users here, and reach the page as text.
+//! Guarantees:
+//! * A sample is at most 1 s old, and a probe result 0.2 s. More clients do not cause more requests
+//!   to the daemon.
+//! * A probe result costs the daemon one `status` request and never waits for a sample.
+//! * Per-connection counters continue across rekeys and daemon restarts for as long as the exporter
+//!   runs. Each member counts only its own traffic, so `sum(rate(...))` over all members is correct
+//!   across a failover.
+//! * User-supplied text, such as the names of connections and targets, is escaped in the page.
 
 mod door;
 mod history;
@@ -37,14 +40,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A sample that is younger serves again.
+/// The time for which a sample is cached.
 const FRESH: Duration = Duration::from_secs(1);
-/// The time for which a probe result is cached. This limits the work that clients without a token cause in the daemon.
+/// The time for which a probe result is cached. This limits the work that clients without a token
+/// cause in the daemon.
 const VERDICT_FRESH: Duration = Duration::from_millis(200);
-/// Between two points of the page's curves.
+/// The interval between two points of the status page's graphs.
 const POINT: Duration = Duration::from_secs(10);
 
-/// What all requests share.
+/// The state shared by all requests.
 #[derive(Debug)]
 struct Exporter {
     socket: PathBuf,
@@ -66,7 +70,8 @@ struct State {
 #[derive(Debug, Default)]
 struct Cache(Option<(Instant, Result<Arc<Sample>, String>)>);
 
-/// Serves the state of the member at `socket` on the listeners `door` and `probes`, until the process is stopped.
+/// Serves the state of the member at `socket` on the listeners `door` and `probes`, until the
+/// process is stopped.
 ///
 /// # Errors
 /// When a thread cannot be started.
@@ -87,8 +92,8 @@ pub fn run(socket: &Path, door: &Door, probes: Option<Door>) -> io::Result<()> {
     door.serve(&answer)
 }
 
-/// Locks a mutex and ignores poisoning. A panicked thread leaves a consistent table, or a sample that is refreshed
-/// anyway.
+/// Locks a mutex and ignores poisoning. A panicked thread leaves a consistent table, or a sample
+/// that is refreshed anyway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -100,7 +105,7 @@ impl Exporter {
         Self { socket: socket.to_owned(), state, status: Mutex::default() }
     }
 
-    /// Adds a point to the curves.
+    /// Adds a point to the history.
     fn observe(&self) {
         let mut state = lock(&self.state);
         if let Ok(sample) = state.sample(&mut io::stderr()) {
@@ -161,7 +166,8 @@ impl Cache {
     }
 }
 
-/// 200 where it is so, 503 where not: what a load balancer or an uptime check goes by.
+/// Returns a probe response for a load balancer or uptime check: 200 if `holds` is true,
+/// otherwise 503.
 fn verdict(sample: &Result<Arc<Sample>, String>, holds: impl Fn(&Sample) -> bool) -> Answer {
     match sample {
         Ok(sample) => {

@@ -1,4 +1,4 @@
-//! The page for people: one file without anything from elsewhere, and the data it draws.
+//! The exporter's status page, a self-contained HTML file, and the data that it displays.
 
 use super::history::History;
 use super::sample::Sample;
@@ -7,22 +7,24 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 const PAGE: &str = include_str!("page.html");
-/// Stands in the page for its first data.
+/// The placeholder in the page that is replaced with the initial data.
 const DATA: &str = "{\"placeholder\":true}";
-/// Takeovers that are shown.
+/// The maximum number of ownership changes shown.
 const TAKEOVERS_MAX: usize = 8;
-/// An owner that failed longer ago has nothing to do with a new one.
+/// The maximum time between an owner's failure and a new owner for the two to count as one
+/// failover.
 const ONE_TAKEOVER_MS: u64 = 10_000;
-/// Connections that are named as down; the others are counted.
+/// The maximum number of down connections that are listed by name. The others are only counted.
 const DOWN_MAX: usize = 50;
 
-/// The page with its first data, so that it shows something before it asks for more.
+/// Returns the page with its initial data embedded, so that it has content before its first
+/// refresh.
 pub(super) fn html(data: &Value) -> String {
-    // No text of anybody ends the script that it stands in.
+    // Escape `<` so that user-supplied text cannot close the script element.
     PAGE.replacen(DATA, &data.to_string().replace('<', "\\u003c"), 1)
 }
 
-/// What the page draws.
+/// Returns the data that the page displays.
 pub(super) fn data(sample: &Result<Arc<Sample>, String>, history: &History) -> Value {
     let sample = match sample {
         Ok(sample) => sample,
@@ -64,7 +66,7 @@ pub(super) fn data(sample: &Result<Arc<Sample>, String>, history: &History) -> V
     })
 }
 
-/// Every reason with packets, those of the last hour first.
+/// Returns the drop reasons with a nonzero count, sorted by their drops in the last hour.
 fn drops(drops: &[DropReason], history: &History) -> Vec<Value> {
     let lately = history.dropped();
     let lately = |it: &DropReason| lately.get(it.name.as_str()).copied().unwrap_or_default();
@@ -74,7 +76,7 @@ fn drops(drops: &[DropReason], history: &History) -> Vec<Value> {
     drops.into_iter().map(drop).collect()
 }
 
-/// A target as the page has it.
+/// Returns a target's row for the page.
 fn target(it: &Target) -> Value {
     let state = match it {
         it if it.mac.is_empty() => "down",
@@ -85,7 +87,8 @@ fn target(it: &Target) -> Value {
     json!({ "name": it.name, "state": state, "weight": it.weight, "connections": it.connections })
 }
 
-/// The last changes of the owner that this member knows of, the latest first, with their parts.
+/// Returns the latest ownership changes known to this member, newest first, with the duration of
+/// each phase.
 fn takeovers(events: &[Event]) -> Vec<Value> {
     let row = |(at, event): (usize, &Event)| {
         let member = owner_after(event)?;
@@ -100,7 +103,7 @@ fn takeovers(events: &[Event]) -> Vec<Value> {
     events.iter().enumerate().rev().filter_map(row).take(TAKEOVERS_MAX).collect()
 }
 
-/// Who owns from this event on, if it is about that.
+/// Returns the new owner if `event` is an ownership change.
 fn owner_after(event: &Event) -> Option<u64> {
     match event.event.as_str() {
         "handover_done" => number(event, "to"),
@@ -109,9 +112,10 @@ fn owner_after(event: &Event) -> Option<u64> {
     }
 }
 
-/// Why another member owns, and what that took; nothing where the same one owns anew.
+/// Returns the cause and the phases of an ownership change, or `None` if the same member became the
+/// owner again without a failure.
 fn takeover(event: &Event, earlier: &[Event]) -> Option<(String, Vec<(&'static str, f64)>)> {
-    // A failure that another owner followed already has nothing to do with this one.
+    // Ignore failures from before the previous ownership change.
     let mut since = earlier.iter().rev().take_while(|it| owner_after(it).is_none());
     let failed = since.find(|it| it.event == "owner_failed");
     if let Some(failed) = failed.filter(|it| ms_between(it, event) < ONE_TAKEOVER_MS) {
@@ -129,7 +133,8 @@ fn takeover(event: &Event, earlier: &[Event]) -> Option<(String, Vec<(&'static s
     Some((cause.to_owned(), Vec::new()))
 }
 
-/// What a failure took: until it was noticed, until the members agreed on another leader, until that owned.
+/// Returns the phases of a failover in milliseconds: failure detection, leader election and taking
+/// ownership.
 fn parts(failed: &Event, earlier: &[Event], owned: &Event) -> Vec<(&'static str, f64)> {
     let noticed = number(failed, "detected_in_ms").map(|ms| ("noticed", ms as f64));
     let elected = earlier.iter().rev().find(|it| {
@@ -174,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stay_text_in_the_page() {
+    fn status_page_escapes_names_and_has_no_external_links() {
         let mut sample = Sample::default();
         sample.connections.insert("</script><b>x".to_owned(), Connection::default());
         let page = html(&data(&Ok(Arc::new(sample)), &History::default()));
@@ -183,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_takeover_has_its_parts_in_milliseconds() {
+    fn status_page_shows_the_cause_and_phase_durations_of_each_failover() {
         let events = [
             event(1_000, "ownership_taken", &[("member", "1")]),
             event(5_000, "owner_failed", &[("detected_in_ms", "31"), ("cause", "silent")]),

@@ -1,7 +1,9 @@
-//! The table of a listener's open connections, which decides which connection is closed when the table is full.
+//! The table of a listener's open connections, which decides which connection is closed when the
+//! table is full.
 //!
-//! A new connection is not refused while slow clients fill the table. Instead, the source with the most connections
-//! loses one. That also protects a scraper that shares its address with the slow client, as all clients on loopback do.
+//! A new connection is not refused while slow clients fill the table. Instead, the source with the
+//! most connections loses one. That also protects a scraper that shares its address with the slow
+//! client, as all clients on loopback do.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,7 +22,8 @@ pub(super) enum Stage {
     Closing,
     Reading,
     Writing,
-    /// The thread waits for the daemon. Closing the connection would not end the thread, so it stays.
+    /// The thread waits for the daemon. Closing the connection would not end the thread, so it
+    /// stays.
     Answering,
 }
 
@@ -36,8 +39,8 @@ impl<C> Places<C> {
         Self { next: 0, taken: BTreeMap::new() }
     }
 
-    /// Returns the number of a new connection and the connection that must be closed for it, or `None` if it is
-    /// refused.
+    /// Returns the number of a new connection and the connection that must be closed for it, or
+    /// `None` if it is refused.
     pub(super) fn admit(&mut self, from: IpAddr, connection: C) -> Option<(u64, Option<C>)> {
         let source = source_of(from);
         let mut counts = BTreeMap::from([(source, 1_usize)]);
@@ -105,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_that_wait_for_the_daemon_keep_their_places() {
+    fn connections_that_wait_for_the_daemon_are_not_evicted() {
         let (mut places, from) = (Places::new(), IpAddr::from([192, 0, 2, 1]));
         for _ in 0..PER_SOURCE_MAX {
             let (number, _) = places.admit(from, ()).unwrap();

@@ -1,4 +1,4 @@
-//! What a member says of itself at one moment.
+//! Samples of a member's status and counters.
 
 use crate::stats::{Counter, Segment, path_beside};
 use holdfast_api::{
@@ -10,35 +10,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A member that takes longer does not answer.
+/// The timeout for requests to the daemon.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The timeout for the status behind a probe result, which a load balancer should get before its own timeout.
+/// The timeout for the status behind a probe result, which a load balancer should get before its
+/// own timeout.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Beyond so many Child SAs those of single connections are not looked through for each sample: that would take longer
-/// than a scrape may.
+/// The number of Child SAs above which per-connection counters are omitted, because listing the SAs
+/// would take longer than a scrape may.
 pub(crate) const CHILD_SAS_MAX: u64 = 20_000;
-/// Events about owners that are remembered: some for each takeover that the page shows.
+/// The number of ownership events kept: several for each failover that the status page shows.
 const EVENTS_KEPT: usize = 64;
-/// Pages of a list; more than there are of so many SAs.
+/// The maximum number of pages read from the SA list, which is more than [`CHILD_SAS_MAX`] SAs
+/// need.
 const PAGES_MAX: usize = 1_000;
 
-/// One moment.
+/// The state of a member at one point in time.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sample {
     pub(crate) status: Status,
-    /// Every reason, also those without a packet.
+    /// All drop reasons, including reasons with a count of zero.
     pub(crate) drops: Vec<DropReason>,
-    /// What workers count, from the statistics segment; empty where this user may not read it.
+    /// The worker counters from the statistics segment. Empty if the segment cannot be read.
     pub(crate) counters: Vec<Counter>,
     /// The reason why the statistics segment could not be read.
     pub(crate) counters_problem: Option<String>,
-    /// Every connection that is configured or has SAs, by its name; none beyond [`CHILD_SAS_MAX`].
+    /// Every connection that is configured or has SAs, by name. Empty if there are more than
+    /// [`CHILD_SAS_MAX`] Child SAs.
     pub(crate) connections: BTreeMap<String, Connection>,
-    /// What happened of late that has to do with who owns.
+    /// The recent events about ownership changes.
     pub(crate) events: Vec<Event>,
 }
 
-/// What a connection has and has carried.
+/// The number of peers and the traffic counters of one connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Connection {
     pub(crate) peers: u64,
@@ -50,7 +53,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     fn add(&mut self, before: &Traffic, now: &Traffic) {
-        // Less than before: the SA was taken over, and counts from there.
+        // A lower value means that the SA's counter restarted after a failover.
         let more = |before: u64, now: u64| if now < before { now } else { now - before };
         for (sum, before, now) in [
             (&mut self.packets_in, before.packets_in, now.packets_in),
@@ -78,26 +81,26 @@ impl Sample {
         self.status.role == i32::from(Role::Owner)
     }
 
-    /// Whether this member serves, or could at once.
+    /// Returns whether this member is the owner or could take over immediately.
     pub(crate) fn is_ready(&self) -> bool {
         self.status.is_ready()
     }
 }
 
-/// Asks the member, and remembers what its SAs had carried.
+/// A client that samples the daemon and accumulates the traffic counters of its SAs.
 #[derive(Debug)]
 pub(crate) struct Source {
     socket: PathBuf,
-    /// Of each pair of Child SAs, by our SPI.
+    /// The last traffic counters of each Child SA, by inbound SPI.
     seen: BTreeMap<u32, Traffic>,
     sums: BTreeMap<String, Connection>,
     cursor: EventCursor,
-    /// The connections that are configured, asked for again when that has changed: with a thousand of them this
-    /// answer takes the member's controller longer than all others.
+    /// The names of the configured connections, cached until the configuration changes. With a
+    /// thousand connections, this request takes the controller longer than all the others.
     configured: Option<BTreeSet<String>>,
-    /// When the daemon that told them started.
+    /// The start time of the daemon from which `configured` was read.
     started_unix_ms: u64,
-    /// Those that have to do with who owns, the last [`EVENTS_KEPT`].
+    /// The last [`EVENTS_KEPT`] events about ownership changes.
     events: Vec<Event>,
 }
 
@@ -114,10 +117,10 @@ impl Source {
         }
     }
 
-    /// How the member is now.
+    /// Returns a new sample of the member.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// Fails if the daemon does not answer.
     pub(crate) fn sample(&mut self) -> Result<Sample, ClientError> {
         let mut client = Client::connect(&self.socket, PATIENCE)?;
         let status = status(&mut client)?;
@@ -126,7 +129,7 @@ impl Source {
             _ => Vec::new(),
         };
         let new = match client.events(&mut self.cursor) {
-            // A daemon of an earlier release tells none.
+            // A daemon of an earlier release does not support events.
             Err(ClientError::NotUnderstood) => {
                 self.configured = None;
                 Vec::new()
@@ -199,7 +202,7 @@ fn status(client: &mut Client) -> Result<Status, ClientError> {
     }
 }
 
-/// The names of the connections in the configuration.
+/// Returns the names of the configured connections.
 fn configured(client: &mut Client) -> Result<BTreeSet<String>, ClientError> {
     let question = RequestKind::Settings(SettingsRequest { with_keys: false });
     let ResponseKind::Settings(settings) = client.call(question)? else {
@@ -209,7 +212,7 @@ fn configured(client: &mut Client) -> Result<BTreeSet<String>, ClientError> {
     Ok(names.map(str::to_owned).collect())
 }
 
-/// Whether an event belongs to a takeover or a handover.
+/// Returns whether an event is part of a failover or a switchover.
 fn is_about_owners(event: &str) -> bool {
     ["owner_failed", "leader_changed", "ownership_taken", "owner_changed", "handover_done"]
         .contains(&event)
@@ -220,12 +223,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_connection_carried_goes_on_over_rekeys_and_takeovers() {
+    fn connection_traffic_counters_continue_across_rekeys_and_failovers() {
         let carried = |octets_in| Traffic { octets_in, ..Traffic::default() };
         let mut sum = Connection::default();
         sum.add(&carried(0), &carried(100));
         sum.add(&carried(100), &carried(130));
-        // Another owner counts the same SA anew.
+        // After a failover, the SA's counter restarts.
         sum.add(&carried(130), &carried(7));
         assert_eq!(sum.octets_in, 137);
     }

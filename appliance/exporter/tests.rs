@@ -13,7 +13,7 @@ use std::os::unix::net::UnixListener;
 /// Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A daemon that answers `status` with a role, and every other request with nothing of use.
+/// A mock daemon that answers every request with a status that contains only its role.
 struct Daemon {
     folder: tempfile::TempDir,
     role: Arc<Mutex<Role>>,

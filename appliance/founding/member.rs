@@ -1,4 +1,5 @@
-//! A member's `holdfast.toml`, in the order and the words of the example that has every key.
+//! Generates a member's `holdfast.toml`, in the order and wording of the complete example
+//! configuration.
 
 use super::{Member, Plan, Service, Shared, peer};
 use crate::config::shared;
@@ -9,7 +10,8 @@ use std::net::SocketAddr;
 use toml::Table;
 use zeroize::Zeroizing;
 
-/// The text for `member`. Paths are relative to its folder, so that this can be copied anywhere.
+/// Returns the configuration file of `member`. Paths are relative, so that the member's directory
+/// can be copied anywhere.
 pub(super) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
     let Member { id, name, ports, .. } = member;
     let mut text = format!(
@@ -51,7 +53,8 @@ pub(super) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
     }
 }
 
-/// Where `holdfast-target` comes to, if a target needs it.
+/// Returns the `[targets]` section with the address for `holdfast-target` agents, if any target
+/// needs an agent.
 fn notices(own: SocketAddr, settings: &SettingMap) -> String {
     let needs = |target: Table| {
         target.get("delivery").is_some_and(|it| it.as_str() == Some("marked"))
@@ -71,7 +74,7 @@ fn notices(own: SocketAddr, settings: &SettingMap) -> String {
     text
 }
 
-/// A line with its comment, which begins where it does in the example.
+/// Appends a setting and its comment, aligned as in the example configuration.
 fn explained(text: &mut String, setting: &str, comment: &str) {
     let _ = writeln!(text, "{setting:<42} # {comment}");
 }
@@ -113,7 +116,7 @@ fn devices([outside, inside]: &[String; 2]) -> String {
         quoted(outside),
         quoted(inside)
     );
-    // Only cards are fast enough for it to matter.
+    // CPU pinning matters only for physical NICs.
     if outside.parse::<Device>().is_ok_and(|device| !device.is_virtual()) {
         text += "\n[dpdk]\n";
         explained(

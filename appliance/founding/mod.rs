@@ -1,18 +1,20 @@
-//! The files of a new cluster: what its members, its targets and its peers need to begin.
+//! Cluster bootstrap: generates the files that a new cluster's members, targets and peers need.
 //!
 //! ```text
-//!   Plan --> lab/m1/ m2/ m3/    holdfast.toml, certificates, keys: what goes to /etc/holdfast there
-//!            lab/peers/road/    the other end of a connection, for whoever runs it
-//!            lab/targets.sh     what makes a host a target
-//!            lab/authority/     what admits further members, to lock away
+//!   Plan --> lab/m1/ m2/ m3/    holdfast.toml, certificates and keys, for /etc/holdfast
+//!            lab/peers/road/    the peer's configuration for one connection
+//!            lab/targets.sh     the script that configures a host as a target
+//!            lab/authority/     the CA for adding members; keep it in a safe place
 //! ```
 //!
-//! In place of a cluster that is lost there are the members and the authority alone: peers and targets have theirs.
+//! When a lost cluster is replaced, only the members' files and the CA are generated, because peers
+//! and targets are already configured.
 //!
-//! What it is not: it judges no plan. [`Config`] does, which reads each member's file before anybody else may.
+//! This module does not validate the plan itself. Each member's file is loaded with [`Config`]
+//! before the directory is published.
 //!
-//! Contract: the folder is there with everything in it or not at all, and nothing is overwritten; each file is its
-//! owner's only; the authority's key and a member's are in one folder each.
+//! The directory is created completely or not at all, and nothing is overwritten. Only the owner
+//! can read the files. The CA key and each member's key are each in exactly one directory.
 
 mod member;
 mod peer;
@@ -30,83 +32,85 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// What lies beside the members' folders, so that no member can have these names.
+/// The names of the entries beside the members' directories, which cannot be used as member names.
 pub const RESERVED: [&str; 3] = ["authority", "peers", "targets.sh"];
 
-/// Of 32 letters each, without those that are taken for each other: 260 bits, more than any algorithm uses.
+/// The length of a generated pre-shared key. With 32 unambiguous characters that is 260 bits, more
+/// than any algorithm uses.
 const KEY_LETTERS: usize = 52;
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
-/// A cluster that is to be. Its names are those of files and of sections as well: letters, digits, `.`, `_` and `-`.
+/// The description of a cluster to create. Its names are also used for files and sections, so they
+/// may contain only letters, digits, `.`, `_` and `-`.
 #[derive(Debug)]
 pub struct Plan {
-    /// What its certificates and its peers call it.
+    /// The cluster's name, used in its certificates and its peers' configuration.
     pub name: String,
-    /// Its members, in the order of their ids.
+    /// The members, in the order of their IDs.
     pub members: Vec<Member>,
-    /// What they share.
+    /// The cluster-wide configuration.
     pub shared: Shared,
 }
 
-/// What all members of a new cluster go by.
+/// The source of a new cluster's cluster-wide configuration.
 #[derive(Debug)]
 pub enum Shared {
-    /// The beginning of a first cluster, which its peers and targets are to be told.
+    /// A first installation, for which the configuration of peers and targets is generated too.
     First(Service),
-    /// What a cluster had that is lost: its peers and targets know.
+    /// The settings of a lost cluster, whose peers and targets are already configured.
     Former(SettingMap),
 }
 
-/// Whom a first cluster serves, and through whom.
+/// The addresses, targets and connections of a first installation.
 #[derive(Debug)]
 pub struct Service {
-    /// What peers connect to.
+    /// The common address (cluster VIP) that peers connect to.
     pub common: Located,
-    /// The next hop to peers beyond that network.
+    /// The next hop to peers outside the common address's subnet.
     pub gateway: Option<Ipv4Addr>,
-    /// The targets' route to the peers' inner addresses.
+    /// The inside address, which is the targets' next hop to the peers' inner addresses.
     pub inside: Located,
-    /// Who serves.
+    /// The targets (backends).
     pub targets: Vec<Target>,
-    /// Who may connect.
+    /// The IKE connections.
     pub connections: Vec<Connection>,
 }
 
-/// One member.
+/// A member of the new cluster.
 #[derive(Debug)]
 pub struct Member {
-    /// Its number in the cluster, from 1.
+    /// The member ID, starting at 1.
     pub id: u64,
-    /// The name of its folder.
+    /// The name of the member's directory.
     pub name: String,
-    /// Where it listens for the others.
+    /// The address on which the member listens for the other members.
     pub address: SocketAddr,
-    /// Its ports outside and inside; `None` makes it a witness.
+    /// The devices of the outside and inside ports, or `None` for a witness.
     pub ports: Option<[String; 2]>,
 }
 
-/// An address and the network it is in.
+/// An IPv4 address with its subnet.
 #[derive(Debug, Clone, Copy)]
 pub struct Located {
-    /// The address.
+    /// The host address.
     pub address: Ipv4Addr,
-    /// What is directly reachable there.
+    /// The directly connected subnet.
     pub network: Prefix,
 }
 
-/// One target.
+/// A target (backend) of the new cluster.
 #[derive(Debug)]
 pub struct Target {
-    /// Its name.
+    /// The target's name.
     pub name: String,
-    /// Its own address on the inside network.
+    /// The target's address on the inside network.
     pub address: Ipv4Addr,
 }
 
-/// A peer's way in.
+/// An IKE connection of the new cluster.
 #[derive(Debug)]
 pub struct Connection {
-    /// Its name.
+    /// The connection's name.
     pub name: String,
     /// The peer's inner addresses.
     pub inner: Vec<Prefix>,
@@ -114,21 +118,21 @@ pub struct Connection {
     pub key: Zeroizing<String>,
 }
 
-/// Why there is no cluster.
+/// An error in creating a cluster's files.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundingError {
-    /// A file could not be made: the operator or the system is at fault.
+    /// A file or certificate could not be created. The operator or the system is at fault.
     #[error(transparent)]
     File(#[from] PkiError),
-    /// No member would start like this: the operator is at fault.
+    /// The resulting configuration is invalid. The operator is at fault.
     #[error("{0}")]
     Unsound(String),
 }
 
-/// Draws a pre-shared key that can be typed and read out.
+/// Generates a random pre-shared key that is easy to type and to read aloud.
 ///
 /// # Errors
-/// When the system has no randomness.
+/// Fails if the system provides no random numbers.
 pub fn draw_key() -> Result<Zeroizing<String>, FoundingError> {
     let mut octets = Zeroizing::new([0; KEY_LETTERS]);
     getrandom::fill(&mut *octets)
@@ -137,10 +141,11 @@ pub fn draw_key() -> Result<Zeroizing<String>, FoundingError> {
     Ok(Zeroizing::new(octets.iter().map(letter).collect()))
 }
 
-/// Makes `folder` with all that `plan` needs, and tells what may not be meant with it.
+/// Creates `folder` with all files for `plan`, and returns any warnings about the configuration.
 ///
 /// # Errors
-/// When there is such a folder already, unless it is empty; when no member would start; when a file cannot be made.
+/// Fails if `folder` exists and is not empty, if the configuration is invalid, or if a file cannot
+/// be created.
 pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, FoundingError> {
     let draft = Draft::beside(folder)?;
     let authority = draft.path.join("authority");
@@ -153,12 +158,12 @@ pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, FoundingError> {
         tell_others(&plan.name, service, &draft.path)?;
     }
     let doubts = read_again(plan, &draft.path)?;
-    // Of a folder that exists this replaces an empty one only.
+    // The rename replaces an existing directory only if it is empty.
     fs::rename(&draft.path, folder).map_err(file(folder))?;
     Ok(doubts)
 }
 
-/// Writes what peers and targets need.
+/// Writes the files for peers and targets.
 fn tell_others(cluster: &str, service: &Service, draft: &Path) -> Result<(), FoundingError> {
     let peers = new_folder(draft.join("peers"))?;
     for connection in &service.connections {
@@ -170,7 +175,8 @@ fn tell_others(cluster: &str, service: &Service, draft: &Path) -> Result<(), Fou
     Ok(write_private(&draft.join("targets.sh"), targets.as_bytes())?)
 }
 
-/// Fills the folder of `member`. Its certificate stays with the authority too, which so knows whose id is taken.
+/// Fills the directory of `member`. A copy of its certificate stays in the CA's directory, to
+/// record that the ID is taken.
 fn equip(
     plan: &Plan,
     member: &Member,
@@ -195,18 +201,19 @@ fn equip(
     Ok(())
 }
 
-/// Reads every member's file as the member will.
+/// Loads every member's file as the daemon will, and returns the warnings.
 fn read_again(plan: &Plan, draft: &Path) -> Result<Vec<String>, FoundingError> {
     let mut doubts = Vec::new();
     let said = |problem: &Problem| {
         let Problem { what, remedy, .. } = problem;
-        // The draft is gone when this is read.
+        // Remove the temporary directory from paths, because it no longer exists when the message
+        // is read.
         let what = what.replace(&format!("{}/", draft.display()), "");
         if remedy.is_empty() { what } else { format!("{what}; {remedy}") }
     };
     for member in &plan.members {
         match Config::load(&draft.join(&member.name).join("holdfast.toml")) {
-            // What is true of one is true of all, but for a witness.
+            // All members have the same warnings, except witnesses.
             Ok(config) if doubts.is_empty() => {
                 doubts = config.warnings.iter().map(|warning| said(&warning.problem)).collect();
             }
@@ -221,13 +228,15 @@ fn read_again(plan: &Plan, draft: &Path) -> Result<Vec<String>, FoundingError> {
     Ok(doubts)
 }
 
-/// Where everything is put together; gone in the end, unless it has become the cluster's folder.
+/// The temporary directory in which the files are assembled. It is removed on drop, unless it has
+/// been renamed.
 struct Draft {
     path: PathBuf,
 }
 
 impl Draft {
-    /// On the same file system, or it could not become that folder.
+    /// Creates the temporary directory next to `folder`, because a rename works only within one
+    /// file system.
     fn beside(folder: &Path) -> Result<Self, FoundingError> {
         let mut name = OsString::from(".");
         name.push(folder.file_name().unwrap_or_default());

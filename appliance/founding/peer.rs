@@ -1,16 +1,18 @@
-//! What the other ends need: peers, and the hosts that serve.
+//! Generates the configuration of a new cluster's peers and targets.
 
 use super::{Connection, Service};
 use crate::swanctl::{self, Peer};
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
-/// Who the peer of `connection` says it is. With an `@` every program takes it for the same kind of name.
+/// Returns the IKE identity of the peer of `connection`. The `@` makes every implementation parse
+/// it as the same identity type.
 pub(super) fn identity(cluster: &str, connection: &Connection) -> String {
     format!("{}@{cluster}", connection.name)
 }
 
-/// strongSwan's side of `connection`. It is called like the cluster, because a peer may know several.
+/// Returns the peer's `swanctl.conf` for `connection`. Its section is named after the cluster,
+/// because a peer may connect to several.
 pub(super) fn swanctl(
     cluster: &str,
     service: &Service,
@@ -42,7 +44,8 @@ After `swanctl --load-all`, the first packet to {common} brings up the tunnel.",
     })
 }
 
-/// The commands that make a host a target, in an order in which no neighbour finds the common address there.
+/// Returns the script that configures a host as a target. It sets the ARP options first, so that
+/// the host never answers ARP for the common address.
 pub(super) fn targets(cluster: &str, service: &Service) -> String {
     let (common, inside) = (service.common.address, service.inside.address);
     let mut text = format!(

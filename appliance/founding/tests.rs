@@ -1,4 +1,4 @@
-//! New clusters, made as an operator makes them.
+//! Tests of `holdfast cluster new`, run through the CLI.
 
 use crate::cli::{Exit, run};
 use crate::config::shared::{Document, render};
@@ -10,13 +10,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// A sound cluster but for the folder.
+/// The arguments for a valid cluster, without the output directory.
 const WORDS: &str = "--member m1=10.99.0.1 --member m2=10.99.0.2:7100 --member m3=10.99.0.3 \
     --common 198.51.100.100/24 --gateway 198.51.100.1 --inside 192.0.2.100/24 \
     --ports 0000:41:00.0,0000:41:00.1 --target web1=192.0.2.11 --target web2=192.0.2.12 \
     --connection road=10.77.0.0/16 --connection branch.7=10.78.0.0/24,10.79.0.0/24";
 
-/// What the command printed, its complaints, and how it ended.
+/// The exit status, stdout and stderr of a command.
 struct Ran {
     exit: Exit,
     out: String,
@@ -32,7 +32,8 @@ fn new_cluster(folder: &Path, words: &str) -> Ran {
     Ran { exit, out: text(out), complaints: text(complaints) }
 }
 
-/// A new cluster `lab` in a folder of its own, and all it said.
+/// Creates a cluster `lab` in a temporary directory, and returns both directories and the command's
+/// output.
 fn lab(words: &str) -> (tempfile::TempDir, PathBuf, Ran) {
     let home = tempfile::tempdir().unwrap();
     let lab = home.path().join("lab");
@@ -41,7 +42,7 @@ fn lab(words: &str) -> (tempfile::TempDir, PathBuf, Ran) {
     (home, lab, ran)
 }
 
-/// Every file below `folder`.
+/// Returns all files below `folder`.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
@@ -54,7 +55,7 @@ fn load(member: &Path) -> Config {
 }
 
 #[test]
-fn every_member_starts_with_its_folder_wherever_that_is_copied_to() {
+fn cluster_new_writes_member_directories_that_load_after_being_moved() {
     let (home, lab, ran) = lab(WORDS);
     assert_eq!(ran.complaints, "");
     let moved = home.path().join("elsewhere");
@@ -74,7 +75,7 @@ fn every_member_starts_with_its_folder_wherever_that_is_copied_to() {
 }
 
 #[test]
-fn each_secret_is_where_it_is_needed_and_nowhere_else() {
+fn cluster_new_writes_each_secret_only_where_it_is_needed() {
     let (_home, lab, ran) = lab(WORDS);
     let all = files(&lab);
     let with = |secret: &str| -> BTreeSet<_> {
@@ -96,7 +97,7 @@ fn each_secret_is_where_it_is_needed_and_nowhere_else() {
 }
 
 #[test]
-fn a_peer_says_what_the_members_expect_of_it() {
+fn cluster_new_writes_a_peer_config_that_matches_the_members_config() {
     let (_home, lab, _) = lab(WORDS);
     let config = load(&lab.join("m2"));
     let peer = fs::read_to_string(lab.join("peers/branch.7/swanctl.conf")).unwrap();
@@ -118,7 +119,7 @@ fn a_peer_says_what_the_members_expect_of_it() {
 }
 
 #[test]
-fn a_witness_has_no_ports_and_one_member_may_have_others() {
+fn cluster_new_supports_witnesses_and_per_member_ports() {
     let words =
         format!("{WORDS} --witness m2 --name home --ports m3=net_tap0,iface=a,net_tap1,iface=b");
     let (_home, lab, ran) = lab(&format!("{words} --json"));
@@ -135,7 +136,7 @@ fn a_witness_has_no_ports_and_one_member_may_have_others() {
 }
 
 #[test]
-fn every_problem_is_told_at_once_and_nothing_is_written() {
+fn cluster_new_reports_all_argument_errors_at_once_and_writes_nothing() {
     let home = tempfile::tempdir().unwrap();
     let words = "--member m1=10.99.0 --member m2=10.99.0.2 --member m2=10.99.0.2 --member peers=10.99.0.4 \
         --witness m9 --common 198.51.100.0/24 --gateway 192.0.2.1 --inside 192.0.2.100/24 \
@@ -182,7 +183,7 @@ fn every_problem_is_told_at_once_and_nothing_is_written() {
 }
 
 #[test]
-fn nothing_is_overwritten_and_nothing_half_made_stays() {
+fn cluster_new_overwrites_nothing_and_leaves_no_partial_output() {
     let (home, lab, _) = lab(WORDS);
     let before: Vec<_> = files(&lab).iter().map(|path| fs::read(path).unwrap()).collect();
     let again = new_cluster(&lab, WORDS);
@@ -197,7 +198,7 @@ fn nothing_is_overwritten_and_nothing_half_made_stays() {
 }
 
 #[test]
-fn a_key_that_a_peer_has_already_is_taken_from_its_file() {
+fn cluster_new_reads_an_existing_psk_from_a_file() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("key");
     fs::write(&file, "a \"good\" \\ key\n").unwrap();
@@ -229,12 +230,12 @@ fn a_key_that_a_peer_has_already_is_taken_from_its_file() {
     );
 }
 
-/// The members of a cluster in place of a lost one.
+/// The member arguments for a cluster that replaces a lost cluster.
 const ANEW: &str = "--member n1=10.99.1.1 --member n2=10.99.1.2 --member n3=10.99.1.3 --witness n3 \
     --ports 0000:41:00.0,0000:41:00.1";
 
 #[test]
-fn in_place_of_a_lost_cluster_there_are_other_members_and_all_else_stays() {
+fn cluster_new_from_an_export_replaces_the_members_and_keeps_the_configuration() {
     let (home, lab, _) = lab(WORDS);
     let before = load(&lab.join("m1"));
     let document = Document::load(&lab.join("m1/holdfast.toml")).unwrap();
@@ -271,7 +272,7 @@ fn in_place_of_a_lost_cluster_there_are_other_members_and_all_else_stays() {
 }
 
 #[test]
-fn a_lost_cluster_needs_its_keys_and_takes_no_second_opinion() {
+fn cluster_new_from_an_export_rejects_missing_keys_and_conflicting_options() {
     let (home, lab, _) = lab(WORDS);
     let document = Document::load(&lab.join("m1/holdfast.toml")).unwrap();
     let shown = home.path().join("shown.toml");
@@ -292,14 +293,14 @@ fn a_lost_cluster_needs_its_keys_and_takes_no_second_opinion() {
     assert!(!home.path().join("anew").exists());
 }
 
-/// The words behind `cluster new lab` in a page, over as many lines as end in a backslash.
+/// Returns the arguments after `cluster new lab` in a manual page, with continuation lines joined.
 fn example(page: &str) -> String {
     let (_, words) = page.split_once("holdfast cluster new lab").unwrap();
     words.replace("\\\n", " ").lines().next().unwrap().to_owned()
 }
 
 #[test]
-fn the_examples_of_the_manual_make_the_files_that_it_shows() {
+fn cluster_new_examples_in_the_manual_produce_the_documented_files() {
     let page = include_str!("../../docs/start.md");
     let (_home, lab, ran) = lab(&example(page));
     for printed in [&ran.out, &ran.complaints] {

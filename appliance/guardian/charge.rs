@@ -1,12 +1,12 @@
-//! What a daemon tells its guardian: two files beside the operator's socket.
+//! The two files, next to the control socket, through which the daemon informs its guardian.
 //!
 //! ```text
-//!   daemon  --SOCKET.life---->  guardian   the locks of its threads (`locks`), a new file for each start
-//!           --SOCKET.charge-->             which process that is, how many locks, whom to tell; JSON
+//!   daemon  --SOCKET.life---->  guardian   the threads' locks (`locks`); new for each start
+//!           --SOCKET.charge-->             JSON: process number, lock count, members to notify
 //! ```
 //!
-//! A guardian that starts later, or again, finds what it needs. Files, and no connection, because a connection that
-//! ends proves nothing, and would have to be made anew by both.
+//! Files let a guardian that starts late or restarts find what it needs. A connection would not do:
+//! its end does not prove a crash, and both sides would have to reconnect.
 
 use super::locks::LifeLocks;
 use crate::config::files::{STATE_BYTES_MAX, read_plain};
@@ -19,49 +19,51 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// A process to be watched, and who is to hear of its death. Fields are only ever added.
+/// A daemon process to watch, and the members to notify if it dies. Fields may only be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Charge {
-    /// The member.
+    /// The member ID.
     pub(super) member: u64,
-    /// The number that its process drew, in hexadecimal: JSON's numbers are not as long everywhere.
+    /// The process's random number, in hexadecimal because not every JSON parser supports 64-bit
+    /// integers.
     pub(super) process: String,
-    /// How many of its threads hold a lock.
+    /// The number of threads that hold a lock.
     pub(super) locks: u32,
-    /// What proves to them who tells: the files of the cluster's authority, and of the member's certificate and key.
+    /// The files with which the guardian authenticates to the other members.
     pub(super) proof: Proof,
-    /// Where members listen that know what to do about a death.
+    /// The addresses of the members that support crash reports, by member ID.
     pub(super) others: BTreeMap<u64, Vec<SocketAddr>>,
-    /// The sequence number of the first kernel log record after the process started, if the daemon could read the log.
+    /// The sequence number of the first kernel log record after the process started, if the daemon
+    /// could read the log.
     #[serde(default)]
     pub(super) kernel_log_from: Option<u64>,
 }
 
-/// Files, all PEM.
+/// The paths of a member's TLS credentials, all in PEM format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
-    /// The cluster's certificate authority.
+    /// The cluster's CA certificate.
     pub ca: PathBuf,
     /// The member's certificate.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The member's private key.
     pub key: PathBuf,
 }
 
 impl Charge {
-    /// The charge of the daemon with this operator's socket.
+    /// Reads the file that the daemon with this control socket has written.
     pub(super) fn read(socket: &Path) -> io::Result<Self> {
         let text = read_plain(&beside(socket, "charge"), STATE_BYTES_MAX)?;
         serde_json::from_slice(&text).map_err(io::Error::from)
     }
 
-    /// The number of the process.
+    /// Returns the process's random number.
     pub(super) fn number(&self) -> Option<u64> {
         u64::from_str_radix(&self.process, 16).ok()
     }
 }
 
-/// Where the locks of the daemon with this operator's socket lie.
+/// Returns the path of the lock file of the daemon with this control socket.
 pub(super) fn locks_beside(socket: &Path) -> PathBuf {
     beside(socket, "life")
 }
@@ -73,23 +75,26 @@ fn beside(socket: &Path, kind: &str) -> PathBuf {
     path.into()
 }
 
-/// The daemon's part: its locks, and what it has told its guardian.
+/// The daemon's side of crash monitoring: its locks, and the information last written for the
+/// guardian.
 #[derive(Debug)]
 pub struct Ward {
     locks: &'static LifeLocks,
     socket: PathBuf,
-    /// How many threads are to hold a lock before anything is told.
+    /// The number of threads that must hold a lock before the guardian is informed.
     threads: u32,
     told: Charge,
 }
 
 impl Ward {
-    /// Makes the locks of the process that drew the number `process`, and takes that of the calling thread.
+    /// Creates the locks for the process with the random number `process`, and takes the calling
+    /// thread's lock.
     ///
     /// # Errors
-    /// What the system says. The daemon runs as well without, and its death is noticed by its silence.
+    /// Returns any I/O error. The daemon can run without a guardian; a crash is then detected by
+    /// missing heartbeats.
     pub fn new(socket: &Path, member: u64, process: u64, proof: Proof) -> io::Result<Self> {
-        // What is there is about another process.
+        // An existing file belongs to an earlier process.
         let _none = fs::remove_file(beside(socket, "charge"));
         let locks = LifeLocks::create(&locks_beside(socket), process)?;
         locks.hold()?;
@@ -99,21 +104,23 @@ impl Ward {
         Ok(Self { locks, socket: socket.to_owned(), threads: 1, told })
     }
 
-    /// The locks, for the other threads.
+    /// Returns the locks, for the other threads to take theirs.
     #[must_use]
     pub const fn locks(&self) -> &'static LifeLocks {
         self.locks
     }
 
-    /// So many threads beside the first one can send.
+    /// Sets the number of threads, other than the first, that can send packets and so must hold a
+    /// lock.
     pub const fn expect(&mut self, others: u32) {
         self.threads = others.saturating_add(1);
     }
 
-    /// Tells the guardian whom it is to tell, where that changed.
+    /// Writes the members that the guardian must notify, if they have changed.
     ///
     /// # Errors
-    /// What the system says, or that a thread has no lock: then no proof would be one.
+    /// Returns any I/O error. Also fails if a thread holds no lock, because released locks would
+    /// then not prove that the process is dead.
     pub fn tell(&mut self, others: BTreeMap<u64, Vec<SocketAddr>>) -> io::Result<()> {
         if self.locks.held() != self.threads {
             return Err(io::Error::other(
@@ -138,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_charge_is_told_once_every_thread_has_its_lock_and_when_it_changes() {
+    fn guardian_file_is_written_once_all_threads_hold_locks_and_on_each_change() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("m.socket");
         let others = |ids: &[u64]| {
@@ -161,7 +168,7 @@ mod tests {
         let charge = Charge::read(&socket).unwrap();
         assert_eq!((charge.member, charge.number(), charge.locks), (3, Some(u64::MAX), 1));
         assert_eq!(charge.others.len(), 2);
-        // What a later release adds is left alone.
+        // Fields added by a later release are ignored.
         let text = r#"{"member":1,"process":"a","locks":2,"others":{},"more":[1],
             "proof":{"ca":"a","certificate":"b","key":"c"}}"#;
         fs::write(beside(&socket, "charge"), text).unwrap();

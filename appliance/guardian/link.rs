@@ -1,4 +1,5 @@
-//! A connection to one member, made while all is well: when a process has died there is no time for that.
+//! The guardian's connection to one member. It is opened in advance, because connecting after a
+//! crash would take too long.
 
 use super::Death;
 use super::charge::Proof;
@@ -11,20 +12,20 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-/// How long a connection may take to stand, and its TLS for each step.
+/// The timeout for connecting, and for each read or write.
 const CONNECT: Duration = Duration::from_secs(1);
 
-/// First and longest pause before a member is dialled again.
+/// The initial and the maximum delay before reconnecting.
 const REDIAL_MS: (u64, u64) = (50, 2_000);
 
-/// How often a standing connection is looked at for reasons to give it up. Certificates are read anew with each
-/// connection.
+/// The interval at which an open connection checks whether it is still needed.
 const LOOK: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
-/// Looks after which a connection is made anew, so that it shows the certificate that its member has by now.
+/// The number of checks after which the guardian reconnects. Each new connection rereads the
+/// certificates, so this picks up a renewed certificate.
 const LOOKS_MAX: u32 = 3_600;
 
-/// Whom to tell of what.
+/// The local member, and a member to notify at one of its addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Way {
     pub(super) from: u64,
@@ -32,7 +33,8 @@ pub(super) struct Way {
     pub(super) address: SocketAddr,
 }
 
-/// Keeps a connection to a member until it was told of the death, or nobody wants it any more.
+/// Keeps a connection to a member until the crash has been reported or the connection is no longer
+/// needed.
 pub(super) fn keep(way: Way, proof: &Proof, death: &Death) {
     let mut pause_ms = REDIAL_MS.0;
     while death.is_awaited(way) {
@@ -45,7 +47,7 @@ pub(super) fn keep(way: Way, proof: &Proof, death: &Death) {
                     "connected to member {}; ready to report a crash of the local daemon",
                     way.to
                 );
-                // Whatever ended it, it proves nothing.
+                // A connection that ends for any other reason proves nothing, so reconnect.
                 if let Ok(true) = connection.attend(way, death) {
                     return;
                 }
@@ -91,7 +93,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the death and tells it. Returns whether it did.
+    /// Waits for the process to die and reports it. Returns whether a report was sent.
     fn attend(&mut self, way: Way, death: &Death) -> io::Result<bool> {
         for _ in 0..LOOKS_MAX {
             let (is_dead, has_news) = {
@@ -115,7 +117,8 @@ impl Connection {
         Ok(false)
     }
 
-    /// Tells it, and stays until the other side has read it: to close at once could take it back.
+    /// Sends the report and waits for the member to close the connection. Closing first could
+    /// discard the report.
     fn tell(&mut self, process: u64) -> io::Result<()> {
         self.write(&process.to_be_bytes())?;
         self.tls.send_close_notify();
@@ -125,7 +128,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Nothing but TLS itself is ever expected.
+    /// Processes incoming TLS records. No application data is expected.
     fn read(&mut self) -> io::Result<()> {
         if self.tls.read_tls(&mut self.stream)? == 0 {
             return Err(ErrorKind::UnexpectedEof.into());

@@ -1,17 +1,18 @@
-//! Locks that the kernel lets go when the thread that holds them is dead: a file of them, mapped by the daemon and
-//! by its guardian.
+//! Robust mutexes that the kernel releases when their thread dies, in a file that the daemon and
+//! its guardian both map.
 //!
 //! ```text
-//!   8 octets      8         4       4            64 each
-//!   magic         process   void    (nothing)    pthread_mutex_t, robust and shared between processes
+//!   8 bytes       8         4       44           64 each
+//!   magic         process   void    (unused)     pthread_mutex_t, robust and process-shared
 //! ```
 //!
-//! Each thread that can send takes one of its own before it sends anything, and never lets go. The kernel does it in
-//! `do_exit`, behind the last instruction of the thread and long before sockets and memory are given back
-//! (`exit_robust_list`; set_robust_list(2)). So when all are let go, nothing is left that could send.
+//! Each thread that can send packets takes its own lock before it sends anything, and never
+//! releases it. The kernel releases the lock in `do_exit`, after the thread's last instruction and
+//! long before sockets and memory are freed (`exit_robust_list`; set_robust_list(2)). Once all
+//! locks are released, no thread is left that could send.
 //!
-//! The file is a new one for each start. A word that says "free" means that nobody has taken the lock yet, never that
-//! somebody died.
+//! Each start creates a new file. An unlocked mutex means that no thread has taken it yet, never
+//! that a thread has died.
 #![allow(
     unsafe_code,
     reason = "the standard library has no lock that is shared and outlives its holder"
@@ -26,7 +27,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Locks of one process: a controller and more workers than any card has queues for.
+/// The maximum number of locks per process: one for the controller, and more workers than any NIC
+/// has queues for.
 pub const LOCKS_MAX: u32 = 254;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"HFLOCKS1");
@@ -37,7 +39,7 @@ const FILE_BYTES: usize = HEADER_BYTES + LOCK_BYTES * LOCKS_MAX as usize;
 const _: () = assert!(size_of::<libc::pthread_mutex_t>() <= LOCK_BYTES);
 const _: () = assert!(align_of::<libc::pthread_mutex_t>() <= LOCK_BYTES);
 
-/// The mapped file, whichever end has it.
+/// The mapped lock file, in either the daemon or the guardian.
 #[derive(Debug)]
 struct Mapped(MmapRaw);
 
@@ -46,7 +48,7 @@ impl Mapped {
         MmapOptions::new().len(FILE_BYTES).map_raw(file).map(Self)
     }
 
-    /// The lock of this number; `None` beyond the last.
+    /// Returns the lock with this number, or `None` if the number is out of range.
     fn lock(&self, number: u32) -> Option<*mut libc::pthread_mutex_t> {
         let at = LOCK_BYTES.checked_mul(usize::try_from(number).ok()?)?;
         let fits = number < LOCKS_MAX;
@@ -55,13 +57,14 @@ impl Mapped {
 
     fn void(&self) -> &AtomicU32 {
         let at = self.0.as_mut_ptr().wrapping_add(VOID_AT).cast::<UnsafeCell<u32>>();
-        // SAFETY: the mapping is longer than the header and page-aligned, so `at` is aligned for an AtomicU32, which
-        // has the layout of u32; nobody reads or writes it but through this; the reference borrows the mapping.
+        // SAFETY: the mapping is longer than the header and page-aligned, so `at` is aligned for an
+        // AtomicU32, which has the layout of u32. The word is only accessed atomically, and the
+        // reference borrows the mapping.
         unsafe { &*at.cast::<AtomicU32>() }
     }
 }
 
-/// The daemon's end.
+/// The daemon's view of the lock file.
 #[derive(Debug)]
 pub struct LifeLocks {
     mapped: Mapped,
@@ -70,10 +73,10 @@ pub struct LifeLocks {
 }
 
 impl LifeLocks {
-    /// Puts a new file at `path` for the process that drew the number `process`.
+    /// Creates a new lock file at `path` for the process with the random number `process`.
     ///
     /// # Errors
-    /// What the system says.
+    /// Fails if the file cannot be created or mapped.
     pub fn create(path: &Path, process: u64) -> io::Result<&'static Self> {
         let unfinished = path.with_extension("life-new");
         let _none = std::fs::remove_file(&unfinished);
@@ -84,49 +87,52 @@ impl LifeLocks {
         file.set_len(FILE_BYTES as u64)?;
         let mapped = Mapped::new(&file)?;
         std::fs::rename(&unfinished, path)?;
-        // Never unmapped: the system's library links the locks that a thread holds.
+        // Never unmap the file: libc keeps the robust locks that a thread holds in a linked list.
         Ok(Box::leak(Box::new(Self { mapped, next: AtomicU32::new(0), held: AtomicU32::new(0) })))
     }
 
-    /// The calling thread takes a lock, and has it until it is dead. To be called before it sends anything.
+    /// Takes a lock that the calling thread holds until it dies. Call this before the thread sends
+    /// anything.
     ///
     /// # Errors
-    /// What the system says, or that there are no more. Nobody can prove a death then: see [`Self::held`].
+    /// Fails if no lock is left or a pthread call fails. The guardian then cannot prove a crash:
+    /// see [`Self::held`].
     pub fn hold(&self) -> io::Result<()> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let lock = self.mapped.lock(number).ok_or(ErrorKind::StorageFull)?;
         let mut attributes = MaybeUninit::uninit();
-        // SAFETY: it initialises what it is given.
+        // SAFETY: the pointer is valid for writes, and the call initialises the attributes.
         check(unsafe { libc::pthread_mutexattr_init(attributes.as_mut_ptr()) })?;
         let attributes = attributes.as_mut_ptr();
         // SAFETY: the attributes were initialised above.
         let shared =
             unsafe { libc::pthread_mutexattr_setpshared(attributes, libc::PTHREAD_PROCESS_SHARED) };
-        // SAFETY: likewise.
+        // SAFETY: the attributes were initialised above.
         let robust =
             unsafe { libc::pthread_mutexattr_setrobust(attributes, libc::PTHREAD_MUTEX_ROBUST) };
         check(shared).and(check(robust))?;
         // SAFETY: `lock` is inside the mapping, aligned, and this thread alone has its number.
         check(unsafe { libc::pthread_mutex_init(lock, attributes) })?;
-        // SAFETY: it was initialised above, and its mapping outlives the thread.
+        // SAFETY: the lock was initialised above, and its mapping outlives the thread.
         check(unsafe { libc::pthread_mutex_lock(lock) })?;
         self.held.fetch_add(1, Ordering::Release);
         Ok(())
     }
 
-    /// How many threads hold theirs.
+    /// Returns the number of threads that have taken a lock.
     #[must_use]
     pub fn held(&self) -> u32 {
         self.held.load(Ordering::Acquire)
     }
 
-    /// Whatever is let go from now on proves nothing: another life of this process may go on elsewhere.
+    /// Invalidates the locks, so that their release no longer proves a crash. Used when a clone of
+    /// this process may be running elsewhere.
     pub fn make_void(&self) {
         self.mapped.void().store(1, Ordering::SeqCst);
     }
 }
 
-/// The guardian's end.
+/// The guardian's view of the lock file.
 #[derive(Debug)]
 pub struct Watched {
     mapped: Mapped,
@@ -134,10 +140,11 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// The file at `path`, if it is that of `process`, whose threads hold so many locks.
+    /// Opens the lock file at `path`, which must belong to `process`. `locks` is the number of
+    /// locks that its threads hold.
     ///
     /// # Errors
-    /// What the system says, or that it is another file.
+    /// Returns any I/O error, or `InvalidData` if the file does not match.
     pub fn open(path: &Path, process: u64, locks: u32) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         let mut head = [0; 16];
@@ -151,23 +158,23 @@ impl Watched {
         Ok(Self { mapped: Mapped::new(&file)?, locks })
     }
 
-    /// Waits until every thread that held a lock is dead. Returns whether that is proved: not where a lock was free,
-    /// or the daemon has said that it proves nothing.
+    /// Waits until every thread that held a lock is dead. Returns whether the process is proved
+    /// dead, which is not so if a lock was never taken or the daemon has invalidated the locks.
     #[must_use]
     pub fn wait_for_death(self) -> bool {
         let all_dead = (0..self.locks).all(|number| self.is_dead(number));
         all_dead && self.mapped.void().load(Ordering::SeqCst) == 0
     }
 
-    /// Waits for one thread.
+    /// Waits for one lock, and returns whether its holder has died.
     fn is_dead(&self, number: u32) -> bool {
         let Some(lock) = self.mapped.lock(number) else { return false };
-        // SAFETY: `lock` is inside the mapping and aligned. The daemon initialised it before it named the file; were it
-        // all zeroes, it would be a free lock.
+        // SAFETY: `lock` is inside the mapping and aligned. The daemon initialised it before it
+        // named the file; were it all zeroes, it would be a free lock.
         let outcome = unsafe { libc::pthread_mutex_lock(lock) };
         if matches!(outcome, 0 | libc::EOWNERDEAD) {
-            // SAFETY: this thread has it now, and must not when the mapping ends. Not made consistent, it is of no use to
-            // anybody from here on, and says so: ENOTRECOVERABLE.
+            // SAFETY: this thread now holds the lock, and must release it before the mapping ends.
+            // The lock is not made consistent, so later attempts to take it return ENOTRECOVERABLE.
             unsafe { libc::pthread_mutex_unlock(lock) };
         }
         matches!(outcome, libc::EOWNERDEAD | libc::ENOTRECOVERABLE)
@@ -186,7 +193,7 @@ mod tests {
 
     const PROCESS: u64 = 77;
 
-    /// Threads that hold a lock each until they are told to end.
+    /// Starts threads that each hold a lock until their sender is dropped.
     fn holders(
         locks: &'static LifeLocks,
         count: u32,
@@ -206,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn death_is_proved_when_the_last_thread_is_gone_and_not_before() {
+    fn crash_is_proved_only_after_the_last_lock_holder_has_exited() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("m.life");
         let locks = LifeLocks::create(&path, PROCESS).unwrap();
@@ -226,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_free_lock_and_a_void_file_prove_nothing() {
+    fn an_untaken_lock_or_invalidated_lock_file_does_not_prove_a_crash() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("m.life");
         let locks = LifeLocks::create(&path, PROCESS).unwrap();
@@ -244,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn another_process_has_another_file() {
+    fn a_lock_file_of_another_process_or_with_a_bad_size_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("m.life");
         let _first = LifeLocks::create(&path, PROCESS).unwrap();

@@ -1,19 +1,22 @@
-//! `holdfast guardian`: proves that the daemon beside it is dead, and tells the other members.
+//! `holdfast guardian`, the crash monitor: proves that the local daemon is dead, and notifies the
+//! other members.
 //!
 //! ```text
-//!   daemon: every thread that can send holds a lock ---- killed ----> the kernel lets them go
+//!   daemon: every thread that can send holds a lock ---- killed ----> the kernel releases them
 //!                                                                        |  0.2 ms
-//!   guardian, a process of its own:  waits for the last one  <-----------'
-//!                                    "process 7 of member 1 is dead"  ---> every other member, mutual TLS
+//!   guardian, a separate process:  waits for the last lock  <------------'
+//!                                  "process 7 of member 1 is dead"  ---> other members, mutual TLS
 //! ```
 //!
-//! What it is not: a judge. Silence, a connection that ends or a lock that cannot be read prove nothing, and it says
-//! nothing then. A daemon that is stopped, traced or writes a core dump holds its locks. Without a guardian, and with one
-//! that is late, a dead owner is followed when its lease has ended.
+//! The guardian never guesses. Silence, a closed connection or an unreadable lock prove nothing, so
+//! it reports nothing in those cases. A daemon that is stopped, traced or writing a core dump still
+//! holds its locks. If the guardian is missing or late, a dead owner is replaced once its lease has
+//! expired.
 //!
-//! What it says stays true: it names the process by the number that this one drew at its start. Of a machine that is
-//! copied together with its memory two processes have the same number; the daemon that learns of it makes its locks void
-//! before it ends, and the guardian checks for itself in case the daemon was killed first (`clones`).
+//! A report stays true forever, because it names the process by the random number that the process
+//! chose at startup. If a machine is cloned with its memory, two processes share that number. A
+//! daemon that detects this invalidates its locks before it exits, and the guardian also checks in
+//! case the daemon was killed first (`clones`).
 
 pub mod charge;
 mod clones;
@@ -38,27 +41,31 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
-/// Between two looks whether there is another daemon, or other members: both take longer to come.
+/// The interval between checks for a new daemon process or a changed member list. Both take longer
+/// than this to appear.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
-/// How long members are told of a death that could not be told at once. They have noticed by themselves then.
+/// The time for which a crash report is retried. After that, the other members have detected the
+/// crash themselves.
 const TELL: Duration = Duration::from_secs(2);
 
 /// The guardian reports its state to the daemon this often, for `holdfast cluster status`.
 const REPORT_AGAIN: Duration = Duration::from_secs(2);
 
-/// Above ordinary threads, like the daemon's controller: a proof that waits for a processor is late.
+/// The guardian's real-time priority. It equals the controller's, so that a crash report does not
+/// wait for a CPU.
 const REAL_TIME_PRIORITY: i32 = 10;
 
-/// The death of one process, awaited.
+/// The state of watching one daemon process for its death.
 #[derive(Debug)]
 pub(crate) struct Death {
     process: u64,
-    /// Readable from then on.
+    /// An eventfd that becomes readable when the death is to be reported.
     signal: OwnedFd,
-    /// Whom to tell.
+    /// The members to notify, with their addresses.
     ways: Mutex<BTreeSet<Way>>,
-    /// The process was dead for a while, or its death cannot be proved.
+    /// Whether watching has ended: the process has been dead for a while, or its death cannot be
+    /// proved.
     over: AtomicBool,
     clones: Mutex<CloneCheck>,
 }
@@ -87,10 +94,11 @@ impl Death {
         !self.over.load(Ordering::Relaxed) && ways.contains(&way)
     }
 
-    /// Waits for it, and has it told.
+    /// Waits for the process to die, and signals the threads that notify the members.
     fn await_it(&self, watched: Watched) {
         let _ordinary = crate::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
-        // The order matters: a clone that is made after the check has a daemon that is dead in both machines.
+        // The order matters: a clone that is made after the check has a daemon that is dead in both
+        // machines.
         if watched.wait_for_death() && self.clones().allows_report() {
             let _told = rustix::io::write(&self.signal, &1u64.to_ne_bytes());
             tracing::info!(
@@ -103,7 +111,7 @@ impl Death {
         self.over.store(true, Ordering::Relaxed);
     }
 
-    /// Tells these from now on. Returns those that were not told before.
+    /// Replaces the members to notify, and returns the entries that are new.
     fn set_ways(&self, ways: BTreeSet<Way>) -> Vec<Way> {
         let mut known = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
         let new = ways.difference(&known).copied().collect();
@@ -112,10 +120,11 @@ impl Death {
     }
 }
 
-/// Watches the daemon with this operator's socket, and each that starts in its place, until the process is ended.
+/// Watches the daemon with this control socket, and every daemon that later replaces it, until this
+/// process is stopped.
 ///
 /// # Errors
-/// When the system gives no thread or descriptor.
+/// Fails if a thread or file descriptor cannot be created.
 pub fn run(socket: &Path, policy: WithoutCloneDetection) -> io::Result<()> {
     let _ordinary = crate::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
     let mut awaited: Option<Arc<Death>> = None;
@@ -130,7 +139,8 @@ pub fn run(socket: &Path, policy: WithoutCloneDetection) -> io::Result<()> {
     }
 }
 
-/// Watches another process where there is one, and tells whom the charge says.
+/// Starts watching the process in `charge` if it is new, and updates the connections to the members
+/// listed there.
 fn look_at(
     charge: &Charge,
     socket: &Path,
@@ -142,7 +152,7 @@ fn look_at(
     let death = if let Some(death) = known {
         Arc::clone(death)
     } else {
-        // Another start in between: its own charge comes soon.
+        // If the daemon has restarted in the meantime, it will soon write a new file.
         let Ok(watched) = Watched::open(&locks_beside(socket), process, charge.locks) else {
             return Ok(());
         };
@@ -194,7 +204,8 @@ fn report(socket: &Path, death: &Weak<Death>) {
         let answer = Client::connect(socket, REPORT_AGAIN)
             .and_then(|mut daemon| daemon.call(RequestKind::ServiceReport(report)));
         if answer.is_ok() {
-            // The daemon is alive and reads the kernel log itself. Catching up now leaves little to read after a crash.
+            // The daemon is alive and reads the kernel log itself. Catching up now leaves little to
+            // read after a crash.
             death.clones().allows_report();
         }
         thread::sleep(REPORT_AGAIN);
@@ -229,7 +240,7 @@ mod tests {
         }
     }
 
-    /// Turns the transport until it tells something.
+    /// Drives the transport until it returns an event.
     fn next_event(poll: &mut Poll, transport: &mut Transport) -> TransportEvent {
         let mut events = Events::with_capacity(16);
         loop {
@@ -246,11 +257,11 @@ mod tests {
     }
 
     #[test]
-    fn another_member_hears_of_a_death_and_whose_it_was() {
+    fn guardian_reports_a_crash_with_the_member_id_and_process_number() {
         let folder = tempfile::tempdir().unwrap();
         pki::init(folder.path(), "test", &[1, 2]).unwrap();
         let socket = folder.path().join("m1.socket");
-        // An address nobody listens on at the moment.
+        // Find an unused port.
         let address: SocketAddr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
 
         let (end, ends) = mpsc::channel::<()>();

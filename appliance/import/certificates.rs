@@ -1,6 +1,7 @@
-//! Certificates, revocation lists and private keys, where the other programs keep them.
+//! Finds certificates, CRLs and private keys in the directories of strongSwan and libreswan.
 //!
-//! They load whole folders: every authority there is believed, and a key belongs to the certificate that it fits.
+//! Those programs load whole directories: they trust every CA found there, and pair each private
+//! key with the certificate that it matches.
 
 use super::files::Files;
 use super::identity::Who;
@@ -14,12 +15,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use x509_parser::extensions::GeneralName;
 
-/// The number of times a private key is tried with a certificate, in all.
+/// The maximum total number of attempts to match a private key with a certificate.
 const KEY_TRIALS_MAX: usize = 1_024;
 
-/// Where a program looks.
+/// The directories in which a program looks for certificates, keys and CRLs.
 pub(super) struct Folders {
-    /// Certificates of hosts.
+    /// The directories with end-entity certificates.
     pub(super) hosts: Vec<PathBuf>,
     pub(super) keys: Vec<PathBuf>,
     pub(super) authorities: Vec<PathBuf>,
@@ -27,7 +28,7 @@ pub(super) struct Folders {
 }
 
 impl Folders {
-    /// Beside a `swanctl.conf`.
+    /// Returns the standard directories next to a `swanctl.conf`.
     pub(super) fn of_swanctl(folder: &Path) -> Self {
         let all = |names: &[&str]| names.iter().map(|name| folder.join(name)).collect();
         Self {
@@ -38,7 +39,7 @@ impl Folders {
         }
     }
 
-    /// Beside an `ipsec.conf`.
+    /// Returns the standard directories next to an `ipsec.conf`.
     pub(super) fn of_ipsec(folder: &Path) -> Self {
         let one = |name: &str| vec![folder.join("ipsec.d").join(name)];
         Self {
@@ -59,7 +60,7 @@ pub(super) struct Facts {
     pub(super) names: Vec<Identity>,
 }
 
-/// A certificate of ours, with its key.
+/// A gateway certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Own {
     pub(super) name: String,
@@ -77,7 +78,7 @@ pub(super) struct Authority {
     pub(super) facts: Facts,
 }
 
-/// Everything that was found.
+/// The certificates, keys and CRLs that were found.
 #[derive(Default)]
 pub(super) struct Certificates {
     hosts: Vec<PathBuf>,
@@ -85,7 +86,7 @@ pub(super) struct Certificates {
     pub(super) authorities: Vec<Authority>,
     /// CRLs that cannot be read or belong to none of the CAs.
     pub(super) unused_crls: Vec<PathBuf>,
-    /// Certificates of ours that connections show.
+    /// The gateway certificates that connections use.
     pub(super) own: Vec<Own>,
     /// Results by certificate file, so that each file is examined once.
     facts: BTreeMap<PathBuf, Option<Facts>>,
@@ -94,7 +95,7 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
-    /// Looks through the folders, and at the CA certificates that the configuration names.
+    /// Scans the directories, and loads the CA certificates that the configuration names.
     pub(super) fn find(
         folders: &Folders,
         named: &[String],
@@ -141,7 +142,8 @@ impl Certificates {
         found
     }
 
-    /// Gives each CA its latest CRL. One that is out of date is assigned too, since it still revokes certificates.
+    /// Assigns each CA its latest CRL. An outdated CRL is assigned too, since it still revokes
+    /// certificates.
     fn assign(&mut self, crls: Vec<PathBuf>, files: &mut Files) {
         let mut crls: Vec<_> = crls
             .into_iter()
@@ -183,7 +185,8 @@ impl Certificates {
         self.facts.entry(path.to_owned()).or_insert_with(|| facts_of(&files.octets(path)?)).as_ref()
     }
 
-    /// Returns the certificate for a connection, which names files or leaves the choice to `identity`.
+    /// Returns the certificate for a connection, which names files or leaves the choice to
+    /// `identity`.
     pub(super) fn choose(
         &mut self,
         named: &[String],
@@ -264,7 +267,8 @@ impl Certificates {
             let pem = plain_pem(&private, Wanted::Keys, None);
             match pem.and_then(|pem| Credential::from_pem(&octets, pem.as_bytes())) {
                 Ok(_) => return Ok(key.clone()),
-                // Which key is meant nobody knows before its passphrase is typed.
+                // An encrypted key cannot be matched without its passphrase, so only other errors
+                // are kept.
                 Err(PkiError::OtherKey | PkiError::NoKey) => {}
                 Err(other) => fault = other,
             }
@@ -289,7 +293,8 @@ impl Certificates {
         })
     }
 
-    /// The file that a connection names: as it is, or in the folders.
+    /// Resolves a certificate name in a connection, as an absolute path or as a file in the
+    /// certificate directories.
     fn place_of(&self, name: &str) -> Option<PathBuf> {
         let path = Path::new(name);
         if path.is_absolute() && path.exists() {
@@ -299,7 +304,8 @@ impl Certificates {
         self.hosts.iter().find(|known| known.file_name() == file).cloned()
     }
 
-    /// Returns the CAs that a connection names by file or by subject, and the intermediate CAs below them.
+    /// Returns the CAs that a connection names by file or by subject, and the intermediate CAs
+    /// below them.
     pub(super) fn authorities(&self, named: &[String]) -> Result<Vec<String>, String> {
         let mut found: Vec<&Authority> = Vec::new();
         for name in named {
@@ -330,7 +336,7 @@ impl Certificates {
     }
 }
 
-/// The file's name without its ending, and a number where another has that.
+/// Returns the file name without its extension, with a number appended if that name is taken.
 fn new_name<'a>(path: &Path, known: impl Iterator<Item = &'a str> + Clone) -> String {
     let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
     let stem = stem.unwrap_or_else(|| "certificate".to_owned());

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 #[derive(Default)]
 pub(super) struct Daemon {
     pub(super) servers: Vec<Server>,
-    /// Why each of the other RADIUS servers cannot be imported.
+    /// The reason why each of the other RADIUS servers cannot be imported.
     pub(super) unusable_servers: Vec<String>,
     /// DNS servers that clients of every pool get.
     pub(super) dns: Vec<IpAddr>,
@@ -23,7 +23,7 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// Reads the file if it exists, and records at `all` what applies to every connection.
+    /// Reads the file if it exists, and records findings that apply to every connection in `all`.
     pub(super) fn read(path: &Path, files: &mut Files, all: &mut Source) -> Self {
         let mut daemon = Self::default();
         let Some(text) = path.exists().then(|| files.optional(path)).flatten() else {

@@ -1,4 +1,4 @@
-//! Tests that defaults and seemingly harmless options do not change a meaning silently.
+//! Tests that differing defaults and seemingly harmless options never change behaviour silently.
 
 use super::meaning_tests::{PEOPLE, SITE, conf, expect, gateway_files, ipsec, swanctl, try_import};
 use super::*;
@@ -86,7 +86,7 @@ fn a_restart_action_is_reported_unless_start_covers_it() {
 }
 
 #[test]
-fn a_guessed_dialect_follows_habits_and_is_in_the_summary() {
+fn the_dialect_is_guessed_from_typical_options_and_the_summary_says_so() {
     let base = format!("conn a; authby=secret; auto=add; rightsubnet=10.2.0.0/16; {ENDS}");
     for (lines, expected, is_guess) in [
         ("type=tunnel", Dialect::StrongSwan, true),

@@ -1,7 +1,7 @@
-//! Reports where Holdfast's defaults differ from those of the other programs.
+//! Reports where Holdfast's defaults differ from those of strongSwan and libreswan.
 //!
-//! A difference that applies to nearly every file is stated once, at the top of the result. A connection gets a comment
-//! of its own only if the file suggests that its peers are affected.
+//! A difference that applies to nearly every file is stated once, at the top of the result. A
+//! connection gets a comment of its own only if the file suggests that its peers are affected.
 
 use super::proposals::Protocol;
 use super::sides::Dialect;

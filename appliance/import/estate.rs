@@ -1,4 +1,5 @@
-//! The keys, users, pools, servers and certificates of a configuration, and which of them each connection needs.
+//! The keys, users, pools, servers and certificates of a configuration, and which of them each
+//! connection needs.
 
 use super::certificates::{Authority, Certificates, Own};
 use super::daemon::Daemon;
@@ -16,14 +17,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use zeroize::Zeroizing;
 
-/// A name with its password.
+/// A user name and its password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) name: String,
     pub(super) password: Zeroizing<String>,
 }
 
-/// Addresses that peers get.
+/// A pool of addresses that are leased to peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Pool {
     pub(super) name: String,
@@ -49,7 +50,7 @@ pub(super) struct Server {
     pub(super) accounting: bool,
 }
 
-/// Everything beside the connections.
+/// Everything in the source configuration except the connections.
 #[derive(Default)]
 pub(super) struct Estate {
     pub(super) keys: Vec<Key>,

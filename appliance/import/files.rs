@@ -1,4 +1,4 @@
-//! The files of a configuration: the one that is named, and what it includes.
+//! Reads the main configuration file and the files that it includes, within size limits.
 
 use super::{ImportError, text};
 use crate::config::key;
@@ -7,19 +7,20 @@ use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// Files within files, as deep as the other programs go.
+/// The maximum nesting depth of includes, the same as in strongSwan and libreswan.
 pub(super) const DEPTH_MAX: usize = 10;
-/// The number of files that are read, and of `include` statements. One file for each connection is common.
+/// The maximum number of files, and of `include` statements. One file per connection is common.
 pub(super) const FILES_MAX: usize = 8_192;
-/// The size of one file. The largest configurations have a few megabytes.
+/// The maximum size of one file. The largest configurations have a few megabytes.
 pub(super) const FILE_BYTES_MAX: u64 = 16 << 20;
-/// The size of all files together. A file that is included twice counts twice.
+/// The maximum size of all files together. A file that is included twice counts twice.
 const TOTAL_BYTES_MAX: u64 = 64 << 20;
-/// The number of options and sections in all files: 50 for each connection of the largest configuration.
+/// The maximum number of options and sections in all files: 50 for each connection of the largest
+/// configuration.
 const STATEMENTS_MAX: usize = 200_000;
-/// The number of bytes in the name of an option or section.
+/// The maximum length of an option or section name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
-/// The number of directory entries that are looked at, in all.
+/// The maximum total number of directory entries that are examined.
 const ENTRIES_MAX: usize = 1 << 18;
 
 /// A reader of files that remembers which ones it could not read.
@@ -32,7 +33,7 @@ pub(super) struct Files {
     bytes: u64,
     /// The first limit that was exceeded. Nothing is read after that.
     exceeded: Option<ImportError>,
-    /// What was left out, each with its reason.
+    /// The items that were not imported, each with the reason.
     pub(super) left_out: Vec<String>,
 }
 
@@ -44,7 +45,8 @@ impl Files {
         text.map_err(|source| ImportError::Unreadable { path: path.to_owned(), source })
     }
 
-    /// Returns an error if a limit was exceeded, because the result would then lack an unknown part.
+    /// Returns an error if a limit was exceeded, because the result would then lack an unknown
+    /// part.
     pub(super) fn within_limits(&mut self) -> Result<(), ImportError> {
         self.exceeded.take().map_or(Ok(()), Err)
     }
@@ -158,7 +160,8 @@ impl Files {
         files
     }
 
-    /// Returns the files that `pattern` stands for in order, or the pattern itself if it has no wildcard.
+    /// Returns the files that match `pattern` in sorted order, or the pattern itself if it has no
+    /// wildcard.
     fn matching(&mut self, pattern: &Path) -> Vec<PathBuf> {
         let mut found = vec![PathBuf::new()];
         for part in pattern.components() {
@@ -211,10 +214,11 @@ fn decoded(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
     })
 }
 
-/// Whether a name fits a pattern of the shell's.
+/// Returns whether a name matches a shell glob pattern.
 fn fits(pattern: &[char], name: &[char]) -> bool {
     let (mut rest, mut left) = (pattern, name);
-    // Where the last star stood, and what was left of the name there: it takes one letter more at each failure.
+    // The pattern after the last `*`, and the rest of the name at that point. After each mismatch
+    // the `*` consumes one more character.
     let mut star: Option<(&[char], &[char])> = None;
     loop {
         match (rest, left) {
@@ -238,7 +242,7 @@ fn fits(pattern: &[char], name: &[char]) -> bool {
     }
 }
 
-/// What of a pattern is left behind one letter that fits its beginning.
+/// Matches one character against the start of a pattern, and returns the rest of the pattern.
 fn one(pattern: &[char], letter: char) -> Option<&[char]> {
     match pattern {
         ['?', after @ ..] => Some(after),
@@ -264,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_fit_as_in_a_shell() {
+    fn include_patterns_match_like_shell_globs() {
         for (pattern, name, expected) in [
             ("*.conf", "a.conf", true),
             ("*.conf", "a.conf.old", false),
@@ -283,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_found_in_order_and_hidden_ones_are_not() {
+    fn includes_are_sorted_and_skip_hidden_files() {
         let folder = tempfile::tempdir().unwrap();
         for name in ["b.conf", "a.conf", ".c.conf", "d.txt"] {
             std::fs::write(folder.path().join(name), name).unwrap();

@@ -1,20 +1,20 @@
-//! Who a peer is, as strongSwan and libreswan write it, and as our configuration does.
+//! Translates IKE identities from the notation of strongSwan and libreswan into Holdfast's.
 
 use super::{ranges, text};
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::Identity;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Whom a text means.
+/// The set of peers that an identity string selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Who {
-    /// Whoever it is.
+    /// Any peer.
     Anybody,
-    /// One identity.
+    /// Exactly one identity.
     Exactly(Identity),
-    /// Everybody who fits a pattern.
+    /// Every identity that matches a pattern.
     Like(String),
-    /// Somebody our configuration has no words for, and why.
+    /// An identity that Holdfast's configuration cannot express, with the reason.
     Unusable(&'static str),
 }
 
@@ -23,7 +23,7 @@ const CERTIFICATE: &str = "this value refers to a certificate instead of naming 
 const WORDLESS: &str = "Holdfast does not support this type of identity";
 
 impl Who {
-    /// Reads an identity.
+    /// Parses an identity in the notation of strongSwan or libreswan.
     pub(super) fn of(text: &str) -> Self {
         let text = text::plain(text);
         let text = text.trim();
@@ -34,11 +34,11 @@ impl Who {
         }
         match text {
             "" | "*" | "%any" | "%any6" | "%any4" | "0.0.0.0" | "::" | "0::0" => Self::Anybody,
-            // An identity that may be another name in the peer's certificate.
+            // These keywords take the identity from a certificate.
             _ if text.starts_with("%fromcert") || text.starts_with("%cert") => {
                 Self::Unusable(CERTIFICATE)
             }
-            // The subject of a certificate, in either way to write it.
+            // A distinguished name, separated by commas or by slashes.
             _ if text.contains('=') => subject(text),
             // Such as `%any%`, which scripts write after a user's name and which matches nobody.
             _ if text.starts_with('%') => Self::Unusable(WORDLESS),
@@ -46,12 +46,12 @@ impl Who {
         }
     }
 
-    /// The one identity that is meant, if it is one.
+    /// Returns the identity if exactly one is selected.
     pub(super) const fn exactly(&self) -> Option<&Identity> {
         if let Self::Exactly(identity) = self { Some(identity) } else { None }
     }
 
-    /// Whether `identity` may be meant.
+    /// Returns whether `identity` is selected.
     pub(super) fn admits(&self, identity: &Identity) -> bool {
         match self {
             Self::Anybody => true,
@@ -68,7 +68,7 @@ impl Who {
     }
 }
 
-/// The whole subject of a certificate: `C=CH, CN=moon` or `/C=CH/CN=moon`.
+/// Parses a distinguished name: `C=CH, CN=moon` or `/C=CH/CN=moon`.
 fn subject(text: &str) -> Who {
     let parts = text.strip_prefix('/').map(|text| text.split('/').collect::<Vec<_>>().join(", "));
     let text = parts.as_deref().unwrap_or(text);
@@ -82,16 +82,18 @@ fn subject(text: &str) -> Who {
     name.map_or(Who::Unusable(WORDLESS), exactly)
 }
 
-/// Returns whether `remote_id` understands a pattern: `*` before a suffix, or as a value in a subject.
+/// Returns whether `remote_id` understands a pattern: `*` before a suffix, or as a value in a
+/// subject.
 pub(super) fn is_supported(pattern: &str) -> bool {
-    // A bare `*` stands for one type of identity there, and would admit every type here.
+    // In the source, a bare `*` covers one identity type. In Holdfast it would admit every type.
     pattern
         .strip_prefix('*')
         .is_some_and(|suffix| !suffix.trim().is_empty() && !suffix.contains('*'))
         || matches!(pattern.parse(), Ok(Identity::Distinguished(_)))
 }
 
-/// An identity whose kind stands before it; `None` if that is no kind.
+/// Parses an identity with a type prefix. Returns `None` if `kind` is not a known type, or if a
+/// hexadecimal value is invalid.
 fn typed(kind: &str, name: &str) -> Option<Who> {
     let kind = match kind {
         "ipv4" | "ipv6" | "keyid" | "asn1dn" | "asn1gn" => kind,
@@ -126,7 +128,7 @@ fn typed(kind: &str, name: &str) -> Option<Who> {
     })
 }
 
-/// An identity whose kind is seen from its form.
+/// Parses an identity without a type prefix, and infers the type from its form.
 fn untyped(text: &str) -> Who {
     if let Ok(address) = text.parse::<IpAddr>() {
         return exactly(of_address(address));
@@ -161,12 +163,13 @@ fn untyped(text: &str) -> Who {
     })
 }
 
-/// The identity, if our configuration has words for it.
+/// Returns `Who::Exactly` if Holdfast's configuration can express the identity, and `Who::Unusable`
+/// otherwise.
 fn exactly(identity: Identity) -> Who {
     if written(&identity).is_some() { Who::Exactly(identity) } else { Who::Unusable(WORDLESS) }
 }
 
-/// The identity of a host that is known by its address.
+/// Returns the IP address identity for `address`.
 pub(super) const fn of_address(address: IpAddr) -> Identity {
     match address {
         IpAddr::V4(address) => Identity::Ipv4(address),
@@ -174,7 +177,7 @@ pub(super) const fn of_address(address: IpAddr) -> Identity {
     }
 }
 
-/// The address that an identity is.
+/// Returns the address of an IP address identity.
 pub(super) const fn address_of(identity: &Identity) -> Option<IpAddr> {
     match identity {
         Identity::Ipv4(address) => Some(IpAddr::V4(*address)),
@@ -183,7 +186,8 @@ pub(super) const fn address_of(identity: &Identity) -> Option<IpAddr> {
     }
 }
 
-/// The identity as our configuration reads it, if it can.
+/// Returns the identity in Holdfast's notation, or `None` if the text would not parse back to the
+/// same identity.
 pub(super) fn written(identity: &Identity) -> Option<String> {
     let text = match identity {
         Identity::Ipv4(address) => Ipv4Addr::to_string(address),
@@ -219,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_of_an_identity_is_written_in_ours() {
+    fn every_identity_notation_is_translated_to_holdfast_notation() {
         for (text, expected) in [
             ("moon.example.org", "moon.example.org"),
             ("@moon.example.org", "moon.example.org"),
@@ -246,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_one_identity_is_told_apart() {
+    fn wildcards_patterns_and_unsupported_identities_are_distinguished() {
         for text in ["", "%any", "*", "0.0.0.0", "::"] {
             assert_eq!(Who::of(text), Who::Anybody, "{text}");
         }

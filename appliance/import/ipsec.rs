@@ -1,4 +1,4 @@
-//! The meaning of the sections of an `ipsec.conf`, for strongSwan and for libreswan.
+//! Interprets the sections of an `ipsec.conf` as strongSwan or libreswan does.
 
 use super::estate::{Estate, Pool};
 use super::files::Files;
@@ -22,7 +22,7 @@ const LIMITS: Limits = Limits {
     window: &["replay-window"],
 };
 
-/// The beginnings of libreswan's keywords for addresses that a peer has behind its NAT.
+/// The prefixes of libreswan's keywords for the addresses of a peer behind a NAT.
 const VIRTUAL: &[&str] = &["vhost:", "vnet:", "%no", "%priv", "%all", "%v4:", "%v6:"];
 
 /// The number of characters of a public key that a comment shows.
@@ -36,7 +36,7 @@ pub(super) fn is_loaded(settings: &Settings) -> bool {
     settings.get("auto").is_some_and(|auto| LOADED.contains(&auto.as_str()))
 }
 
-/// Reads `config setup` into `all`, which stands for every connection.
+/// Reads `config setup` into `all`, which collects the settings that apply to every connection.
 pub(super) fn setup(settings: &Settings, dialect: Dialect, all: &mut Source, estate: &mut Estate) {
     all.uniqueness = match settings.get("uniqueids") {
         None => Some(Uniqueness::Implied),
@@ -93,7 +93,7 @@ pub(super) struct Reader<'a> {
     pub(super) listen: Option<&'a str>,
     pub(super) estate: &'a mut Estate,
     pub(super) files: &'a mut Files,
-    /// The stand-in for every connection.
+    /// A pseudo-connection that collects the settings and findings for all connections.
     pub(super) all: &'a mut Source,
 }
 
@@ -202,7 +202,7 @@ impl Conn<'_> {
         self.pools(source, estate);
         self.algorithms(source);
         self.lifetimes(source);
-        // Libreswan makes a connection of each pair.
+        // Libreswan creates a separate connection for each subnet pair.
         source.options.per_subnet_pair =
             self.get("leftsubnets").or(self.get("rightsubnets")).is_some();
         source.find_peer("auto");
@@ -291,7 +291,8 @@ impl Conn<'_> {
         Who::of(id.strip_prefix('%').filter(|_| !is_keyword).unwrap_or(id))
     }
 
-    /// Returns the identity of an end without `leftid` or `rightid`, which is the value of `left` or `right`.
+    /// Returns the identity of an end without `leftid` or `rightid`, which is the value of `left`
+    /// or `right`.
     fn identity_of_host(&self, hosts: &str) -> Who {
         match hosts.parse::<IpAddr>() {
             Ok(address) if !address.is_unspecified() => Who::Exactly(identity::of_address(address)),
@@ -490,7 +491,8 @@ impl Conn<'_> {
                     ),
                 );
             }
-            // A refused pool is recorded without addresses, so that it is not also reported as missing.
+            // A refused pool is recorded without addresses, so that it is not also reported as
+            // missing.
             let addresses = addresses.into_iter().collect();
             let new = || Pool { name: item.to_owned(), addresses, dns: dns.clone() };
             if estate.pools.entry(item.to_owned()).or_insert_with(new).dns != dns {

@@ -1,4 +1,5 @@
-//! Pre-shared keys: what octets a written one is, and which of many belongs to whom.
+//! Decodes pre-shared keys, and selects the key that strongSwan or libreswan would use for each
+//! peer.
 
 use super::identity::{self, Who};
 use super::text;
@@ -9,7 +10,8 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use zeroize::Zeroizing;
 
-/// A key and who has it; nobody named means everybody.
+/// A pre-shared key and the identities that it belongs to. Without owners, the key applies to every
+/// peer.
 pub(super) struct Key {
     pub(super) owners: Vec<Who>,
     pub(super) psk: SecretBytes,
@@ -23,20 +25,20 @@ pub(super) struct Chosen<'a> {
     pub(super) has_rival: bool,
 }
 
-/// The number of keys that are compared of those that do not name the peer, in each group of such keys.
+/// The maximum number of keys that are compared from each group of keys that do not name the peer.
 const UNNAMED_COMPARED: usize = 8;
 
-/// What is said of a key that is none.
+/// The explanation for a secret that is missing or cannot be decoded.
 pub(super) const BROKEN: &str =
     "the secret is missing, or is not valid hexadecimal (after 0x) or base64 (after 0s)";
 
 /// The explanation for a secret that Holdfast has no use for.
 pub(super) const OTHER_KIND: &str = "this type of secret cannot be imported";
-/// The number of keys whose owner is a pattern, each of which is compared with every peer.
+/// The maximum number of keys whose owner is a pattern. Each such key is compared with every peer.
 pub(super) const PATTERNS_MAX: usize = 256;
 
-/// The octets of a key that is no text in quotes: hexadecimal behind `0x`, base64 behind `0s`. `None` where
-/// the other programs have no key either.
+/// Decodes an unquoted key: hexadecimal after `0x`, base64 after `0s`, and otherwise plain text.
+/// Returns `None` if the key is empty or invalid, as it then is for the other programs too.
 pub(super) fn of_word(word: &str) -> Option<SecretBytes> {
     let prefix = word.get(..2).unwrap_or_default();
     let octets = match prefix {
@@ -46,12 +48,13 @@ pub(super) fn of_word(word: &str) -> Option<SecretBytes> {
     (!octets.is_empty()).then(|| octets.as_slice().into())
 }
 
-/// The octets of digits without a prefix.
+/// Decodes hexadecimal digits that have no `0x` prefix.
 pub(super) fn from_hex(digits: &str) -> Option<SecretBytes> {
     of_word(&Zeroizing::new(format!("0x{digits}")))
 }
 
-/// How well owners fit somebody: 0 not at all, 1 as anybody, 2 by name.
+/// Grades how well a key's owners match an identity: 0 for no match, 1 for a wildcard, 2 for an
+/// exact match.
 fn fit(owners: &[Who], identity: Option<&Identity>) -> u8 {
     let one = |owner: &Who| match (owner, identity) {
         (Who::Anybody, _) => 1,
@@ -62,7 +65,7 @@ fn fit(owners: &[Who], identity: Option<&Identity>) -> u8 {
     owners.iter().map(one).max().unwrap_or(1)
 }
 
-/// Returns the first few places of keys, or the last few.
+/// Returns the first few or the last few key indexes.
 fn preferred(places: &[usize], prefers_first: bool) -> &[usize] {
     let (first, last) =
         (places.chunks(UNNAMED_COMPARED).next(), places.rchunks(UNNAMED_COMPARED).next());
@@ -73,8 +76,9 @@ fn preferred(places: &[usize], prefers_first: bool) -> &[usize] {
 /// The keys of a configuration, indexed by their owners.
 pub(super) struct Keys<'a> {
     keys: &'a [Key],
-    /// Whether a key with several owners must fit both ends, as in libreswan. For strongSwan one end is enough.
-    /// Of keys that fit equally well, libreswan takes the first and strongSwan the last.
+    /// Whether a key with several owners must fit both ends, as in libreswan. For strongSwan one
+    /// end is enough. Of keys that fit equally well, libreswan takes the first and strongSwan the
+    /// last.
     is_strict: bool,
     /// The identities that keys name, in the order of the files.
     named: Vec<&'a Identity>,
@@ -112,7 +116,8 @@ impl<'a> Keys<'a> {
         Some(Self { keys, is_strict, named, of_owner, shared_by, general })
     }
 
-    /// Returns the key that the other programs use between `own` and a peer. `None` is a peer that no key names.
+    /// Returns the key that the other programs use between `own` and `peer`. A `peer` of `None`
+    /// means a peer that no key names.
     fn between(&self, own: Option<&Identity>, peer: Option<&Identity>) -> Option<Chosen<'a>> {
         let of_peer = peer.and_then(|peer| self.of_owner.get(peer));
         let of_own = [&self.of_owner, &self.shared_by].into_iter().filter_map(|it| it.get(own?));
@@ -135,7 +140,8 @@ impl<'a> Keys<'a> {
         Some(Chosen { psk, has_rival })
     }
 
-    /// Returns every peer that can use a connection, with its key: those that keys name, then all others.
+    /// Returns every peer that can use a connection, with its key: first the peers that keys name,
+    /// then one entry for all others.
     pub(super) fn peers(
         &self,
         own: &Who,
@@ -165,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_written_key_is_the_octets_that_others_make_of_it() {
+    fn psks_are_decoded_as_strongswan_and_libreswan_decode_them() {
         for (word, expected) in [
             ("plain", Some(&b"plain"[..])),
             ("0x00ff:10_a", Some(&[0x00, 0x0f, 0xf1, 0x0a])),
@@ -199,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_that_names_both_ends_is_taken_first() {
+    fn a_psk_that_names_both_ends_is_preferred() {
         let keys = [
             key(&["moon"], "own"),
             key(&["sun"], "peer"),
@@ -217,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_may_come_is_named_by_the_keys() {
+    fn the_peers_of_a_wildcard_connection_are_derived_from_the_psk_owners() {
         let keys = [
             key(&["moon", "carol@x"], "c"),
             key(&["dave@x"], "d"),

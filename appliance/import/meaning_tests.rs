@@ -1,4 +1,4 @@
-//! Tests that each option and default which changes a meaning is translated or reported.
+//! Tests that each option and default that affects behaviour is translated or reported.
 
 use super::options::{self, Place};
 use super::tests::configured;
@@ -11,7 +11,7 @@ const WIDER: &str = "# allows more than before: ";
 const REFUSED: &str = "# cannot be used yet: ";
 const SECRETS: &str = ": PSK key\nann %any% : EAP a\nbob %any% : XAUTH b\n";
 
-/// Imports the first of some files, beside the certificates of a gateway with two CAs.
+/// Writes the files next to the certificates of a gateway with two CAs, and imports the first file.
 pub(super) fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, ImportError> {
     let folder = gateway_files(files);
     let import = import(&folder.path().join(files[0].0), choices)?;
@@ -21,7 +21,7 @@ pub(super) fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Im
     Ok(import)
 }
 
-/// Writes some files beside the certificates of a gateway with two CAs.
+/// Writes the files next to the certificates of a gateway with two CAs.
 pub(super) fn gateway_files(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let [hosts, keys, cas] = match files[0].0 {
@@ -69,7 +69,8 @@ pub(super) fn swanctl(connections: &str, rest: &str) -> Import {
     try_import(&[("swanctl.conf", &text.replace("; ", "\n"))], &Choices::default()).unwrap()
 }
 
-/// Asserts that lines with these beginnings are in the result or, after `!`, are not.
+/// Asserts that the result has a line with each prefix, or has no such line if the prefix starts
+/// with `!`.
 #[track_caller]
 pub(super) fn expect(import: &Import, expected: &[&str]) {
     for line in expected {
@@ -92,7 +93,7 @@ const AS_WRITTEN: &str = "local_ts = [\"10.1.0.0/16\"]";
 const SWAPPED: &str = "local_ts = [\"10.2.0.0/16\"]";
 
 #[test]
-fn sides_are_decided_as_the_programs_do_and_a_guess_is_reported() {
+fn the_local_side_is_chosen_as_in_the_source_program_and_a_guess_is_reported() {
     for (ends, side, is_guess) in [
         ("left=%any; right=203.0.113.9", AS_WRITTEN, true),
         ("right=203.0.113.9", AS_WRITTEN, true),

@@ -11,8 +11,10 @@
 //! Contract:
 //! * every option is translated, listed as harmless in [`options`], or reported;
 //! * every default that differs from Holdfast's is translated or reported (see [`defaults`]);
-//! * whatever is not a comment in the result passes the checks of [`crate::config`], with the same keys;
-//! * no error and no remark contains a secret, though a section that cannot be used is a comment with its key;
+//! * whatever is not a comment in the result passes the checks of [`crate::config`], with the same
+//!   keys;
+//! * no error and no remark contains a secret, though a section that cannot be used is a comment
+//!   with its key;
 //! * text from the files can neither end a comment nor control a terminal.
 
 mod certificates;
@@ -59,9 +61,10 @@ use zeroize::Zeroizing;
 
 /// The number of connections in the files, including those that are not loaded.
 const SOURCES_MAX: usize = 4 * crate::config::CONNECTIONS_MAX;
-/// The size of the sections once `also`, `%default` and references are followed, which can double it with each line.
+/// The maximum size of the sections after expanding `also`, `%default` and references. Each such
+/// line can double the size.
 const EXPANDED_BYTES_MAX: usize = 32 << 20;
-/// The number of notes on global options that are repeated above every section.
+/// The maximum number of notes on global options that are repeated above every section.
 const REPEATED_MAX: usize = 8;
 
 /// The facts about a configuration that only the operator knows.
@@ -71,18 +74,20 @@ pub struct Choices {
     pub from_peer: bool,
     /// The program that read the `ipsec.conf`, if it should not be concluded from the file.
     pub dialect: Option<Dialect>,
-    /// The gateway's end in an `ipsec.conf`: `left`, `right`, or addresses and names of the gateway.
+    /// The gateway's end in an `ipsec.conf`: `left`, `right`, or addresses and names of the
+    /// gateway.
     pub local: Vec<String>,
 }
 
-/// What came of a configuration.
+/// The result of an import.
 #[derive(Debug)]
 pub struct Import {
-    /// Sections for our configuration, with their keys in clear.
+    /// The generated Holdfast configuration sections. They contain secrets in plain text.
     pub text: Zeroizing<String>,
-    /// What became of each connection, in the order of the file.
+    /// The outcome for each connection, in file order.
     pub connections: Vec<Outcome>,
-    /// Sections in which peers may do more than before; each says what.
+    /// The number of sections that allow peers more than the original did. Each has a comment with
+    /// the details.
     pub wider: usize,
     /// Files, keys and connections that were left out, each with its reason.
     pub left_out: Vec<String>,
@@ -90,20 +95,21 @@ pub struct Import {
     pub notes: Vec<String>,
     /// The number of connections for which the file leaves open which end is the gateway.
     pub guessed: usize,
-    /// The program as whose file an `ipsec.conf` was read, if the file leaves that open.
+    /// The program that an `ipsec.conf` was assumed to be for, if the file does not show this
+    /// clearly.
     pub guessed_dialect: Option<Dialect>,
-    /// Whether the sections name IPv6, which `[addresses]` must serve then.
+    /// Whether the sections use IPv6, which must then be configured in `[addresses]`.
     pub needs_ipv6: bool,
 }
 
-/// What became of a connection.
+/// The outcome of importing one connection.
 #[derive(Debug, Clone, Serialize)]
 pub struct Outcome {
-    /// Its name.
+    /// The connection's name in the source file.
     pub name: String,
-    /// What is in its way; nothing if it comes through.
+    /// The reasons why the connection cannot be imported. The list is empty on success.
     pub reasons: Vec<Reason>,
-    /// The names of the sections that were made from it.
+    /// The names of the sections that were generated from the connection.
     pub sections: Vec<String>,
     /// The ways in which its sections allow more than before.
     pub wider: Vec<String>,
@@ -112,14 +118,14 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// The obstacle that would be there the longest.
+    /// Returns the most fundamental obstacle, if there is any.
     #[must_use]
     pub fn obstacle(&self) -> Option<Obstacle> {
         self.reasons.iter().map(|reason| reason.kind).min()
     }
 }
 
-/// Why there is no result. The operator is at fault.
+/// The reason why an import produced no result. The operator must fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// The file cannot be read.
@@ -127,17 +133,17 @@ pub enum ImportError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// It is in neither format.
+    /// The file is valid in neither the `swanctl.conf` nor the `ipsec.conf` format.
     #[error("{path}:{line}: {what}")]
     Syntax {
         /// The file, which may be an included one.
         path: PathBuf,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong there.
+        /// The description of the syntax error.
         what: &'static str,
     },
     /// The configuration exceeds a limit.
@@ -148,19 +154,19 @@ pub enum ImportError {
         /// The limit, with its unit.
         limit: String,
     },
-    /// There is nothing in it.
+    /// The file contains no connections.
     #[error("{0}: the file contains no connections")]
     Empty(PathBuf),
 }
 
 impl Import {
-    /// How many connections come through.
+    /// Returns the number of connections that were imported.
     #[must_use]
     pub fn usable(&self) -> usize {
         self.connections.iter().filter(|connection| connection.reasons.is_empty()).count()
     }
 
-    /// How many have which obstacle, each connection counted once.
+    /// Returns the number of connections for each obstacle. Each connection is counted only once.
     #[must_use]
     pub fn obstacles(&self) -> Vec<(Obstacle, usize)> {
         let count = |kind| {
@@ -188,10 +194,10 @@ impl Import {
     }
 }
 
-/// Reads the configuration of a gateway, or of one of its peers, with all it includes.
+/// Imports the configuration of a gateway, or of one of its peers, with all included files.
 ///
 /// # Errors
-/// Returns why the file cannot be read, which limit it exceeds, or that it has no connection.
+/// Fails if the file cannot be read or parsed, exceeds a limit, or has no connection.
 pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
     let mut files = Files::default();
     let text = files.first(path)?;
@@ -283,7 +289,8 @@ fn result(
 }
 
 fn outcomes(sources: &[Source], sections: &[plan::Section]) -> Vec<Outcome> {
-    /// The number of notes of each kind that are taken from one section, which may stand for many connections.
+    /// The maximum number of notes of each kind that are taken from one section, which may
+    /// represent many connections.
     const NOTES_MAX: usize = 64;
     let mut made: Vec<Vec<&plan::Section>> = vec![Vec::new(); sources.len()];
     for section in sections {
@@ -298,7 +305,7 @@ fn outcomes(sources: &[Source], sections: &[plan::Section]) -> Vec<Outcome> {
             unique(&mut notes);
             notes
         };
-        // A connection has not come through if any of its peers is left out.
+        // A connection does not count as imported if any of its peers is left out.
         let refused = made.iter().find(|it| !it.is_usable());
         Outcome {
             name: source.name.clone(),
@@ -311,7 +318,8 @@ fn outcomes(sources: &[Source], sections: &[plan::Section]) -> Vec<Outcome> {
     sources.iter().zip(made).map(outcome).collect()
 }
 
-/// Whether it is an `ipsec.conf`: its sections have no braces. A file without any is told by its name.
+/// Returns whether the text is an `ipsec.conf`, whose sections have no braces. A file without
+/// sections is classified by its name.
 fn is_ipsec(text: &str, path: &Path) -> bool {
     let mut text = Scanner::new(text);
     loop {
@@ -336,7 +344,7 @@ struct Reading<'a> {
     folder: PathBuf,
     files: Files,
     estate: Estate,
-    /// The stand-in for every connection, at which global options are recorded.
+    /// A pseudo-connection that collects the global options.
     all: Source,
     guessed_dialect: Option<Dialect>,
 }
@@ -358,7 +366,8 @@ impl Reading<'_> {
         Ok(sources)
     }
 
-    /// Reads an `ipsec.conf` and the secrets beside it: `ipsec.secrets`, or a file with its own name.
+    /// Reads an `ipsec.conf` and the secrets next to it: `ipsec.secrets`, or a `.secrets` file with
+    /// the same stem.
     fn ipsec_conf(&mut self, text: &str, choices: &Choices) -> Result<Vec<Source>, ImportError> {
         let Self { path, folder, files, estate, all, guessed_dialect } = self;
         let sections = sections::parse(text, path, files)?;

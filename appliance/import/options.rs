@@ -1,7 +1,8 @@
 //! The table of all options of strongSwan and libreswan, with what the import does about each.
 //!
-//! The names are those of strongSwan 5.9 and 6.0 (`keywords.txt`, `swanctl.opt`) and of libreswan 3.25 to 5.4. An
-//! option that is not in the table is reported as unknown. In `ipsec.conf`, `_` is read as `-`.
+//! The names are those of strongSwan 5.9 and 6.0 (`keywords.txt`, `swanctl.opt`) and of libreswan
+//! 3.25 to 5.4. An option that is not in the table is reported as unknown. In `ipsec.conf`, `_` is
+//! read as `-`.
 
 use super::source::{Obstacle, Source, is_off};
 use Effect::{Harmless, Noted, Restriction, Translated, Unsupported, Widening};
@@ -13,7 +14,7 @@ use std::sync::LazyLock;
 /// The number of characters of a value that a comment repeats.
 const VALUE_SHOWN: usize = 120;
 
-/// The kind of section in which an option stands.
+/// The kind of section in which an option appears.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Place {
     /// `conn` of `ipsec.conf`.
@@ -54,16 +55,18 @@ enum When {
 
 #[derive(Debug, Clone, Copy)]
 enum Effect {
-    /// The reader of the format translates the option, and reports the values that it cannot translate.
+    /// The reader of the format translates the option, and reports the values that it cannot
+    /// translate.
     Translated,
-    /// The option has no influence on who gets in, what they reach or whether they can connect, beyond what
-    /// [`super::defaults`] says about all connections.
+    /// The option does not affect which peers are admitted, what they can reach or whether they can
+    /// connect, beyond what [`super::defaults`] reports for all connections.
     Harmless,
-    /// The option lets nobody else in, but the operator may miss it.
+    /// Dropping the option admits no additional peers, but the operator may miss its effect.
     Noted(When, &'static str),
     /// Peers may do more without the option.
     Widening(When, &'static str),
-    /// The option selects peers, so more peers get in without it. It has no effect on the gateway's own side.
+    /// The option restricts the peers, so more peers are admitted without it. It has no effect on
+    /// the gateway's own side.
     Restriction(&'static str),
     /// The connection cannot work without the option.
     Unsupported(When, Obstacle, &'static str),
@@ -308,7 +311,7 @@ pub(super) fn program(place: Place, name: &str) -> Option<Program> {
     find(place, name).map(|(program, _)| program)
 }
 
-/// Returns the place and name under which the table has an option of a `conn` section.
+/// Returns the place and name under which the table lists an option of a `conn` section.
 pub(super) fn of_conn(key: &str) -> (Place, &str) {
     match key.strip_prefix("left").or(key.strip_prefix("right")) {
         // `left` and `right` themselves are translated, as `id` is.
@@ -318,7 +321,7 @@ pub(super) fn of_conn(key: &str) -> (Place, &str) {
     }
 }
 
-/// An option as it stands in a file.
+/// An option as written in a file.
 #[derive(Clone, Copy)]
 pub(super) struct Setting<'a> {
     pub(super) place: Place,
@@ -336,7 +339,7 @@ impl<'a> Setting<'a> {
         Self { place, name, label: name, value, is_local: false }
     }
 
-    /// Records at a connection what is lost without this option.
+    /// Records in `source` what is lost by not importing this option.
     pub(super) fn report(self, source: &mut Source) {
         let Self { label, value, .. } = self;
         let applies = |when| match when {

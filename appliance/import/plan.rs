@@ -1,8 +1,9 @@
-//! Turns the connections of other programs into `[[connection]]` sections.
+//! Turns the connections of strongSwan and libreswan into `[[connection]]` sections.
 //!
-//! There, a connection serves every peer that has any of the keys; here, each key has its own section. There, one peer
-//! can use several connections; here, a peer gets exactly one. So connections that already served the same peers
-//! become one section, and all others stay separate.
+//! In those programs, a connection serves every peer that has any of the pre-shared keys, and one
+//! peer can use several connections. In Holdfast, each key has its own section, and a peer gets
+//! exactly one connection. Connections that served the same peers are therefore merged into one
+//! section, and all others stay separate.
 
 use super::identity::{self, Who};
 use super::keys::{Chosen, Keys};
@@ -15,11 +16,13 @@ use holdfast_ike::{Identity, Start};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 
-/// The number of pairs of a connection and one of its peers, which may be far more than the connections.
+/// The maximum number of pairs of a connection and one of its peers. There may be far more pairs
+/// than connections.
 const PEERS_MAX: usize = 16 * CONNECTIONS_MAX;
-/// The size of the subnets and comments of all sections, which are repeated for each key of a connection.
+/// The maximum size of the subnets and comments of all sections, which are repeated for each key of
+/// a connection.
 const TEXT_BYTES_MAX: usize = 16 << 20;
-/// The number of subnet pairs that are compared. With more, a join is assumed to add some.
+/// The maximum number of subnet pairs that are compared. Above it, a merge is assumed to add pairs.
 const PAIRS_COMPARED: usize = 4_096;
 
 pub(super) const PAIRS: &str = "the peer may combine any of their local subnets with any of their remote subnets, not only the original pairs";
@@ -29,12 +32,12 @@ pub(super) const ALGORITHMS: &str = "algorithms that were allowed for only some 
 /// The local and the remote subnets of one child or connection.
 pub(super) type Tunnel = (BTreeSet<String>, BTreeSet<String>);
 
-/// A future `[[connection]]`.
+/// A `[[connection]]` section to be generated.
 pub(super) struct Section {
     pub(super) name: String,
-    /// The indexes of the connections from which it was made.
+    /// The indexes of the source connections that this section was generated from.
     pub(super) sources: Vec<usize>,
-    /// The value of `remote_id`. Without it, every peer that authenticates gets in.
+    /// The value of `remote_id`. Without it, every peer that authenticates is admitted.
     pub(super) remote: Option<String>,
     pub(super) psk: Option<SecretBytes>,
     /// The authentication methods of the gateway and of its peers.
@@ -52,9 +55,10 @@ pub(super) struct Section {
     pub(super) options: Options,
     pub(super) remarks: Vec<String>,
     pub(super) wider: Vec<String>,
-    /// The reasons for which it cannot be used and is written as a comment.
+    /// The reasons why the section cannot be used and is written as a comment.
     pub(super) reasons: Vec<Reason>,
-    /// The conditions by which the other program selected its peers, and which are not checked here.
+    /// The conditions by which the other program selected its peers, and which Holdfast does not
+    /// check.
     dropped: Vec<String>,
     tunnels: Vec<Tunnel>,
 }
@@ -71,7 +75,7 @@ impl Section {
         self.reasons.push(Reason { kind, what });
     }
 
-    /// Returns whether certificates of a CA authenticate its peers.
+    /// Returns whether the section's peers authenticate with certificates from the CA `authority`.
     pub(super) fn trusts(&self, authority: &str) -> bool {
         let is_named = self.authorities.iter().any(|name| name == authority);
         self.ways.1.has_certificate() && (self.authorities.is_empty() || is_named)
@@ -104,12 +108,14 @@ impl Section {
         )
     }
 
-    /// Returns the dropped conditions without their side, which differs between mirrored connections.
+    /// Returns the dropped conditions without their side, which differs between mirrored
+    /// connections.
     fn conditions(&self) -> impl Iterator<Item = &str> {
         self.dropped.iter().map(|it| it.trim_start_matches("left").trim_start_matches("right"))
     }
 
-    /// Returns whether every peer of one of two sections with the same audience could also use the other.
+    /// Returns whether every peer of one of two sections with the same audience could also use the
+    /// other.
     fn served_same_peers(&self, other: &Self) -> bool {
         let is_same_gateway =
             (&self.local_ids, &self.local_addresses) == (&other.local_ids, &other.local_addresses);
@@ -130,7 +136,7 @@ impl Section {
             }
             self.options.per_subnet_pair |= !self.options.remote_addresses.is_empty();
         }
-        // The default of local_ts cannot be written beside subnets.
+        // The default of local_ts cannot be combined with explicit subnets.
         if self.local_ts.is_empty() != other.local_ts.is_empty() {
             self.remarks.push(OWN_ADDRESS.to_owned());
         }
@@ -150,7 +156,8 @@ impl Section {
         self.wider.extend(other.wider);
     }
 
-    /// Records that Holdfast cannot tell the peers of `later` from those of this section.
+    /// Records that Holdfast cannot distinguish the peers of `later` from the peers of this
+    /// section.
     fn hide(&mut self, later: &mut Self) {
         let first = &self.name;
         let fix = match &self.remote {
@@ -180,7 +187,8 @@ const RIVAL_KEY: &str = "psk: several keys match this peer equally well, and onl
     the original gateway prefers was imported; if the peer uses another key, add it as previous_psk";
 const OWN_ADDRESS: &str = "local_ts: add the gateway's own address if peers still need to reach it";
 
-/// Returns whether the union of all local subnets and the union of all remote subnets form a pair that no tunnel had.
+/// Returns whether the union of all local subnets and the union of all remote subnets form a pair
+/// that no tunnel had.
 pub(super) fn adds_pairs(tunnels: &[Tunnel]) -> bool {
     let local: BTreeSet<&String> = tunnels.iter().flat_map(|it| &it.0).collect();
     let remote: BTreeSet<&String> = tunnels.iter().flat_map(|it| &it.1).collect();
@@ -203,7 +211,8 @@ pub(super) fn local_ids(sections: &[&Section]) -> Vec<String> {
     ids
 }
 
-/// Returns the sections in the order in which they have to be written, or the limit that they exceed.
+/// Returns the sections in the order in which they have to be written, or the limit that they
+/// exceed.
 pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Section>, String> {
     let mut sections: Vec<Section> = Vec::new();
     let mut audiences: HashMap<Audience, Vec<usize>> = HashMap::new();
@@ -258,7 +267,8 @@ pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Se
             sections.push(section);
         }
     }
-    // Before cluster level 15 a peer gets the first section that fits, so the general ones come last.
+    // Below feature level 15 a peer gets the first section that matches, so sections without
+    // `remote_id` come last.
     sections.sort_by_key(|section| section.is_usable() && section.remote.is_none());
     finish(&mut sections);
     Ok(sections)
@@ -321,8 +331,8 @@ fn finish(sections: &mut [Section]) {
 
 type Peer<'a> = (Option<Identity>, Option<Chosen<'a>>);
 
-/// Returns the peers of a connection, without the `known` ones, which have their own. A connection that cannot work
-/// gets one section.
+/// Returns the peers of a connection, except the `known` peers, which have their own connections. A
+/// connection that cannot work gets a single entry.
 fn peers<'a>(source: &mut Source, keys: &Keys<'a>, known: &HashSet<Identity>) -> Vec<Peer<'a>> {
     for (side, who) in [("local", source.local.who.clone()), ("remote", source.remote.who.clone())]
     {
@@ -450,7 +460,8 @@ fn prefixes(end: &End, identity: Option<&Identity>) -> Vec<String> {
     end.selectors.iter().flat_map(of).collect()
 }
 
-/// Returns the outer addresses of an end: those that are configured, or else the one that is its identity.
+/// Returns the outer addresses of an end: the configured addresses, or else its identity if that is
+/// an address.
 fn outer(end: &End, identity: Option<&Identity>) -> Vec<IpAddr> {
     match identity.and_then(identity::address_of) {
         Some(address) if end.addresses.is_empty() => vec![address],

@@ -1,17 +1,18 @@
-//! Algorithms: what other programs call them, and which of a proposal there are here.
+//! Translates the IKE and ESP proposals of strongSwan and libreswan into the algorithms that
+//! Holdfast supports.
 
 use holdfast_ike::{EspProposal, IkeProposal};
 
-/// What is proposed for IKE when nothing is, in words.
+/// Holdfast's default IKE proposals, as text.
 const IKE_DEFAULTS: [&str; 2] = [
     "aes256gcm16-aes128gcm16-prfsha256-prfsha384-prfsha512-curve25519-ecp256-ecp384-ecp521-modp3072-modp4096-modp2048-ke1_mlkem768-ke1_none",
     "aes256-aes128-sha256-sha384-sha512-curve25519-ecp256-ecp384-ecp521-modp3072-modp4096-modp2048-ke1_mlkem768-ke1_none",
 ];
-/// The same for ESP.
+/// Holdfast's default ESP proposals, as text.
 const ESP_DEFAULTS: [&str; 2] =
     ["aes256gcm16-aes128gcm16-ke1_mlkem768-ke1_none", "aes256-aes128-sha256-ke1_mlkem768-ke1_none"];
 
-/// Which of the two protocols an algorithm is for.
+/// The protocol that a proposal is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Ike,
@@ -19,7 +20,7 @@ pub(super) enum Protocol {
 }
 
 impl Protocol {
-    /// The words of our defaults.
+    /// Returns Holdfast's default proposals, as text.
     pub(super) const fn defaults(self) -> [&'static str; 2] {
         match self {
             Self::Ike => IKE_DEFAULTS,
@@ -27,7 +28,7 @@ impl Protocol {
         }
     }
 
-    /// Whether our configuration takes a proposal.
+    /// Returns whether Holdfast's configuration accepts a proposal.
     fn takes(self, proposal: &str) -> bool {
         match self {
             Self::Ike => proposal.parse::<IkeProposal>().is_ok(),
@@ -36,20 +37,20 @@ impl Protocol {
     }
 }
 
-/// What came of a list of proposals.
+/// The result of translating a list of proposals.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Proposals {
-    /// Those that can be used, in our words; none means the defaults.
+    /// The usable proposals in Holdfast's notation. An empty list means the defaults.
     pub(super) taken: Vec<String>,
-    /// Algorithms there are not here.
+    /// The algorithms that Holdfast does not support.
     pub(super) missing: Vec<String>,
-    /// Whether nothing of what was asked for is left.
+    /// Whether none of the requested proposals is usable.
     pub(super) is_hopeless: bool,
-    /// Whether sequence numbers are to be extended, if that was said.
+    /// The policy for extended sequence numbers (ESN), if the list specifies one.
     pub(super) esn: Option<Esn>,
 }
 
-/// What was said of extended sequence numbers.
+/// A policy for extended sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Esn {
     Never,
@@ -59,17 +60,17 @@ pub(super) enum Esn {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// A cipher that authenticates as well.
+    /// A cipher that also provides integrity.
     Aead,
     Cipher,
     Integrity,
     Prf,
     Group,
-    /// A key exchange behind that of the group (RFC 9370), for IKE alone.
+    /// An additional key exchange (RFC 9370), which follows the Diffie-Hellman exchange.
     Additional,
 }
 
-/// The algorithms there are: our words and the others'.
+/// The supported algorithms: the kind, Holdfast's name, and the names in other programs.
 const KNOWN: &[(Kind, &str, &[&str])] = &[
     (
         Kind::Aead,
@@ -137,7 +138,7 @@ const KNOWN: &[(Kind, &str, &[&str])] = &[
     (Kind::Additional, "ke1_none", &[]),
 ];
 
-/// Libreswan's ciphers without a length: all it has.
+/// Libreswan's cipher names without a key length, each of which stands for several lengths.
 const FAMILIES: &[(Kind, &str, &[&str])] = &[
     (Kind::Aead, "aes_gcm", &["aes256gcm16", "aes128gcm16"]),
     (Kind::Aead, "aes_gcm_c", &["aes256gcm16", "aes128gcm16"]),
@@ -146,7 +147,7 @@ const FAMILIES: &[(Kind, &str, &[&str])] = &[
     (Kind::Cipher, "aes_ctr", &["aes256ctr", "aes128ctr"]),
 ];
 
-/// Kinds of algorithms that are not here, by how their names begin; others are ciphers.
+/// Name prefixes that classify unsupported algorithms. Any other name is taken to be a cipher.
 const OTHERS: &[(Kind, &[&str])] = &[
     (
         Kind::Integrity,
@@ -157,16 +158,17 @@ const OTHERS: &[(Kind, &[&str])] = &[
     (Kind::Group, &["mlkem", "ml_kem", "newhope", "ntru", "kyber", "frodo", "bike", "hqc"]),
 ];
 
-/// The algorithms of one proposal that there are, by kind, and which kinds it had at all.
+/// The supported algorithms of one proposal by kind, and the kinds that the proposal mentioned.
 #[derive(Default)]
 struct Sorted {
     known: Vec<(Kind, &'static str)>,
     had: Vec<Kind>,
     missing: Vec<String>,
     esn: Vec<bool>,
-    /// Whether rekeys may do without a key exchange.
+    /// Whether a rekey may omit the key exchange (no PFS).
     none: bool,
-    /// Whether it asks for additional key exchanges (RFC 9370) that are not here: it is refused as a whole.
+    /// Whether the proposal asks for an unsupported additional key exchange (RFC 9370), which makes
+    /// the whole proposal unusable.
     is_multiple: bool,
 }
 
@@ -210,7 +212,8 @@ impl Sorted {
         self.known.iter().filter(|(other, _)| *other == kind).map(|(_, word)| *word).collect()
     }
 
-    /// What there is of a kind; all of `default` when none was named, `None` when none of those named is here.
+    /// Returns the supported algorithms of a kind: `default` if the proposal names none, and `None`
+    /// if all named algorithms are unsupported.
     fn chosen(&self, kind: Kind, default: &[&'static str]) -> Option<Vec<&'static str>> {
         match self.of_kind(kind) {
             none if none.is_empty() && self.had.contains(&kind) => None,
@@ -219,7 +222,7 @@ impl Sorted {
         }
     }
 
-    /// The proposals in our words: ciphers that authenticate have one of their own.
+    /// Returns the proposal in Holdfast's notation. AEAD ciphers get a separate proposal.
     fn written(&self, protocol: Protocol) -> Vec<String> {
         const GROUPS: &[&str] =
             &["curve25519", "ecp256", "ecp384", "ecp521", "modp3072", "modp4096", "modp2048"];
@@ -228,7 +231,7 @@ impl Sorted {
         let is_ike = protocol == Protocol::Ike;
         let groups = match is_ike {
             true => self.chosen(Kind::Group, GROUPS),
-            // Without one, every group of ours may be asked for.
+            // A proposal without a group lets the peer use any group that Holdfast supports.
             false if self.none => Some(Vec::new()),
             false => self.chosen(Kind::Group, &[]),
         };
@@ -243,7 +246,7 @@ impl Sorted {
         };
         let ciphers = |kind| self.of_kind(kind).into_iter().filter(taken).collect::<Vec<_>>();
         let prf = if is_ike { self.chosen(Kind::Prf, &[]) } else { Some(Vec::new()) };
-        // An integrity algorithm beside such a cipher names the PRF.
+        // With an AEAD cipher, the integrity algorithm selects the PRF.
         let prf_of_aead = match &prf {
             Some(none) if is_ike && none.is_empty() && self.had.contains(&Kind::Integrity) => {
                 integrity.clone()
@@ -261,7 +264,8 @@ impl Sorted {
     }
 }
 
-/// Reads a list of proposals. `adds_defaults` is for programs that propose theirs behind it.
+/// Translates a list of proposals. Set `adds_defaults` for a program that appends its defaults to
+/// the list.
 pub(super) fn read(list: &str, protocol: Protocol, adds_defaults: bool) -> Proposals {
     let mut proposals = Proposals::default();
     let list = list.trim();
@@ -306,7 +310,8 @@ pub(super) fn read(list: &str, protocol: Protocol, adds_defaults: bool) -> Propo
     proposals
 }
 
-/// Reads a list of libreswan, which adds no defaults. Its `aes` has 256 or 128 bits, while strongSwan's has 128.
+/// Reads a list of libreswan, which adds no defaults. Its `aes` has 256 or 128 bits, while
+/// strongSwan's has 128.
 pub(super) fn read_libreswan(list: &str, protocol: Protocol) -> Proposals {
     const SEPARATORS: [char; 5] = [',', '-', '+', ';', '!'];
     let mut spelled = String::new();
@@ -322,7 +327,8 @@ pub(super) fn read_libreswan(list: &str, protocol: Protocol) -> Proposals {
     read(&spelled, protocol, false)
 }
 
-/// Returns whether every one of these ESP proposals names a group, so that rekeys need a key exchange.
+/// Returns whether every one of these ESP proposals names a group, so that rekeys need a key
+/// exchange.
 pub(super) fn require_pfs(proposals: &[String]) -> bool {
     let has_group = |proposal: &String| !Sorted::of(proposal).of_kind(Kind::Group).is_empty();
     !proposals.is_empty() && proposals.iter().all(has_group)
@@ -341,7 +347,7 @@ pub(super) fn remove_groups(proposals: &mut Vec<String>) -> bool {
     had_any
 }
 
-/// Leaves the first of equal texts.
+/// Removes duplicates, keeping the first occurrence of each string.
 pub(super) fn unique(texts: &mut Vec<String>) {
     let mut seen = std::collections::BTreeSet::new();
     texts.retain(|text| seen.insert(text.clone()));
@@ -352,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_of_the_defaults_are_the_defaults() {
+    fn the_default_proposal_strings_parse_to_the_default_proposals() {
         let ike = IKE_DEFAULTS.map(|text| text.parse::<IkeProposal>().unwrap());
         assert_eq!(ike.as_slice(), IkeProposal::defaults());
         let esp = ESP_DEFAULTS.map(|text| text.parse::<EspProposal>().unwrap());
@@ -360,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn every_known_word_is_one_of_ours() {
+    fn every_translated_algorithm_name_is_accepted_by_holdfast() {
         for (kind, word, _) in KNOWN {
             let proposal = match kind {
                 Kind::Aead => (*word).to_owned(),
@@ -381,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_here_is_taken_of_each_proposal() {
+    fn only_the_supported_algorithms_of_each_proposal_are_imported() {
         use Protocol::{Esp, Ike};
         for (protocol, list, expected) in [
             (Ike, "aes128-sha256-x25519", &["aes128-sha256-curve25519"][..]),
@@ -430,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_stand_behind_what_was_asked_for() {
+    fn default_proposals_are_appended_after_the_explicit_ones() {
         assert_eq!(
             read("3des-sha1", Protocol::Esp, true),
             Proposals { missing: vec!["3des".to_owned()], ..Proposals::default() }

@@ -1,15 +1,16 @@
-//! Addresses that traffic has: as other programs write them, and as prefixes.
+//! Parses the traffic selectors and address pools of strongSwan and libreswan, and converts ranges
+//! to prefixes.
 
 use crate::config::length_v4;
 use holdfast_ipsec::AddressRange;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Which addresses a selector means.
+/// The addresses of a traffic selector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Addresses {
-    /// The outer address of the end it stands for.
+    /// The outer address of the tunnel endpoint (`dynamic`).
     OfEnd,
-    /// These.
+    /// An explicit address range.
     Range(AddressRange),
 }
 
@@ -17,7 +18,7 @@ pub(super) enum Addresses {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Selector {
     pub(super) addresses: Addresses,
-    /// Whether it is for some protocol or port alone.
+    /// Whether the selector is restricted to a protocol or port.
     pub(super) is_narrow: bool,
 }
 
@@ -41,7 +42,8 @@ pub(super) fn is_narrow(limits: &str) -> bool {
     !limits.split('/').all(|part| matches!(part, "" | "any" | "%any" | "0"))
 }
 
-/// Returns the addresses of a pool in Holdfast's notation. A prefix with host bits starts at that address.
+/// Returns the addresses of a pool in Holdfast's notation. A prefix with host bits starts at that
+/// address.
 pub(super) fn pool(text: &str) -> Option<String> {
     let range = range(text)?;
     let Some((base, _)) = text.split_once('/') else { return Some(text.replace(' ', "")) };
@@ -56,8 +58,8 @@ pub(super) fn pool(text: &str) -> Option<String> {
     })
 }
 
-/// Returns whether a pool's prefix or range leases an address. A prefix does not lease its network and
-/// broadcast addresses.
+/// Returns whether a pool's prefix or range leases an address. A prefix does not lease its network
+/// and broadcast addresses.
 pub(super) fn leases(pool: &str, address: IpAddr) -> bool {
     let Some(range) = range(pool) else { return false };
     let is_end = match range {
@@ -67,7 +69,7 @@ pub(super) fn leases(pool: &str, address: IpAddr) -> bool {
     range.contains(address) && !(is_end && pool.contains('/'))
 }
 
-/// A prefix, one address, or the first and the last of some.
+/// Parses a prefix, a single address, or a range written as `first-last`.
 pub(super) fn range(text: &str) -> Option<AddressRange> {
     if let Some((first, last)) = text.split_once('-') {
         return match (first.trim().parse().ok()?, last.trim().parse().ok()?) {
@@ -95,7 +97,7 @@ pub(super) fn range(text: &str) -> Option<AddressRange> {
     }
 }
 
-/// The prefixes that are exactly these addresses.
+/// Returns the prefixes that cover exactly the addresses of `range`.
 pub(super) fn prefixes(range: AddressRange) -> Vec<String> {
     let (bits, mut first, last) = match range {
         AddressRange::V4(first, last) => (32, u128::from(first.to_bits()), last.to_bits().into()),
@@ -105,7 +107,7 @@ pub(super) fn prefixes(range: AddressRange) -> Vec<String> {
     loop {
         let hosts = |free: u32| u128::MAX.checked_shr(128_u32.saturating_sub(free)).unwrap_or(0);
         let mut free = first.trailing_zeros().min(bits);
-        // Two prefixes for each bit at most.
+        // A range needs at most two prefixes per address bit.
         while free > 0 && first | hosts(free) > last {
             free = free.saturating_sub(1);
         }
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_and_the_ends_own_address_are_seen() {
+    fn dynamic_selectors_and_port_restrictions_are_recognized() {
         let of = |text| Selector::of(text).unwrap();
         assert_eq!(of("dynamic"), Selector::OF_END);
         assert_eq!(of("dynamic[tcp/http]"), Selector { is_narrow: true, ..Selector::OF_END });

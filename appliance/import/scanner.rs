@@ -1,18 +1,18 @@
-//! The letters of a file, one after the other, and what both formats have in common.
+//! A character scanner with the lexical rules that `swanctl.conf` and `ipsec.conf` share.
 
-/// What cannot be understood, and in which line. Nothing of the file itself: it may be a key.
+/// A syntax error and its line. It never quotes the file, which may contain secrets.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Broken {
     pub(super) line: usize,
     pub(super) what: &'static str,
 }
 
-/// The number of bytes in a value: room for a thousand subnets.
+/// The maximum length of a value in bytes, which is enough for a thousand subnets.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The number of characters within which a closing typographic quote is looked for.
 const TYPOGRAPHIC_MAX: usize = 256;
 
-/// What is left of a text.
+/// A cursor over the unread part of a text.
 pub(super) struct Scanner<'a> {
     rest: &'a str,
     line: usize,
@@ -40,18 +40,20 @@ impl<'a> Scanner<'a> {
         taken
     }
 
-    /// The prefix if the text begins with it, else nothing.
+    /// Consumes and returns `prefix` if the text starts with it, and otherwise returns an empty
+    /// string.
     fn take_prefix(&mut self, prefix: &str) -> &'a str {
         self.take(if self.rest.starts_with(prefix) { prefix.len() } else { 0 })
     }
 
-    /// Everything up to the first letter that does not belong to it.
+    /// Consumes and returns characters for as long as `belongs` holds.
     pub(super) fn take_while(&mut self, belongs: impl Fn(char) -> bool) -> &'a str {
         self.take(self.rest.find(|c| !belongs(c)).unwrap_or(self.rest.len()))
     }
 
-    /// A value up to the end of its line or one of `ends`: words and quoted texts, with one blank between them.
-    /// A word may begin with `sign`, whatever is in it.
+    /// Reads a value up to the end of the line or a character in `ends`. Words and quoted strings
+    /// are joined with one space. A word may start with `sign`, even if `sign` contains a character
+    /// in `ends`.
     pub(super) fn value(&mut self, ends: &str, sign: &str) -> Result<String, Broken> {
         let ends_value = |c: char| c == '\n' || ends.contains(c);
         let mut parts: Vec<String> = Vec::new();
@@ -76,8 +78,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// A word that does not begin with a straight quote. Typographic quotes hold one together as well, and belong
-    /// to it: a key may have them.
+    /// Reads a word that does not start with a straight quote. Typographic quotes also group text
+    /// into one word, but are kept, because a key may contain them.
     pub(super) fn word(&mut self, ends: impl Fn(char) -> bool) -> &'a str {
         match self.typographic() {
             Some(length) => self.take(length),
@@ -85,7 +87,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// The length of a text in typographic quotes that begins here and ends on this line.
+    /// Returns the length of a string in typographic quotes that starts here and ends on the same
+    /// line.
     fn typographic(&self) -> Option<usize> {
         let closing = match self.peek()? {
             '“' | '„' | '”' => ['”', '“'],
@@ -95,7 +98,7 @@ impl<'a> Scanner<'a> {
         let line = self.rest.char_indices().take(TYPOGRAPHIC_MAX).take_while(|(_, c)| *c != '\n');
         let ends = line.skip(1).filter(|(_, c)| closing.contains(c));
         let mut ends = ends.map(|(at, c)| at.saturating_add(c.len_utf8()));
-        // Not an apostrophe.
+        // A quote that is followed by a letter or digit is an apostrophe.
         ends.find(|end| {
             !self.rest.get(*end..).is_some_and(|rest| rest.starts_with(char::is_alphanumeric))
         })
@@ -105,7 +108,7 @@ impl<'a> Scanner<'a> {
         self.take_while(is_blank);
     }
 
-    /// Passes over blanks, line ends and comments.
+    /// Skips whitespace, line breaks and comments.
     pub(super) fn skip_space(&mut self) {
         loop {
             self.take_while(|c| is_blank(c) || c == '\n');
@@ -120,7 +123,8 @@ impl<'a> Scanner<'a> {
         Broken { line: self.line, what }
     }
 
-    /// A text in double quotes, which may go over several lines; the first quote was taken already.
+    /// Reads a double-quoted string, which may span lines. The opening quote has already been
+    /// consumed.
     pub(super) fn quoted(&mut self) -> Result<String, Broken> {
         let begun = self.broken("the quoted string that starts on this line has no closing quote");
         let mut text = String::new();
@@ -136,7 +140,7 @@ impl<'a> Scanner<'a> {
             };
             match escaped {
                 None => return Err(begun),
-                // The line goes on in the next one.
+                // A backslash before a line break continues the line.
                 Some('\n') => {}
                 Some('n') => text.push('\n'),
                 Some('r') => text.push('\r'),
@@ -146,7 +150,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// The pattern behind the word `include`.
+    /// Reads the file pattern after the keyword `include`.
     pub(super) fn pattern(&mut self) -> Result<String, Broken> {
         let mut pattern = String::new();
         loop {
@@ -170,7 +174,8 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Blanks as people type them, or paste them from a page.
+/// Returns whether `c` is whitespace other than a newline, including Unicode spaces pasted from web
+/// pages.
 pub(super) fn is_blank(c: char) -> bool {
     c != '\n' && c.is_whitespace()
 }
@@ -194,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quoted_text_keeps_what_is_in_it() {
+    fn quoted_strings_keep_special_characters_and_resolve_escapes() {
         let read = |text| Scanner::new(text).quoted();
         assert_eq!(read(r#"a "b""#).as_deref(), Ok("a "));
         assert_eq!(read(r#"a \"b\" \\ # }\t" rest"#).as_deref(), Ok("a \"b\" \\ # }\t"));

@@ -1,7 +1,7 @@
-//! `ipsec.secrets`: who has which key, of strongSwan and of libreswan.
+//! Parses the `ipsec.secrets` file of strongSwan and libreswan.
 //!
-//! An entry is a list of identities, a colon, the kind of the secret and the secret. It begins at the left
-//! margin and may go on in lines that do not.
+//! An entry consists of a list of identities, a colon, the type of the secret and the secret. It
+//! starts in the first column and may continue on indented lines.
 
 use super::ImportError;
 use super::estate::Estate;
@@ -12,26 +12,28 @@ use super::scanner::{Scanner, is_blank};
 use super::text;
 use std::path::Path;
 
-/// The number of words that are read of one entry: a few identities, the colon, the kind and the secret.
+/// The maximum number of words that are read from one entry: the identities, the colon, the type
+/// and the secret.
 const WORDS_MAX: usize = 256;
 
-/// One word of an entry, and whether it stood in quotes.
+/// One word of an entry, and whether it was quoted.
 struct Word {
     text: String,
     is_quoted: bool,
 }
 
-/// An entry, as far as it was read.
+/// A possibly incomplete entry.
 #[derive(Default)]
 struct Entry {
     line: usize,
     words: Vec<Word>,
-    /// Words that are still to come, once the colon was seen.
+    /// The number of words that are still expected, once the colon has been seen.
     missing: Option<usize>,
 }
 
 impl Entry {
-    /// strongSwan's entries end with their line, libreswan's with the next one at the margin.
+    /// Returns whether the entry is complete. strongSwan's entries end with their line, and
+    /// libreswan's at the next unindented line.
     fn is_whole(&self) -> bool {
         self.missing == Some(0)
     }
@@ -51,7 +53,7 @@ impl Entry {
     }
 }
 
-/// What an entry has for us.
+/// The content of an entry.
 enum Secret {
     Key(Key),
     Password(Key),
@@ -59,7 +61,8 @@ enum Secret {
     File(String),
 }
 
-/// Adds the pre-shared keys and users of a text, which is the file `path`, and of what it includes.
+/// Adds the pre-shared keys and users in `text`, the content of the file `path`, and in the files
+/// that it includes.
 pub(super) fn read(
     text: &str,
     path: &Path,
@@ -116,7 +119,8 @@ fn entries(text: &str, path: &Path, files: &mut Files) -> Result<Vec<Entry>, Imp
     Ok(entries)
 }
 
-/// The words of a line. Quotes have no escapes here; a comment begins behind a blank.
+/// Splits a line into words. Quoted strings have no escapes, and a comment starts only after
+/// whitespace.
 fn words(line: &str) -> Vec<Word> {
     let mut text = Scanner::new(line);
     let mut words = Vec::new();
@@ -139,14 +143,14 @@ fn words(line: &str) -> Vec<Word> {
     }
 }
 
-/// Returns what an entry says.
+/// Parses the words of one entry.
 fn entry(mut words: impl Iterator<Item = Word>) -> Result<Secret, &'static str> {
     let mut owners = Vec::new();
     loop {
         let Some(Word { text, is_quoted }) = words.next() else {
             return Err("the entry has no colon before its secret");
         };
-        // The colon may hang on the last identity, or on the kind behind it.
+        // The colon may be attached to the last identity or to the type that follows.
         match text.strip_suffix(':').filter(|_| !is_quoted) {
             Some("") => break,
             Some(owner) => {
@@ -201,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_both_programs_are_read() {
+    fn strongswan_and_libreswan_secrets_are_parsed() {
         let text = "# sample\n\
                     10.1.0.1 10.2.0.1 : PSK \"with blanks # and \\backslash \"\n\
                     : PSK 0x616263 # a comment\n\
@@ -225,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_told_without_the_secret() {
+    fn invalid_secrets_are_reported_by_line_without_their_content() {
         let (keys, left_out) = read_all("\n: PSK 0xsecret\nsecret secret\n: PSK\n: PSK \"good\"\n");
         assert_eq!(keys, [(0, "good".to_owned())]);
         assert_eq!(left_out.len(), 3, "{left_out:?}");

@@ -1,4 +1,4 @@
-//! The format of `ipsec.conf`: sections of lines, of which one can stand in for parts of others.
+//! Parses the syntax of `ipsec.conf`: sections of options, which can inherit from other sections.
 
 use super::files::Files;
 use super::scanner::{Broken, Scanner, is_blank};
@@ -8,9 +8,10 @@ use super::{EXPANDED_BYTES_MAX, ImportError};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The number of sections from which one section inherits, directly or not.
+/// The maximum number of sections from which one section inherits, directly or indirectly.
 const ALSO_MAX: usize = 64;
-/// The size that an inherited option counts in addition to its text, against [`EXPANDED_BYTES_MAX`].
+/// The overhead that each inherited option counts against [`EXPANDED_BYTES_MAX`], in addition to
+/// its text.
 const OPTION_BYTES: usize = 64;
 
 /// The options of a section. Their names have `-` where the file may have `_`.
@@ -59,12 +60,12 @@ struct Walk {
     steps: usize,
 }
 
-/// The value at this place. A key id begins with a sign that begins comments elsewhere.
+/// Reads the next value. A key ID starts with `@#`, in which `#` does not start a comment.
 fn value(text: &mut Scanner<'_>) -> Result<String, Broken> {
     text.value("#", "@#")
 }
 
-/// Reads `text`, which is the file `path`, and what it includes.
+/// Parses `text`, the content of the file `path`, and the files that it includes.
 pub(super) fn parse(text: &str, path: &Path, files: &mut Files) -> Result<Sections, ImportError> {
     let mut sections = Sections::default();
     sections.read(text, path, 0, files)?;
@@ -125,7 +126,8 @@ impl Sections {
         self.current = Some(place);
     }
 
-    /// Sets an option, or returns `None` outside of a section. Of several lines with one name the last counts.
+    /// Sets an option, or returns `None` outside of a section. If an option is repeated, the last
+    /// value wins.
     fn set(&mut self, key: &str, value: &str) -> Option<()> {
         let section = self.all.get_mut(self.current?)?;
         match key.to_ascii_lowercase().replace('_', "-") {
@@ -149,7 +151,8 @@ impl Sections {
         self.all.iter().filter(|it| it.kind == kind).count()
     }
 
-    /// Returns the sections of a kind with what they inherit, or `None` if they expand beyond the limit.
+    /// Returns the sections of a kind with what they inherit, or `None` if they expand beyond the
+    /// limit.
     pub(super) fn resolved(&self, kind: Kind, dialect: Dialect) -> Option<Vec<Resolved>> {
         let default = self.places.get(&(kind, "%default".to_owned())).copied();
         let mut left = EXPANDED_BYTES_MAX;
@@ -164,7 +167,8 @@ impl Sections {
                 self.walk((start, false), &mut walk);
                 left = left.checked_sub(walk.steps)?;
                 missing.append(&mut walk.missing);
-                // Later entries override earlier ones. The last `also` wins in strongSwan, and the first in libreswan.
+                // Later entries override earlier ones. The last `also` wins in strongSwan, and the
+                // first in libreswan.
                 let order = match dialect {
                     Dialect::StrongSwan => walk.finished,
                     Dialect::Libreswan => walk.seen.into_iter().rev().collect(),
@@ -212,7 +216,7 @@ impl Sections {
     }
 }
 
-/// A key of the other side.
+/// Swaps the `left` and `right` prefix of an option name.
 fn turned(key: &str) -> String {
     match (key.strip_prefix("left"), key.strip_prefix("right")) {
         (Some(rest), _) => format!("right{rest}"),
@@ -233,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_has_what_stands_in_for_it() {
+    fn a_conn_section_inherits_from_default_also_and_alsoflip() {
         let text = "version 2\nconfig setup\n\tuniqueids=never\n\nconn %default\n\tauto=add\n\tike=a\n\n\
                     conn one\n\talso=shared\n\talsoflip=other\n\tike = b # comment\n\tesp=\n\
                     conn shared\n  left=192.0.2.1\n  esp=c\n  rightid=@#6162\n  also=one\n\
@@ -257,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_told_with_its_line() {
+    fn ipsec_conf_syntax_errors_give_the_line_but_not_its_content() {
         for (text, line) in
             [("conn a\n\tsecret\n", 2), ("conn a\n\tb=\"secret\n", 2), ("=secret", 1)]
         {

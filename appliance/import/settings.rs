@@ -1,4 +1,5 @@
-//! The format of `swanctl.conf` and `strongswan.conf`: sections in braces that can refer to each other.
+//! Parses the syntax of `swanctl.conf` and `strongswan.conf`: sections in braces that can refer to
+//! each other.
 
 use super::files::Files;
 use super::scanner::{Broken, Scanner, is_blank};
@@ -7,18 +8,20 @@ use super::{EXPANDED_BYTES_MAX, ImportError};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Sections within sections; four are in use, and each takes room on the stack.
+/// The maximum nesting depth of sections. Real files use four levels, and each level uses stack
+/// space.
 const NESTED_MAX: usize = 32;
-/// The size that a section or an option counts in addition to its text, against [`EXPANDED_BYTES_MAX`].
+/// The overhead that each section or option counts against [`EXPANDED_BYTES_MAX`], in addition to
+/// its text.
 const ENTRY_BYTES: usize = 64;
 
-/// A section with what it has, in the order of the file.
+/// A section with its options and subsections, in file order.
 #[derive(Clone, Default)]
 pub(super) struct Section {
     /// Keys and values; an empty value clears what is inherited.
     values: Ordered<String>,
     sections: Ordered<Self>,
-    /// Sections whose contents this one has too, by their path from the top.
+    /// The sections from which this section inherits, by their paths from the root.
     references: Vec<String>,
 }
 
@@ -49,12 +52,12 @@ impl<T> Ordered<T> {
 }
 
 impl Section {
-    /// The value of a key, unless it is empty.
+    /// Returns the value of an option, unless it is empty.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         self.values.get(key).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// Every key that has a value.
+    /// Returns every option that has a non-empty value.
     pub(super) fn values(&self) -> impl Iterator<Item = (&str, &str)> {
         let all = self.values.entries.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         all.filter(|(_, value)| !value.is_empty())
@@ -73,7 +76,7 @@ impl Section {
         self.values.put(key, value);
     }
 
-    /// Takes what this section does not have itself.
+    /// Copies the options and subsections of `other` that this section does not set itself.
     pub(super) fn inherit(&mut self, other: Self) {
         for (key, value) in other.values.entries {
             if self.values.get(&key).is_none() {
@@ -89,7 +92,7 @@ impl Section {
     }
 }
 
-/// Reads `text`, which is the file `path`, and what it includes.
+/// Parses `text`, the content of the file `path`, and the files that it includes.
 pub(super) fn parse(text: &str, path: &Path, files: &mut Files) -> Result<Section, ImportError> {
     let mut root = Section::default();
     let place = Place { path, files_deep: 0, nested: 0, open: 0 };
@@ -103,13 +106,13 @@ pub(super) fn parse(text: &str, path: &Path, files: &mut Files) -> Result<Sectio
     })
 }
 
-/// Where a statement stands.
+/// The file and nesting depth of a statement.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     path: &'a Path,
     files_deep: usize,
     nested: usize,
-    /// Sections that this file itself has begun and has to end.
+    /// The number of sections that this file has opened and must still close.
     open: usize,
 }
 
@@ -165,7 +168,8 @@ fn statements(
     }
 }
 
-/// Reads a section behind its brace, or behind the colon before its references.
+/// Reads a section, starting after its opening brace or after the colon that introduces its
+/// references.
 fn section(
     text: &mut Scanner<'_>,
     (name, refers): (&str, bool),
@@ -176,7 +180,7 @@ fn section(
     if place.nested >= NESTED_MAX {
         return Err(place.fault(text.broken("the sections are nested too deeply")));
     }
-    // A section that was there is extended.
+    // A repeated section extends the earlier one.
     let mut section = into.sections.get_mut(name).map(std::mem::take).unwrap_or_default();
     if refers {
         let names = text.take_while(|c| c != '{');
@@ -198,7 +202,8 @@ fn section(
     Ok(())
 }
 
-/// A copy of `section` with everything that it refers to; `None` when there is no end to it.
+/// Returns a copy of `section` with all references expanded, or `None` if the expansion exceeds the
+/// depth or size limit.
 fn resolved(
     root: &Section,
     section: &Section,
@@ -270,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_section_has_what_it_refers_to() {
+    fn a_swanctl_section_inherits_from_the_sections_it_references() {
         let text = "base { id = a\n dpd = 1\n children { net { mode = tunnel\n ts = x } } }\n\
                     more { dpd = 2\n last = 3 }\n\
                     connections {\n one : base, more { id =\n children { net { ts = y } } }\n\
@@ -291,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_told_with_its_line_and_nothing_of_it() {
+    fn swanctl_conf_syntax_errors_give_the_line_but_not_its_content() {
         for (text, line) in [
             ("a {\n b = \"secret\n\n", 2),
             ("a {\n b = c\n", 3),
@@ -309,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn references_that_double_end() {
+    fn exponentially_expanding_references_are_refused() {
         let value = "x".repeat(50_000);
         let doubling =
             |n: usize| format!("s{n} {{ v = {value}\n a : s{0} {{}}\n b : s{0} {{}}\n }}\n", n + 1);

@@ -1,4 +1,4 @@
-//! A connection as another program has it, in words that both formats share.
+//! A format-independent representation of a strongSwan or libreswan connection.
 
 use super::identity::Who;
 use super::proposals::{Esn, Proposals, Protocol, unique};
@@ -9,38 +9,39 @@ use holdfast_ike::Start;
 use serde::Serialize;
 use std::net::IpAddr;
 
-/// The bounds that our configuration has for values which others have without them.
+/// Holdfast's limits for values that the other programs do not limit.
 const LIFETIME_S_MIN: u64 = 60;
 const LIVENESS_S_MAX: u64 = 86_400;
-/// The number of reasons that are listed for one connection.
+/// The maximum number of reasons that are listed for one connection.
 const REASONS_MAX: usize = 32;
-/// The number of proposals that joined children or connections keep.
+/// The maximum number of proposals that merged children or connections keep.
 const PROPOSALS_MAX: usize = 256;
 const WINDOW_DEFAULT: u64 = 1_024;
 const WINDOW_MAX: u64 = 131_072;
 
-/// Why a connection cannot work here. Of several the first in this order is the one that is counted: what
-/// would still be in the way if the others were built.
+/// The reason why a connection cannot be imported. If there are several, the first in this order is
+/// counted, because it would remain even if the others were resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Obstacle {
-    /// It is made for IKEv1.
+    /// The connection uses IKEv1.
     Ikev1,
-    /// It is no tunnel for traffic of IP in ESP, or one that needs what is not built.
+    /// The connection does not carry IP traffic in ESP, or needs an unsupported feature.
     Kind,
-    /// It authenticates with XAuth, or a method of EAP that is not built.
+    /// The connection uses XAuth or an unsupported EAP method.
     Eap,
     /// A certificate or public key cannot be used, or is not in the files.
     Certificates,
-    /// Addresses are handed out to peers that are not in the files.
+    /// The peers get addresses from a pool that is not in the files, or the gateway requests a
+    /// virtual IP address itself.
     VirtualAddresses,
-    /// None of its algorithms is here.
+    /// None of the connection's proposals is supported.
     Algorithms,
-    /// A peer's identity cannot be written.
+    /// An identity cannot be expressed in Holdfast's configuration, or is ambiguous.
     Identity,
-    /// No key for it is in the files.
+    /// The files contain no pre-shared key or password for the connection.
     NoKey,
-    /// `holdfast config check` refuses its section.
+    /// `holdfast config check` refuses the generated section.
     Check,
 }
 
@@ -58,7 +59,8 @@ impl Obstacle {
         Self::Check,
     ];
 
-    /// What is said of so many connections: "12 need certificates".
+    /// Returns the phrase that follows a count of connections in the summary, as in "12 using
+    /// IKEv1".
     #[must_use]
     pub const fn of_many(self) -> &'static str {
         match self {
@@ -75,16 +77,16 @@ impl Obstacle {
     }
 }
 
-/// Something in the way, and what it is there.
+/// An obstacle to importing a connection, with its details.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Reason {
-    /// Of which kind it is.
+    /// The category of the obstacle.
     pub kind: Obstacle,
-    /// What it is, in the words of the file.
+    /// The explanation, in terms of the source file's options.
     pub what: String,
 }
 
-/// What our configuration has keys for; nothing means its default.
+/// The settings that have a Holdfast option. `None` or an empty list selects Holdfast's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Options {
     pub(super) transport: bool,
@@ -100,13 +102,13 @@ pub(super) struct Options {
     pub(super) liveness_s: Option<u64>,
     pub(super) replay_window: Option<u64>,
     pub(super) start: Start,
-    /// Where the peer is, if we may begin.
+    /// The peer's addresses, at which the gateway can initiate.
     pub(super) remote_addresses: Vec<IpAddr>,
     pub(super) per_subnet_pair: bool,
 }
 
 impl Options {
-    /// Adds what Child SAs have to what their IKE SA has.
+    /// Combines the Child SA options of `child` with the IKE SA options of `self`.
     pub(super) fn add_child(&mut self, child: Self) {
         let own = std::mem::take(self);
         *self = Self {
@@ -120,7 +122,8 @@ impl Options {
         };
     }
 
-    /// Makes room for what the same peer may ask for besides.
+    /// Merges the options of another child or connection of the same peer, so that the result
+    /// allows both.
     pub(super) fn join(&mut self, other: &Self) {
         let shorter = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
         self.transport |= other.transport;
@@ -148,7 +151,7 @@ fn join_proposals(own: &mut Vec<String>, other: &[String], protocol: Protocol) {
         return;
     }
     let defaults = protocol.defaults().map(str::to_owned);
-    // A list that says nothing has the defaults, which the other one may lack.
+    // An empty list stands for the defaults, which the other list may lack.
     if own.is_empty() {
         own.extend(defaults.clone());
     }
@@ -157,7 +160,8 @@ fn join_proposals(own: &mut Vec<String>, other: &[String], protocol: Protocol) {
     own.truncate(PROPOSALS_MAX);
 }
 
-/// What is said where the other program began by itself, and it does not say where to.
+/// The remark for a connection that the other program initiated, but whose peer has no known IP
+/// address.
 const BEGINS: &str = "the peer has to initiate, because its IP address is unknown; set \
     remote_addresses and start to let Holdfast initiate";
 
@@ -244,19 +248,20 @@ pub(super) struct Source {
     pub(super) local: End,
     pub(super) remote: End,
     pub(super) options: Options,
-    /// Where peers get their addresses, as the file names it.
+    /// The pools from which peers get their addresses, as the file names them.
     pub(super) pools: Option<String>,
-    /// The certificate that we show, by its name.
+    /// The name of the gateway's credential.
     pub(super) own_certificate: Option<String>,
-    /// Who that proves us to be, where the connection says nothing of it.
+    /// The identities in the gateway's certificate, if they replace a missing or unconfirmed local
+    /// identity.
     pub(super) also_known_as: Vec<String>,
-    /// The authorities whose certificates prove peers; none means all of them.
+    /// The CAs that issue the peers' certificates. An empty list means all CAs.
     pub(super) authorities: Vec<String>,
-    /// What has no counterpart, for people.
+    /// Notes for the operator about settings that have no equivalent.
     pub(super) remarks: Vec<String>,
-    /// What peers may do here and not there.
+    /// The ways in which Holdfast allows peers more than the original gateway did.
     pub(super) wider: Vec<String>,
-    /// The conditions that a peer had to meet there and does not have to meet here.
+    /// The conditions on peers that the original gateway checked and Holdfast does not.
     pub(super) dropped: Vec<String>,
     pub(super) reasons: Vec<Reason>,
     /// The program whose `ipsec.conf` has the connection, or `None` for `swanctl.conf`.
@@ -267,7 +272,8 @@ pub(super) struct Source {
     pub(super) strict_revocation: Option<String>,
     /// The policy by which an identity could have only one device connected.
     pub(super) uniqueness: Option<Uniqueness>,
-    /// The options by which a tunnel came up again after it had ended, each with its equivalent here.
+    /// The options that restarted a tunnel after it had ended, each with the equivalent value of
+    /// `start`.
     restarts: Vec<(String, Start)>,
 }
 
@@ -295,28 +301,30 @@ impl Source {
         }
     }
 
-    /// Makes what the peer's own configuration says a connection of its gateway.
+    /// Converts a connection from a peer's configuration into the matching connection of its
+    /// gateway.
     pub(super) fn turn(&mut self) {
         std::mem::swap(&mut self.local, &mut self.remote);
-        // These were the peer's, and whom it believes.
+        // These are the certificates and trusted CAs on the peer's machine.
         for end in [&mut self.local, &mut self.remote] {
             end.certificates.clear();
             end.authorities.clear();
         }
         self.dropped.clear();
-        // The peer begins, as it should be.
+        // The peer initiates, so the remark about its unknown address is not needed.
         self.wait_for_peer();
         self.remarks.retain(|remark| !remark.ends_with(BEGINS));
     }
 
-    /// Leaves it to the peer to begin.
+    /// Makes the gateway wait for the peer to initiate.
     pub(super) fn wait_for_peer(&mut self) {
         self.options.start = Start::Never;
         self.options.remote_addresses.clear();
         self.options.per_subnet_pair = false;
     }
 
-    /// Takes what is known of where the peer is, for a connection that `key` may have us begin.
+    /// Copies the peer's known addresses into the options. Without any, the peer must initiate, and
+    /// a remark says so if the option `key` asked the gateway to initiate.
     pub(super) fn find_peer(&mut self, key: &str) {
         self.options.remote_addresses.clone_from(&self.remote.addresses);
         if self.remote.addresses.is_empty() {
@@ -367,7 +375,8 @@ impl Source {
                 gateway refused"));
     }
 
-    /// Reports that a pool serves several devices of one identity. `global` is the policy of all connections.
+    /// Reports that a pool serves several devices of one identity. `global` is the policy of all
+    /// connections.
     pub(super) fn report_devices(&mut self, global: Option<&Uniqueness>) {
         const CHANGE: &str = "the original gateway allowed one connected device for each identity, but Holdfast \
             allows any number; set devices_per_user in the [[pool]] to limit them";
@@ -380,7 +389,8 @@ impl Source {
         }
     }
 
-    /// Returns the single addresses in a list of hosts. With `is_restriction`, peers had to come from one of the hosts.
+    /// Returns the single addresses in a list of hosts. With `is_restriction`, peers had to come
+    /// from one of the hosts.
     pub(super) fn addresses(&mut self, key: &str, list: &str, is_restriction: bool) -> Vec<IpAddr> {
         let is_any = |item: &str| {
             item.starts_with('%')
@@ -405,7 +415,8 @@ impl Source {
         items(list).filter(|item| !is_any(item)).filter_map(|item| item.parse().ok()).collect()
     }
 
-    /// Returns the users of an EAP connection, given its IKE identity as it is written and read, and its EAP identity.
+    /// Returns the users of an EAP connection, given its IKE identity as it is written and read,
+    /// and its EAP identity.
     pub(super) fn user(
         &mut self,
         (key, text): (&str, Option<&str>),
@@ -435,7 +446,7 @@ impl Source {
         }
     }
 
-    /// Takes what is left of a list of proposals, and tells what is not.
+    /// Reports unsupported algorithms, or records an obstacle if no proposal is usable.
     pub(super) fn propose(&mut self, key: &str, list: &str, proposals: &Proposals) {
         if proposals.is_hopeless {
             let what = format!("{key} = {list}: Holdfast supports none of these proposals");
@@ -489,7 +500,8 @@ impl Source {
         way
     }
 
-    /// Returns the value of the first of some options that has one. A value that cannot be read is reported.
+    /// Returns the first of `keys` that has a valid value, with that value. An invalid value is
+    /// reported.
     fn first<'k>(
         &mut self,
         get: Get<'_>,
@@ -513,7 +525,8 @@ impl Source {
         self.first(get, &[key], seconds).map(|(_, delay)| delay.min(LIVENESS_S_MAX))
     }
 
-    /// The value that our bounds leave; a remark tells where one was moved. 0 means none, or never.
+    /// Clamps a value to Holdfast's limits, and adds a remark if it changes. 0 means no limit and
+    /// becomes `most`.
     fn bounded(&mut self, key: &str, value: u64, least: u64, most: u64) -> u64 {
         let meant = if value == 0 { most } else { value };
         let taken = meant.clamp(least, most);
@@ -525,13 +538,13 @@ impl Source {
         taken
     }
 
-    /// The first of some keys that has a time, in seconds.
+    /// Returns the lifetime in seconds from the first of `keys` that has a valid value.
     pub(super) fn lifetime(&mut self, get: Get<'_>, keys: &[&str]) -> Option<u64> {
         let (key, value) = self.first(get, keys, seconds)?;
         Some(self.bounded(key, value, LIFETIME_S_MIN, LIFETIME_S_MAX))
     }
 
-    /// Reads how long Child SAs last, and how far packets may be late.
+    /// Reads the Child SA lifetimes and the size of the anti-replay window.
     pub(super) fn limit_child(&mut self, get: Get<'_>, keys: &Limits, options: &mut Options) {
         options.child_lifetime_s = self.lifetime(get, keys.time);
         let mut volumes = |keys, least| {
@@ -540,7 +553,7 @@ impl Source {
         };
         options.child_lifetime_bytes = volumes(keys.bytes, BYTES_MIN);
         options.child_lifetime_packets = volumes(keys.packets, PACKETS_MIN);
-        // A smaller window than ours would only refuse more.
+        // A window smaller than Holdfast's default would only drop more packets.
         let window =
             self.first(get, keys.window, volume).filter(|(_, w)| *w == 0 || *w > WINDOW_DEFAULT);
         options.replay_window =
@@ -548,10 +561,10 @@ impl Source {
     }
 }
 
-/// The value of a key in a section of the file.
+/// A function that looks up an option in a section of the file.
 type Get<'a> = &'a dyn Fn(&str) -> Option<&'a str>;
 
-/// The keys of Child SAs' limits, those first that count more.
+/// The option names for each Child SA limit, in order of precedence.
 pub(super) struct Limits {
     pub(super) time: &'static [&'static str],
     pub(super) bytes: &'static [&'static str],
@@ -559,7 +572,7 @@ pub(super) struct Limits {
     pub(super) window: &'static [&'static str],
 }
 
-/// Seconds of a time with its unit: `3600`, `60m`, `1h`, `1d`.
+/// Parses a duration such as `3600`, `60m`, `1h` or `1d` into seconds.
 pub(super) fn seconds(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
@@ -574,7 +587,7 @@ pub(super) fn seconds(text: &str) -> Option<u64> {
     digits.trim().parse::<u64>().ok()?.checked_mul(unit)
 }
 
-/// A count with its unit: `500000000`, `1G`, `100 M`.
+/// Parses a count with an optional binary unit: `500000000`, `1G`, `100 M`.
 pub(super) fn volume(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
@@ -589,12 +602,12 @@ pub(super) fn volume(text: &str) -> Option<u64> {
     digits.trim().parse::<u64>().ok()?.checked_mul(unit)
 }
 
-/// Whether it can be the name of a host, rather than a word such as `%any` or a network.
+/// Returns whether the text can be a host name, rather than a keyword such as `%any` or a network.
 pub(super) fn is_name(text: &str) -> bool {
     text.contains(char::is_alphabetic) && !text.contains(['%', '/', ':'])
 }
 
-/// Whether a value turns something off.
+/// Returns whether a value disables an option.
 pub(super) fn is_off(value: &str) -> bool {
     matches!(
         value.trim().to_ascii_lowercase().as_str(),
@@ -606,7 +619,7 @@ pub(super) fn is_on(value: &str) -> bool {
     matches!(value.trim().to_ascii_lowercase().as_str(), "yes" | "1" | "on" | "true" | "enabled")
 }
 
-/// The parts of a list with commas.
+/// Splits a comma-separated list into its non-empty items.
 pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
@@ -616,7 +629,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units_are_understood() {
+    fn time_and_volume_units_are_parsed() {
         for (text, expected) in [
             ("3600", Some(3600)),
             ("60m", Some(3600)),
@@ -633,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_options_leave_room_for_both() {
+    fn merged_options_allow_both_original_connections() {
         let one = Options {
             ike: vec!["aes128-sha256-ecp256".to_owned()],
             child_lifetime_s: Some(600),

@@ -1,4 +1,4 @@
-//! The meaning of the sections of a `swanctl.conf`.
+//! Interprets the sections of a `swanctl.conf`.
 
 use super::estate::{Estate, Pool};
 use super::identity::{self, Who};
@@ -28,7 +28,8 @@ fn within<'a>(
     section.section(name).into_iter().flat_map(Section::sections)
 }
 
-/// Returns the connections. `all` stands for every connection, and `left_out` gets what cannot be imported.
+/// Returns the connections. `all` collects the findings that apply to every connection, and
+/// `left_out` collects the items that cannot be imported.
 pub(super) fn read(
     root: &Section,
     estate: &mut Estate,

@@ -1,4 +1,4 @@
-//! Whole files, as they are imported and read back by the configuration.
+//! Tests that import whole files and parse the result as a Holdfast configuration.
 
 use super::*;
 use crate::config::{Config, Traffic};
@@ -20,7 +20,7 @@ fn import_of(files: &[(&str, &str)], from_peer: bool) -> Import {
     import(&folder.path().join(files[0].0), &Choices { from_peer, ..Choices::default() }).unwrap()
 }
 
-/// What the configuration makes of the imported sections, among the other sections of its example.
+/// Parses the imported sections as part of the example configuration, and returns the connections.
 fn accepted(import: &Import) -> Vec<Connection> {
     configured(import).connections
 }
@@ -29,7 +29,7 @@ pub(super) fn configured(import: &Import) -> Traffic {
     let (before, rest) = EXAMPLE.split_once("[[connection]]").unwrap();
     let (_, after) = rest.split_once("[[target]]").unwrap();
     let mut before = before.to_owned();
-    // As the remarks say.
+    // Apply the changes that the generated comments ask for.
     let mut services = vec!["198.51.100.100"];
     if import.needs_ipv6 {
         before = before.replace("# inside_ipv6", "inside_ipv6");
@@ -103,7 +103,7 @@ secrets {
 "#;
 
 #[test]
-fn sites_and_road_warriors_of_a_swanctl_conf_come_through() {
+fn site_to_site_and_road_warrior_connections_are_imported_from_swanctl_conf() {
     let import = import_of(&[("swanctl.conf", SITES), ("conf.d/secrets.conf", SECRETS)], false);
     let connections: Vec<String> = accepted(&import).iter().map(shown).collect();
     assert_eq!(
@@ -118,7 +118,7 @@ fn sites_and_road_warriors_of_a_swanctl_conf_come_through() {
 }
 
 #[test]
-fn what_has_no_counterpart_stands_above_its_section() {
+fn settings_without_an_equivalent_are_reported_in_comments() {
     let import = import_of(&[("swanctl.conf", SITES), ("conf.d/secrets.conf", SECRETS)], false);
     let text = &import.text;
     for line in [
@@ -148,7 +148,7 @@ fn what_has_no_counterpart_stands_above_its_section() {
 }
 
 #[test]
-fn a_peers_own_configuration_is_turned_round() {
+fn importing_a_peers_configuration_swaps_the_sides() {
     let client = r#"
       connections { home {
         remote_addrs = 198.51.100.100
@@ -205,7 +205,7 @@ conn old
 ";
 
 #[test]
-fn connections_of_strongswans_ipsec_conf_for_one_peer_become_one() {
+fn ipsec_conf_connections_to_the_same_peer_are_merged() {
     let secrets = "@gate.example.org @sun.example.org : PSK 0x00ff\n";
     let import = import_of(&[("ipsec.conf", STRONGSWAN), ("ipsec.secrets", secrets)], false);
     let connections = accepted(&import);
@@ -225,7 +225,7 @@ fn connections_of_strongswans_ipsec_conf_for_one_peer_become_one() {
 }
 
 #[test]
-fn a_libreswan_gateway_comes_through_whichever_side_it_is() {
+fn a_libreswan_gateway_is_imported_whether_it_is_left_or_right() {
     let conf = "conn east\n\tleft=203.0.113.7\n\tleftid=@east\n\tright=192.0.2.1\n\trightid=@gate\n\
                 \tleftsubnets={10.8.0.0/24 10.8.1.0/24}\n\trightsubnet=10.1.0.0/16\n\
                 \tauthby=secret\n\tikev2=insist\n\tike=aes256-sha2_512;dh19\n\
@@ -251,7 +251,7 @@ fn a_libreswan_gateway_comes_through_whichever_side_it_is() {
 }
 
 #[test]
-fn every_key_is_read_back_to_the_same_octets() {
+fn imported_psks_parse_back_to_the_same_bytes() {
     for (written, octets) in [
         (r#""trailing  ""#, &b"trailing  "[..]),
         (r#""back\\slash \"quote\" 'x' #}""#, b"back\\slash \"quote\" 'x' #}"),
@@ -276,7 +276,7 @@ fn every_key_is_read_back_to_the_same_octets() {
 }
 
 #[test]
-fn no_text_of_the_file_becomes_a_line_of_the_result() {
+fn source_text_cannot_inject_lines_or_control_characters_into_the_result() {
     let evil = "\\n[[target]]\\nname = \\\"x\\\"\\r\u{2028}\u{85}\u{1b}[2J";
     let text = format!(
         "connections {{ a {{ local {{ auth = psk\n id = \"{evil}\" }}\n remote {{ auth = psk }}\n\
@@ -291,7 +291,7 @@ fn no_text_of_the_file_becomes_a_line_of_the_result() {
 }
 
 #[test]
-fn ipv6_comes_through_and_says_what_it_needs() {
+fn ipv6_connections_are_imported_with_a_note_on_the_required_addresses() {
     let text = "connections { six { local_addrs = 2001:db8::1\n local { auth = psk }\n\
                 remote { auth = psk\n id = sun }\n\
                 children { a { local_ts = fd01::/64\n remote_ts = fd02::/64, 10.2.0.0/16 } } } }\n\
@@ -302,7 +302,7 @@ fn ipv6_comes_through_and_says_what_it_needs() {
 }
 
 #[test]
-fn what_is_no_configuration_says_so() {
+fn empty_foreign_and_missing_files_are_errors() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("some.conf");
     let error = |text: &str| {
@@ -316,7 +316,7 @@ fn what_is_no_configuration_says_so() {
     assert!(matches!(missing, Err(ImportError::Unreadable { .. })));
 }
 
-/// A connection that comes through, with more in it and in its child.
+/// Returns an importable `swanctl.conf` with extra lines in its connection and in its child.
 fn swanctl_with(connection: &str, child: &str) -> String {
     format!(
         "connections {{ a {{ local {{ auth = psk }}\n remote {{ auth = psk\n id = sun }}\n {connection}\n\
@@ -325,7 +325,7 @@ fn swanctl_with(connection: &str, child: &str) -> String {
     )
 }
 
-/// The same for strongSwan's older format.
+/// Returns an importable `ipsec.conf` with extra lines in its connection, and its secrets file.
 fn ipsec_with(connection: &str) -> Vec<(&'static str, String)> {
     let lines = connection.replace('\n', "\n\t");
     let conf = format!(
@@ -341,7 +341,7 @@ fn import_ipsec(connection: &str) -> Import {
 }
 
 #[test]
-fn every_key_of_a_swanctl_conf_that_has_a_counterpart_is_written() {
+fn swanctl_conf_options_with_an_equivalent_are_translated() {
     for (connection, child, expected) in [
         ("rekey_time = 2h", "", "ike_lifetime_s = 7200"),
         ("reauth_time = 10800", "", "ike_lifetime_s = 10800"),
@@ -369,7 +369,7 @@ fn every_key_of_a_swanctl_conf_that_has_a_counterpart_is_written() {
 }
 
 #[test]
-fn every_key_of_an_ipsec_conf_that_has_a_counterpart_is_written() {
+fn ipsec_conf_options_with_an_equivalent_are_translated() {
     for (lines, expected) in [
         ("ikelifetime=2h", "ike_lifetime_s = 7200"),
         ("keylife=20m", "child_lifetime_s = 1200"),
@@ -403,7 +403,7 @@ fn assert_refused(import: &Import, kind: Obstacle, what: &str) {
 }
 
 #[test]
-fn what_cannot_work_in_a_swanctl_conf_is_a_comment_with_its_reason() {
+fn unsupported_swanctl_conf_connections_are_commented_out_with_a_reason() {
     for (connection, child, kind, what) in [
         ("version = 1", "", Obstacle::Ikev1, "version = 1"),
         ("pools = inside", "", Obstacle::VirtualAddresses, "pools = inside"),
@@ -444,7 +444,7 @@ fn what_cannot_work_in_a_swanctl_conf_is_a_comment_with_its_reason() {
 }
 
 #[test]
-fn a_key_that_cannot_be_read_is_told_without_it() {
+fn an_invalid_psk_is_reported_without_its_value() {
     let text = swanctl_with("", "").replace("secret = key", "secret = 0xkey");
     let import = import_of(&[("swanctl.conf", &text)], false);
     assert!(
@@ -455,7 +455,7 @@ fn a_key_that_cannot_be_read_is_told_without_it() {
 }
 
 #[test]
-fn what_cannot_work_in_an_ipsec_conf_is_a_comment_with_its_reason() {
+fn unsupported_ipsec_conf_connections_are_commented_out_with_a_reason() {
     for (lines, kind, what) in [
         ("keyexchange=ikev1", Obstacle::Ikev1, "keyexchange = ikev1"),
         ("ikev2=no", Obstacle::Ikev1, "ikev2 = no"),
@@ -484,19 +484,19 @@ fn what_cannot_work_in_an_ipsec_conf_is_a_comment_with_its_reason() {
 }
 
 #[test]
-fn a_name_where_an_address_stands_is_told_and_does_no_harm() {
+fn a_host_name_as_peer_address_is_reported_but_the_connection_is_imported() {
     let text = swanctl_with("remote_addrs = sun.example.org", "");
     let import = import_of(&[("swanctl.conf", &text)], false);
     assert_eq!(accepted(&import).len(), 1);
     let said = "# remote_addrs = sun.example.org: host names are not resolved; use the IP address";
     assert!(import.text.contains(said), "{}", *import.text);
-    // Who has no identity is known by what stands there, as strongSwan does it.
+    // As in strongSwan, an end without an explicit identity uses its host as the identity.
     let import = import_ipsec("rightid=\nright=sun");
     assert_eq!(shown(&accepted(&import)[0]), "a: sun, key, 198.51.100.100/32 = 10.8.0.0/16");
 }
 
 #[test]
-fn a_file_is_read_the_same_however_it_was_saved() {
+fn encodings_line_endings_and_curly_quotes_do_not_change_the_import() {
     let plain = swanctl_with("proposals = aes128-sha256-x25519", "local_ts = 10.1.0.0/16");
     let wide = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
         format!("\u{feff}{plain}").encode_utf16().flat_map(unit).collect()
@@ -526,7 +526,7 @@ fn a_file_is_read_the_same_however_it_was_saved() {
 }
 
 #[test]
-fn what_the_gateway_began_is_begun_here_where_it_is_said_where() {
+fn start_action_is_imported_only_if_the_peer_address_is_known() {
     for (action, address, expected) in [
         ("trap", "203.0.113.5", (Start::OnTraffic, 1)),
         ("trap|start", "203.0.113.5, 203.0.113.6", (Start::Now, 2)),
@@ -591,7 +591,7 @@ secrets {
 }
 "#;
 
-/// The files of a gateway with certificates, in the folder `etc`.
+/// Creates a directory with the files of a gateway that uses certificates.
 fn people() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     for (name, text) in [
@@ -618,7 +618,7 @@ fn people() -> tempfile::TempDir {
 }
 
 #[test]
-fn certificates_users_and_pools_come_with_the_connections_that_need_them() {
+fn certificates_users_and_pools_are_imported_with_their_connections() {
     let folder = people();
     let import = import(&folder.path().join("swanctl/swanctl.conf"), &Choices::default()).unwrap();
     assert_eq!(import.summary(), "4 of 4 connections imported");
@@ -654,7 +654,7 @@ fn certificates_users_and_pools_come_with_the_connections_that_need_them() {
 }
 
 #[test]
-fn an_ipsec_conf_has_its_certificates_in_folders_beside_it() {
+fn certificates_of_an_ipsec_conf_are_found_in_ipsec_d() {
     let conf = "conn people\n\tleft=192.0.2.1\n\tleftcert=gateway.pem\n\tleftsubnet=10.1.0.0/16\n\
                 \tright=%any\n\trightauth=eap-mschapv2\n\trightsourceip=10.3.0.0/28\n\
                 \trightdns=10.1.0.53\n\tkeyexchange=ikev2\n\tauto=add\n\

@@ -1,14 +1,14 @@
-//! Octets of a configuration of another program, as a text, whatever editor saved them.
+//! Decodes the configuration files of other programs, regardless of the editor that saved them.
 
 use crate::config::key;
 use zeroize::Zeroizing;
 
-/// Octets that are no UTF-8 stand as characters from here on, one for each value: a key in an old code page
-/// keeps its octets. No text has characters of this private area.
+/// The start of the private-use code points that represent bytes that are not valid UTF-8, one per
+/// byte value. A key in a legacy code page thus keeps its bytes. Real text does not use this range.
 const STRAY: u32 = 0x10_ff00;
 
-/// The text, with line feeds alone at the ends of its lines and without a byte order mark; `None` for what is no
-/// text.
+/// Decodes a file to text with LF line endings and no byte order mark. Returns `None` for binary
+/// data.
 pub(super) fn decode(octets: &[u8]) -> Option<Zeroizing<String>> {
     let text = key::wide(octets).unwrap_or_else(|| narrow(octets));
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
@@ -29,7 +29,7 @@ fn stray(c: char) -> Option<u8> {
     u32::from(c).checked_sub(STRAY).and_then(|octet| u8::try_from(octet).ok())
 }
 
-/// The octets that `text` had in its file, or has in UTF-8.
+/// Encodes `text` as UTF-8, and restores any invalid bytes that the file had.
 pub(super) fn octets(text: &str) -> Zeroizing<Vec<u8>> {
     let mut octets = Zeroizing::new(Vec::with_capacity(text.len()));
     for c in text.chars() {
@@ -41,8 +41,8 @@ pub(super) fn octets(text: &str) -> Zeroizing<Vec<u8>> {
     octets
 }
 
-/// `text` as it is typed: without typographic quotes and letters that nobody sees, which pages and word processors
-/// put there. Only keys may have them.
+/// Removes the typographic quotes and invisible characters that web pages and word processors
+/// insert, and replaces whitespace with plain spaces. Only secrets may contain such characters.
 pub(super) fn plain(text: &str) -> String {
     let typed = |c: char| match c {
         _ if c.is_whitespace() => Some(' '),
@@ -52,7 +52,8 @@ pub(super) fn plain(text: &str) -> String {
     text.chars().filter_map(typed).collect()
 }
 
-/// `text` for people: on one line, and without anything that could steer a terminal or end a comment.
+/// Escapes `text` for display, so that it stays on one line and cannot control a terminal or end a
+/// comment.
 pub(super) fn shown(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_to_save_a_text_gives_the_same() {
+    fn all_encodings_and_line_endings_decode_to_the_same_text() {
         let wide = |text: &str, unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
             text.encode_utf16().flat_map(unit).collect()
         };
@@ -92,14 +93,14 @@ mod tests {
     }
 
     #[test]
-    fn octets_of_an_old_code_page_come_back() {
+    fn bytes_of_a_legacy_code_page_survive_decoding() {
         let text = decode(b"K\xe4se \xc3\xbc").unwrap();
         assert_eq!(*octets(&text), b"K\xe4se \xc3\xbc");
         assert_eq!(shown(&text), "K\u{fffd}se ü");
     }
 
     #[test]
-    fn what_a_word_processor_made_of_a_text_is_undone() {
+    fn curly_quotes_and_invisible_characters_are_removed() {
         assert_eq!(
             plain("„10.1.0.0/16“,\n\u{a0}“moon\u{200b}.example.org”"),
             "10.1.0.0/16,  moon.example.org"
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn shown_text_stays_on_its_line() {
+    fn displayed_text_has_line_breaks_and_control_characters_escaped() {
         assert_eq!(shown("a\nb\u{1b}[2J\u{85}\u{2028}"), "a\\nb\\u{1b}[2J\\u{85}\\u{2028}");
     }
 }

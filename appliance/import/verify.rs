@@ -9,13 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// The number of times the check is repeated. One run lists a limited number of errors, and an error hides later ones.
+/// The maximum number of times the check is run. One run lists a limited number of errors, and an
+/// error hides later ones.
 const ROUNDS_MAX: usize = 32;
 
-/// The beginnings of the addresses in [`MEMBER`], which are reserved (RFC 6890, RFC 5180) and in no real network.
+/// The prefixes of the addresses in [`MEMBER`], which are reserved (RFC 6890, RFC 5180) and not
+/// used in real networks.
 const PLACEHOLDERS: [&str; 2] = ["192.0.0.", "2001:2:"];
 
-/// A member that meets every need which the first lines of the result can name.
+/// A member file that meets every requirement that the header comments of the result can state.
 const MEMBER: &str = r#"
 [member]
 id = 1
@@ -55,8 +57,8 @@ struct Finding {
     is_fatal: bool,
 }
 
-/// Turns each section that the check refuses into a comment, and adds the warnings to the others. Findings that belong
-/// to no connection are returned.
+/// Turns each section that the check refuses into a comment, and adds the warnings to the others.
+/// Findings that belong to no connection are returned.
 pub(super) fn verify(
     sections: &mut [Section],
     estate: &mut Estate,

@@ -1,4 +1,4 @@
-//! Sections as text of our configuration.
+//! Renders the imported sections as Holdfast configuration text.
 
 use super::Import;
 use super::estate::Needed;
@@ -13,14 +13,14 @@ use std::net::IpAddr;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// A text in quotes on one line, as TOML reads it.
+/// Returns `text` as a single-line TOML string.
 fn quoted(text: &str) -> Zeroizing<String> {
     let mut quoted = Zeroizing::new(String::with_capacity(text.len().saturating_add(2)));
     quoted.push('"');
     for c in text.chars() {
         match c {
             '"' | '\\' => quoted.extend(['\\', c]),
-            // A message or a terminal would take these for something else.
+            // Escape characters that would break a line or control a terminal.
             _ if c.is_control()
                 || matches!(c, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') =>
             {
@@ -33,7 +33,8 @@ fn quoted(text: &str) -> Zeroizing<String> {
     quoted
 }
 
-/// A key such that its first reading is the key, or else the one as hexadecimal.
+/// Returns a pre-shared key as a TOML string: as is if it is printable text, and otherwise in
+/// hexadecimal with the prefix `0x`.
 fn key(psk: &[u8]) -> Zeroizing<String> {
     match std::str::from_utf8(psk) {
         Ok(text) if !text.chars().any(char::is_control) => quoted(text),
@@ -46,7 +47,7 @@ pub(super) fn list(texts: &[String]) -> String {
     format!("[{}]", texts.join(", "))
 }
 
-/// The whole text.
+/// Renders the whole result: the header comments and all sections.
 pub(super) fn text(
     import: &Import,
     path: &str,
@@ -80,7 +81,7 @@ pub(super) fn tables<'a>(
     }
 }
 
-/// The sections that connections refer to.
+/// Appends the credentials, CAs, pools, users and RADIUS servers that the connections refer to.
 fn estate(text: &mut String, needed: &Needed<'_>) {
     let mut table = |name: &str, values: &[(&str, Zeroizing<String>)]| {
         let _infallible = writeln!(text, "\n[[{name}]]");
@@ -131,7 +132,7 @@ fn estate(text: &mut String, needed: &Needed<'_>) {
     }
 }
 
-/// What only the person who puts the configuration together can write.
+/// Returns notes on the settings that the operator must add to other sections.
 fn needs(import: &Import, sections: &[Section]) -> Vec<String> {
     let mut needs = Vec::new();
     let usable = || sections.iter().filter(|section| section.is_usable());
@@ -220,7 +221,7 @@ fn one(text: &mut String, section: &Section) {
     }
 }
 
-/// The keys of a section that are not at their defaults. Each value is on one line.
+/// Returns the options of a section that differ from their defaults. Each value is on one line.
 fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     let options = &section.options;
     let mut values = vec![("name", quoted(&String::from_utf8_lossy(&octets(&section.name))))];
@@ -277,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_read_back_as_they_were() {
+    fn quoted_strings_round_trip_through_toml() {
         for text in ["a", "a\"b\\c", "\n\r\t\u{0}\u{7f}\u{85}", "\u{202e}x", "ü #", "'''"] {
             let line = format!("k = {}", *quoted(text));
             assert_eq!(line.lines().count(), 1);

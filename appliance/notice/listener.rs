@@ -1,4 +1,5 @@
-//! The member's end: targets come, say who they are, and are told.
+//! The member's listener for target agents: authenticates them, receives their reports and sends
+//! owner announcements.
 
 use super::message::{
     FromTarget, FromTargetBody, MESSAGE_BYTES_MAX, VERSION_MAJOR, notice_message,
@@ -18,12 +19,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-/// What is allowed to targets.
+/// The limits for connections from target agents.
 const ARRIVALS: ArrivalLimits = ArrivalLimits {
-    // Every target of a large cluster at once, and some more.
+    // Enough for all targets of a large cluster to connect at once.
     strangers: 300,
     introduction_ms: 3_000,
-    // The newest notice says all.
+    // A short queue is enough, because the newest announcement supersedes all earlier ones.
     queue: QueueLimits { messages: 4, bytes: 4 * MESSAGE_BYTES_MAX },
     message_bytes: MESSAGE_BYTES_MAX,
 };
@@ -34,7 +35,8 @@ pub(super) const MESSAGES_PER_STEP: usize = 16;
 /// The most bytes that one step reads.
 const READ_BYTES_PER_STEP: usize = 4_096;
 
-/// The share of the controller's time for the targets, and again for connections that have not said hello yet.
+/// The share of the controller's time for the targets, and again for connections that have not said
+/// hello yet.
 const SHARE_PERCENT: u64 = 10;
 
 /// The listening socket and the targets that are connected.
@@ -42,7 +44,7 @@ const SHARE_PERCENT: u64 = 10;
 pub struct NoticeListener {
     own: u64,
     first_token: usize,
-    /// Who is configured: number by name.
+    /// The IDs of the configured targets, by name.
     targets: BTreeMap<String, u64>,
     arrivals: Arrivals<TargetId>,
     events: VecDeque<(TargetId, TargetEvent)>,
@@ -50,17 +52,18 @@ pub struct NoticeListener {
     target_queue: FairQueue<Option<IpAddr>>,
     /// The other ready connections, and the handshake thread, which has no address.
     stranger_queue: FairQueue<Option<IpAddr>>,
-    /// Connections that are out of the poll until they have been drained, because they kept waking the controller.
+    /// Connections that are out of the poll until they have been drained, because they kept waking
+    /// the controller.
     muted: BTreeSet<Token>,
     registry: Registry,
 }
 
 impl NoticeListener {
-    /// Listens on `address` in the name of member `own` for `targets`, numbers by name. Every token
-    /// from `first_token` on belongs to it.
+    /// Listens on `address` as member `own`. `targets` maps target names to IDs. The listener uses
+    /// all poll tokens from `first_token` on.
     ///
     /// # Errors
-    /// When the address cannot be listened on.
+    /// Fails if the address cannot be bound.
     pub fn new(
         own: u64,
         address: SocketAddr,
@@ -85,17 +88,19 @@ impl NoticeListener {
         })
     }
 
-    /// Other targets are configured from now on. One that is connected and not among them stays until it goes.
+    /// Replaces the configured targets. A removed target that is connected stays connected until it
+    /// disconnects.
     pub fn set_targets(&mut self, targets: BTreeMap<String, u64>) {
         self.targets = targets;
     }
 
-    /// Who comes from now on is shown these credentials and judged by them.
+    /// Uses `credentials` for all new connections.
     pub fn renew(&mut self, credentials: Credentials) {
         self.arrivals.renew(credentials);
     }
 
-    /// The targets whose certificate is of an authority that is to go, by `credentials`.
+    /// Returns the connected targets whose certificates are from a CA that `credentials` is
+    /// replacing.
     pub fn of_former_authority(&self, credentials: &Credentials) -> impl Iterator<Item = &str> {
         let certificates = self.arrivals.certificates();
         let former = certificates.filter(|(_, it)| credentials.is_of_former_authority(it));
@@ -105,26 +110,27 @@ impl NoticeListener {
         })
     }
 
-    /// The address that is listened on.
+    /// Returns the listening address.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the system's error if the address cannot be determined.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         self.arrivals.local_address()
     }
 
-    /// Refused connections by reason.
+    /// Returns the numbers of refused connections, by reason.
     #[must_use]
     pub fn refusals(&self) -> &RefusalCounters {
         self.arrivals.refusals()
     }
 
-    /// What a target said next, if anything.
+    /// Returns the next event from a target, if there is one.
     pub fn poll_event(&mut self) -> Option<(TargetId, TargetEvent)> {
         self.events.pop_front()
     }
 
-    /// Tells a target who owns the address, when it is connected; the member repeats what is lost.
+    /// Sends an owner announcement to a target, if it is connected. The member repeats lost
+    /// announcements.
     pub fn send(&mut self, target: TargetId, notice: &OwnerNotice) {
         let Some((token, arrived)) = self.arrivals.find_mut(target) else { return };
         arrived.channel.enqueue(notice_message(notice).encode_to_vec());
@@ -177,7 +183,7 @@ impl NoticeListener {
         self.arrivals.poll_timeout().into_iter().chain(self.work_due()).min()
     }
 
-    /// Gives up who did not say hello in time.
+    /// Closes connections that have not sent their `Hello` in time.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.arrivals.handle_timeout(now);
     }
@@ -196,7 +202,8 @@ impl NoticeListener {
     }
 
     fn accept(&mut self, now: Nanos) {
-        // Forgetting the closed connections before each new one keeps the queue as short as the table.
+        // Forgetting the closed connections before each new one keeps the queue as short as the
+        // table.
         self.stranger_queue.retain(|token| self.arrivals.contains(token));
         if self.arrivals.accept_one(now) {
             self.enqueue(Token(self.first_token));
@@ -220,7 +227,7 @@ impl NoticeListener {
             return Ok(Drained::Partly);
         }
         let outcome = self.arrivals.pump_some(token, READ_BYTES_PER_STEP);
-        // What arrived before the end counts.
+        // Process the messages that arrived before the connection ended.
         self.take_messages(token, &mut budget)?;
         if outcome? == Drained::Partly || budget == 0 {
             return Ok(Drained::Partly);
@@ -271,7 +278,7 @@ impl NoticeListener {
                 TargetEvent::Refused { epoch: Epoch(stale.epoch), known: Epoch(stale.known_epoch) }
             }
             (_, Some(FromTargetBody::Report(report))) => TargetEvent::Report(report.into()),
-            // Of a newer release.
+            // Ignore a message type from a newer release.
             (_, None) => return Ok(()),
         };
         if let Some(target) = arrived.who {

@@ -1,17 +1,19 @@
-//! The messages, as protobuf written out by hand. Fields are only ever added.
+//! The protobuf messages between members and target agents, defined without a `.proto` file. Fields
+//! may only be added.
 
 use holdfast_member::{OwnerNotice, TargetReport};
 use prost::{Message, Oneof};
 use std::net::IpAddr;
 use zeroize::Zeroize;
 
-/// Raised by a change that an older end must not skip.
+/// The major protocol version. It is raised for changes that an older implementation must not
+/// ignore.
 pub(crate) const VERSION_MAJOR: u32 = 1;
 
 /// The longest message either end accepts.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4_096;
 
-/// What a member says: who owns the common address.
+/// An owner announcement, which tells a target which member owns the common address.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
 pub(crate) struct ToTarget {
@@ -29,10 +31,12 @@ pub(crate) struct ToTarget {
     pub(crate) inside: u32,
     #[prost(bytes = "vec", tag = "7")]
     pub(crate) inside_mac: Vec<u8>,
-    /// Empty when packets come in clear.
+    /// The key that authenticates encapsulated packets. Empty if packets are delivered without
+    /// encapsulation.
     #[prost(bytes = "vec", tag = "8")]
     pub(crate) key: Vec<u8>,
-    /// Each in the octets of its version of IP. Empty from members of earlier releases.
+    /// The service addresses, 4 bytes for IPv4 or 16 for IPv6. Members of earlier releases send
+    /// none.
     #[prost(bytes = "vec", repeated, tag = "9")]
     pub(crate) services: Vec<Vec<u8>>,
 }
@@ -49,7 +53,7 @@ impl std::fmt::Debug for ToTarget {
     }
 }
 
-/// The message of a notice.
+/// Converts an owner announcement to its wire message.
 pub(crate) fn notice_message(notice: &OwnerNotice) -> ToTarget {
     ToTarget {
         version_major: VERSION_MAJOR,
@@ -71,7 +75,7 @@ fn octets(address: &IpAddr) -> Vec<u8> {
     }
 }
 
-/// What a target says.
+/// A message from a target agent to a member.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct FromTarget {
     #[prost(oneof = "FromTargetBody", tags = "1, 2, 3, 4")]
@@ -88,7 +92,7 @@ impl From<FromTargetBody> for FromTarget {
 pub(crate) enum FromTargetBody {
     #[prost(message, tag = "1")]
     Hello(Hello),
-    /// The epoch of the owner it follows now.
+    /// The epoch of the owner that the target now accepts.
     #[prost(uint64, tag = "2")]
     Acknowledged(u64),
     #[prost(message, tag = "3")]
@@ -102,15 +106,15 @@ pub(crate) enum FromTargetBody {
 pub(crate) struct Hello {
     #[prost(uint32, tag = "1")]
     pub(crate) version_major: u32,
-    /// The target's configured name; its certificate must be of the same.
+    /// The target's configured name, which must match its certificate.
     #[prost(string, tag = "2")]
     pub(crate) name: String,
-    /// The member it wants to talk to.
+    /// The ID of the member that the target intends to reach.
     #[prost(uint64, tag = "3")]
     pub(crate) member: u64,
 }
 
-/// A notice was refused because its epoch is not the latest.
+/// The rejection of an owner announcement whose epoch is outdated.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct StaleNotice {
     #[prost(uint64, tag = "1")]
@@ -119,7 +123,7 @@ pub(crate) struct StaleNotice {
     pub(crate) known_epoch: u64,
 }
 
-/// How the target is.
+/// A target's health, load and counters.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Report {
     #[prost(bool, tag = "1")]

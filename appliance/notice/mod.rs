@@ -1,5 +1,6 @@
-//! How members and `holdfast-target` talk: one connection of mutual TLS 1.3 from each target to
-//! each member, framed like the members' own.
+//! The protocol for owner announcements and reports between members and `holdfast-target` agents.
+//! Each target has one mutual TLS 1.3 connection to each member, with the same framing as between
+//! members.
 //!
 //! ```text
 //!   target                                     member
@@ -8,16 +9,17 @@
 //!     Acknowledged | Refused ---------------->
 //! ```
 //!
-//! What it is: messages, and the member's end ([`NoticeListener`]). The target's end is
-//! [`crate::target`]. What it is not: it decides nothing; who is told what, when and how often is
-//! the member's business, and who is believed is the target's.
+//! This module contains the messages and the member's side ([`NoticeListener`]). The target's side
+//! is in [`crate::target`]. The module makes no decisions: the member decides what to announce and
+//! when, and the target decides which owner to accept.
 //!
-//! Contract:
-//! * a [`TargetEvent`] comes from the target that the certificate of its connection names;
-//! * a member's certificate is not accepted for a target's, nor the other way round;
-//! * nothing waits: a target that does not read loses its connection;
-//! * targets and unauthenticated connections each get a bounded part of a turn and of the controller's time;
-//! * the key of the epoch goes to its target and nowhere else.
+//! Guarantees:
+//! * A [`TargetEvent`] comes from the target that its connection's certificate names.
+//! * A member's certificate is not accepted as a target's, or vice versa.
+//! * Nothing blocks. A target that does not read is disconnected.
+//! * Targets and unauthenticated connections each get a bounded part of a turn and of the
+//!   controller's time.
+//! * A target's key for an epoch is sent only to that target.
 
 mod listener;
 mod message;

@@ -1,4 +1,4 @@
-//! A member and a target over real sockets on loopback.
+//! Tests of a member and a target agent over loopback sockets.
 
 use super::NoticeListener;
 use super::listener::MESSAGES_PER_STEP;
@@ -22,12 +22,12 @@ use std::time::{Duration, Instant};
 
 const NAME: &str = "web 1";
 const TARGET: TargetId = TargetId(77);
-/// Only a failure takes so long.
+/// A timeout that only a failing test reaches.
 const PATIENCE: Duration = Duration::from_secs(30);
 const LINKS_FIRST: usize = 16;
 const LISTENER_FIRST: usize = 1 << 20;
 
-/// Member 1 and one program that says it is the target.
+/// A testbed with member 1 and an agent that claims to be the target.
 struct Bench {
     poll: Poll,
     listener: NoticeListener,
@@ -36,7 +36,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// The target shows the certificate of the files that begin with `stem`.
+    /// Creates a testbed whose agent uses the certificate and key files named `stem`.
     fn new(stem: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         pki::init(folder.path(), "test", &[1]).unwrap();
@@ -95,7 +95,7 @@ fn notice() -> OwnerNotice {
 }
 
 #[test]
-fn a_notice_reaches_its_target_and_what_the_target_says_comes_back() {
+fn owner_announcement_reaches_the_target_and_its_replies_reach_the_member() {
     let mut bench = Bench::new("target-web 1");
     bench.run_until("joined", |bench| bench.heard.contains(&(TARGET, TargetEvent::Joined)));
     bench.listener.send(TARGET, &notice());
@@ -134,7 +134,7 @@ fn a_notice_reaches_its_target_and_what_the_target_says_comes_back() {
 }
 
 #[test]
-fn neither_a_member_nor_another_target_is_taken_for_the_target() {
+fn an_agent_with_a_members_or_another_targets_certificate_is_refused() {
     for stem in ["member-1", "target-web 2"] {
         let mut bench = Bench::new(stem);
         let refused = |bench: &Bench| bench.listener.refusals().count(Refusal::WrongTarget);

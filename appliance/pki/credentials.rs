@@ -1,12 +1,13 @@
-//! What a member or a target proves itself with, and whom it believes.
+//! The TLS credentials of a member or a target: its certificates and keys, and the CAs that it
+//! trusts.
 //!
-//! Two authorities may be believed at once, and a file may hold a pair of certificate and key of each. So an
-//! authority is exchanged while everything runs:
+//! Two CAs can be trusted at once, and the files can hold a certificate and key from each. This
+//! allows the CA to be replaced without downtime:
 //!
 //! ```text
-//!   A believes old, new  --hints: old, new-->  B has a pair of each  --> shows the one of the new authority
-//!   C believes old       --hints: old------->                        --> shows the one of the old authority
-//!   a release without hints                                          --> likewise
+//!   A trusts old, new  --hints: old, new-->  B has a pair from each --> presents the new CA's
+//!   C trusts old       --hints: old------->                         --> presents the old CA's
+//!   a release without hints                                         --> presents the old CA's
 //! ```
 
 use super::PkiError;
@@ -29,18 +30,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The label of a certificate in `ca.pem` that is not believed any more.
+/// The PEM label of a CA certificate in `ca.pem` that is no longer trusted.
 pub(super) const FORMER: &str = "FORMER CERTIFICATE";
 
-/// Octets of the digest by which members name an authority to each other.
+/// The length in bytes of the digest that identifies a CA in the TLS handshake.
 const HINT_BYTES: usize = 16;
 
-/// The authorities of a cluster.
+/// The CAs of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Authorities {
-    /// Whose certificates are believed; at least one.
+    /// The trusted CAs; at least one.
     trusted: Vec<CertificateDer<'static>>,
-    /// What common numbers are derived from.
+    /// The CA certificate from which the cluster's seeds are derived.
     origin: CertificateDer<'static>,
 }
 
@@ -59,20 +60,22 @@ impl Authorities {
         Ok(Self { trusted, origin })
     }
 
-    /// Their names for the other side. Digests, because a client's go over the network in clear.
+    /// Returns the CA hints for the TLS handshake. They are digests, because a client sends its
+    /// hints unencrypted.
     fn hints(&self) -> Vec<DistinguishedName> {
         self.trusted.iter().map(hint).collect()
     }
 }
 
-/// The name by which members know an authority: a common name that tells outsiders nothing.
+/// Returns the hint for a CA: a distinguished name that contains only a digest, and so reveals
+/// nothing to outsiders.
 fn hint(authority: &CertificateDer<'_>) -> DistinguishedName {
     const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
     let digest =
         holdfast_crypto::PrfAlgorithm::HmacSha256.prf(authority.as_ref(), &[b"authority hint"]);
     let digest = digest.as_bytes().get(..HINT_BYTES).unwrap_or_default();
     let text: String = digest.iter().map(|octet| format!("{octet:02x}")).collect();
-    // Everything here is shorter than 128 octets, whose lengths are one octet.
+    // Every value here is shorter than 128 bytes, so its DER length takes one byte.
     let wrap = |tag: u8, content: &[u8]| {
         let length = u8::try_from(content.len()).unwrap_or(0);
         [&[tag, length], content].concat()
@@ -82,7 +85,7 @@ fn hint(authority: &CertificateDer<'_>) -> DistinguishedName {
     DistinguishedName::in_sequence(&wrap(0x31, &attribute))
 }
 
-/// A certificate with its key, and the authority that signed it.
+/// A certificate with its key and the hint of its CA.
 #[derive(Debug)]
 struct Proof {
     certificate: CertificateDer<'static>,
@@ -90,12 +93,12 @@ struct Proof {
     key: Arc<CertifiedKey>,
 }
 
-/// What we can prove ourselves with, the newest first; at least one.
+/// Our certificates with their keys, newest first; at least one.
 #[derive(Debug)]
 struct Proofs(Vec<Proof>);
 
 impl Proofs {
-    /// Every certificate that has its key among `keys`.
+    /// Pairs each certificate with its key among `keys`, and skips certificates without a key.
     fn new(
         certificates: Vec<CertificateDer<'static>>,
         keys: &[PrivateKeyDer<'static>],
@@ -123,8 +126,8 @@ impl Proofs {
         if proofs.is_empty() { Err(fault) } else { Ok(Self(proofs)) }
     }
 
-    /// The newest whose authority the other side believes. Who names none that we know, such as a release without
-    /// these names, has believed the oldest for longest.
+    /// Returns the newest certificate whose CA the peer trusts. If no hint matches, as with a
+    /// release that sends none, returns the oldest, which the peer has trusted longest.
     fn choose(&self, believed: &[&[u8]]) -> Option<Arc<CertifiedKey>> {
         let fits = |proof: &&Proof| {
             proof.authority.as_ref().is_some_and(|name| believed.contains(&name.as_ref()))
@@ -151,7 +154,8 @@ impl ResolvesServerCert for Proofs {
     }
 }
 
-/// Whether `authority` signed `certificate`, at whatever time both are valid.
+/// Returns whether `authority` signed `certificate`, checked at the earliest time when both are
+/// valid.
 fn is_signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'static>) -> bool {
     let begin = |certificate: &CertificateDer<'_>| {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate.as_ref()).ok()?;
@@ -169,7 +173,7 @@ fn is_signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'st
         )
 }
 
-/// TLS' own judgement of the other side, with our names for the authorities in front of it.
+/// A wrapper around a standard rustls verifier that advertises our CA hints.
 #[derive(Debug)]
 struct Judge<V: ?Sized> {
     hints: Vec<DistinguishedName>,
@@ -252,8 +256,8 @@ impl ClientCertVerifier for Judge<dyn ClientCertVerifier> {
     }
 }
 
-/// Days from `now_unix_ms` on for which a certificate is valid, less than 0 when it has ended; `None` when it is
-/// not understood.
+/// Returns the whole days from `now_unix_ms` until a certificate expires. The result is negative if
+/// it has expired, and `None` if it cannot be parsed.
 #[must_use]
 pub fn days_left(certificate: &CertificateDer<'_>, now_unix_ms: u64) -> Option<i64> {
     const DAY_S: i64 = 24 * 3_600;
@@ -262,7 +266,7 @@ pub fn days_left(certificate: &CertificateDer<'_>, now_unix_ms: u64) -> Option<i
     Some(parsed.validity().not_after.timestamp().saturating_sub(now_s).div_euclid(DAY_S))
 }
 
-/// What a member or a target proves itself with, and whom it believes.
+/// The certificates, keys and trusted CAs of a member or a target.
 #[derive(Debug, Clone)]
 pub struct Credentials {
     authorities: Authorities,
@@ -272,17 +276,17 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Loads the authorities' certificates and this member's certificate and key. Where there are several pairs,
-    /// the newest comes first.
+    /// Loads the CA certificates and this member's certificate and key. If there are several pairs,
+    /// the newest must come first.
     ///
     /// # Errors
-    /// When a file is missing, has no known form, or certificate and key do not belong together.
+    /// Fails if a file is missing or has an unknown format, or if no certificate matches a key.
     pub fn load(ca: &Path, certificate: &Path, key: &Path) -> Result<Self, PkiError> {
         let files = read_all([ca, certificate, key])?;
         Self::from_pem([ca, certificate, key], files.each_ref().map(|file| file.as_bytes()))
     }
 
-    /// From the content of those three files, whose paths are for errors.
+    /// Parses the contents of the three files. The paths are used only in errors.
     pub(super) fn from_pem(
         [ca, certificate, key]: [&Path; 3],
         [ca_pem, certificate_pem, key_pem]: [&[u8]; 3],
@@ -327,7 +331,7 @@ impl Credentials {
             .map_err(tls)?
             .with_client_cert_verifier(Arc::new(Judge { hints: authorities.hints(), verifier }))
             .with_cert_resolver(Arc::clone(&proofs) as Arc<dyn ResolvesServerCert>);
-        // Resuming would save a millisecond per connection and skip the look at the certificate.
+        // Resumption would save a millisecond per connection, but skip certificate verification.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
 
@@ -346,19 +350,19 @@ impl Credentials {
         Ok(Self { authorities, proofs, server: Arc::new(server), client: Arc::new(client) })
     }
 
-    /// TLS for connections that arrive.
+    /// Returns the TLS configuration for incoming connections.
     #[must_use]
     pub fn server(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.server)
     }
 
-    /// TLS for connections that are made.
+    /// Returns the TLS configuration for outgoing connections.
     #[must_use]
     pub fn client(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.client)
     }
 
-    /// Whether both believe the same and prove themselves with the same.
+    /// Returns whether both have the same CAs and the same certificates of their own.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let own = |it: &Self| -> Vec<_> {
@@ -367,34 +371,35 @@ impl Credentials {
         self.authorities == other.authorities && own(self) == own(other)
     }
 
-    /// Whether a certificate is of another authority than our newest, so that its holder is left out once no other is
-    /// believed.
+    /// Returns whether `certificate` is from a trusted CA other than that of our newest
+    /// certificate. Its holder will be locked out when the rotation is finished.
     #[must_use]
     pub fn is_of_former_authority(&self, certificate: &CertificateDer<'_>) -> bool {
         let mut others = self.authorities.trusted.iter().filter(|one| self.is_former(one));
         others.any(|authority| is_signed_by(certificate, authority))
     }
 
-    /// Whether `authority` did not sign our newest certificate.
+    /// Returns whether `authority` is not the CA of our newest certificate.
     pub(super) fn is_former(&self, authority: &CertificateDer<'_>) -> bool {
         let newest = self.proofs.0.first().and_then(|proof| proof.authority.as_ref());
         newest.is_some_and(|newest| newest.as_ref() != hint(authority).as_ref())
     }
 
-    /// Days for which our own certificate is valid, as [`days_left`] counts.
+    /// Returns the days until our newest certificate expires; see [`days_left`].
     #[must_use]
     pub fn own_days_left(&self, now_unix_ms: u64) -> Option<i64> {
         self.proofs.0.first().and_then(|newest| days_left(&newest.certificate, now_unix_ms))
     }
 
-    /// Days for which the authority that ends first is valid, as [`days_left`] counts.
+    /// Returns the days until the first of the trusted CAs expires; see [`days_left`].
     #[must_use]
     pub fn authority_days_left(&self, now_unix_ms: u64) -> Option<i64> {
         self.authorities.trusted.iter().filter_map(|one| days_left(one, now_unix_ms)).min()
     }
 
-    /// Returns a number that all members of this cluster derive alike and that peers cannot know: TLS 1.3 shows the
-    /// CA certificate to members and targets only. Whoever has `ca.pem` can compute it, so it must not protect a secret.
+    /// Returns a number that all members of this cluster derive alike and that peers cannot know:
+    /// TLS 1.3 shows the CA certificate to members and targets only. Whoever has `ca.pem` can
+    /// compute it, so it must not protect a secret.
     #[must_use]
     pub fn cluster_seed(&self, purpose: &str) -> u64 {
         let digest = holdfast_crypto::PrfAlgorithm::HmacSha256

@@ -1,4 +1,5 @@
-//! Reads the certificate and key files of members and targets, in the same forms as those of a `[[credential]]`.
+//! Reads the certificate and key files of members and targets, in the same forms as those of a
+//! `[[credential]]`.
 
 use super::PkiError;
 use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
@@ -26,7 +27,8 @@ pub(super) fn read_all(
     Ok([certificates(ca)?, certificates(certificate)?, read(key, Wanted::Keys)?])
 }
 
-/// Returns the fix for a file that [`plain_pem`] cannot convert, with a command that can be pasted into a shell.
+/// Returns the fix for a file that [`plain_pem`] cannot convert, with a command that can be pasted
+/// into a shell.
 pub(crate) fn conversion_remedy(error: FormError, path: &Path) -> String {
     let file = format!("'{}'", path.to_string_lossy().replace('\'', "'\\''"));
     match error {

@@ -1,10 +1,10 @@
-//! Another certificate, or another authority, in the files of a member or a target: written so that each file as it
-//! stands at any moment can be used with the others.
+//! Rotates the certificate or the CA in the files of a member or a target. The files are written in
+//! an order that keeps them usable together at every moment.
 //!
 //! ```text
 //!             ca.pem           certificate   key
 //!             old              old           old
-//!   take      old, new         new, old      new, old      each side is shown what it believes
+//!   take      old, new         new, old      new, old      each peer gets a certificate it trusts
 //!   conclude  former old, new  new           new
 //! ```
 
@@ -21,14 +21,14 @@ use zeroize::Zeroizing;
 
 const CERTIFICATE: &str = "CERTIFICATE";
 
-/// The files with which a member or a target proves itself.
+/// The paths of the TLS credentials of a member or a target.
 #[derive(Debug, Clone)]
 pub struct ProofFiles {
-    /// The authorities' certificates.
+    /// The file with the CA certificates.
     pub ca: PathBuf,
-    /// Its own.
+    /// The file with the member's or target's own certificate.
     pub certificate: PathBuf,
-    /// The key of that.
+    /// The file with the certificate's private key.
     pub key: PathBuf,
 }
 
@@ -44,17 +44,17 @@ impl ProofFiles {
         read_all([&self.ca, &self.certificate, &self.key].map(PathBuf::as_path))
     }
 
-    /// Whether these contents can be used together.
+    /// Checks that the contents of the three files can be used together.
     fn check(&self, contents: &[Zeroizing<String>; 3]) -> Result<Credentials, PkiError> {
         let paths = [&self.ca, &self.certificate, &self.key].map(PathBuf::as_path);
         Credentials::from_pem(paths, contents.each_ref().map(|text| text.as_bytes()))
     }
 
-    /// Takes the certificate and key `stem` of `folder`, and the authority there, beside what is in use.
-    /// `false` when all of it was taken before.
+    /// Installs the CA and the certificate and key named `stem` from `folder`, in addition to those
+    /// in use. Returns `false` if all were already installed.
     ///
     /// # Errors
-    /// When a file cannot be read, used or written; then what is in use stays so.
+    /// Fails if a file cannot be read, used or written. The credentials in use then remain usable.
     pub fn take(&self, folder: &Path, stem: &str) -> Result<bool, PkiError> {
         let new = Self {
             ca: folder.join("ca.pem"),
@@ -69,7 +69,8 @@ impl ProofFiles {
         let authorities = sections(ca).into_iter().filter(|it| label(it) == CERTIFICATE);
         let authorities = authorities.filter(|one| !known.contains(one));
         let ca = joined(known.iter().copied().chain(authorities));
-        // Of earlier pairs the youngest: it is the one that the others know.
+        // Keep only the newest of the existing pairs, because that is the pair that the other
+        // members know.
         let beside = |new: &str, present: &str| {
             let present = sections(present).into_iter().filter(|one| !new.contains(*one)).take(1);
             joined(sections(new).into_iter().take(1).chain(present))
@@ -86,10 +87,11 @@ impl ProofFiles {
         Ok(is_new)
     }
 
-    /// Leaves the newest certificate and its authority alone. `false` when there is nothing else.
+    /// Finishes a rotation by keeping only the newest certificate and its CA. Returns `false` if
+    /// there was nothing to remove.
     ///
     /// # Errors
-    /// When a file cannot be read, used or written.
+    /// Fails if a file cannot be read, used or written.
     pub fn conclude(&self) -> Result<bool, PkiError> {
         let present = self.read()?;
         let credentials = self.check(&present)?;
@@ -104,7 +106,8 @@ impl ProofFiles {
         let had_former = authorities.iter().any(|section| label(section) == FORMER);
         let first = sections(&present[0]).into_iter().next().unwrap_or_default().to_owned();
         if !had_former && !authorities.contains(&first) {
-            // The places of connections come from it.
+            // Keep the first CA as an untrusted entry, because the load-balancing hash seeds derive
+            // from it.
             authorities.insert(0, first.replace(CERTIFICATE, FORMER));
         }
         let newest = |text: &str| joined(sections(text).into_iter().take(1));
@@ -122,7 +125,8 @@ impl ProofFiles {
     }
 }
 
-/// What an authority hands on to the one that follows it: the certificate from which common numbers are derived.
+/// Returns the certificate from which the cluster's seeds are derived, labelled for the `ca.pem` of
+/// a successor CA.
 pub(super) fn origin_of(folder: &Path) -> Result<String, PkiError> {
     let path = folder.join("ca.pem");
     let text = read(&path, Wanted::Certificates)?;
@@ -140,7 +144,7 @@ pub(super) fn origin_of(folder: &Path) -> Result<String, PkiError> {
     Ok(format!("{origin}\n"))
 }
 
-/// The sections of a PEM file, from BEGIN to END, without what stands between them.
+/// Returns the PEM sections of `text`, from BEGIN to END, without any text between them.
 fn sections(text: &str) -> Vec<&str> {
     const BEGIN: &str = "-----BEGIN ";
     let mut found = Vec::new();
@@ -156,7 +160,7 @@ fn sections(text: &str) -> Vec<&str> {
     found
 }
 
-/// What a section is.
+/// Returns the label of a PEM section.
 fn label(section: &str) -> &str {
     let label = section.strip_prefix("-----BEGIN ").and_then(|rest| rest.split_once("-----"));
     label.map_or("", |(label, _)| label)
@@ -175,13 +179,13 @@ fn same(one: &str, other: &str) -> bool {
     sections(one) == sections(other)
 }
 
-/// Puts another content in the place of a file, for the same readers.
+/// Atomically replaces a file's content, and keeps its owner, group and permissions.
 fn replace(path: &Path, content: &str) -> Result<(), PkiError> {
     let file = |source| PkiError::File { path: path.to_owned(), source };
     let path = &fs::canonicalize(path).map_err(file)?;
     let before = fs::metadata(path).map_err(file)?;
     let new = path.with_extension("new");
-    // Of a replacement that was interrupted.
+    // Remove any leftover from an interrupted replacement.
     let _none = fs::remove_file(&new);
     write_private(&new, content.as_bytes())?;
     let put = || {
@@ -215,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_is_exchanged_in_two_steps_and_common_numbers_stay() {
+    fn ca_rotation_takes_two_steps_and_keeps_the_cluster_seed() {
         let (old, new, third) =
             (TempDir::new().unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap());
         init(old.path(), "home", &[1]).unwrap();
@@ -241,7 +245,7 @@ mod tests {
             assert!(!alone.is_same(&both) && !alone.is_of_former_authority(&last));
             last = CertificateDer::from_pem_file(&files.certificate).unwrap();
             assert_eq!(sections(&read(&files.key, Wanted::Keys).unwrap()).len(), 1);
-            // A member that is admitted later derives the same from the new authority's own folder.
+            // A member added later derives the same seed from the new CA's directory.
             issue(folder.path(), 2).unwrap();
             let file = |name: &str| folder.path().join(name);
             let later =
@@ -252,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_changes_no_file() {
+    fn rotation_with_a_mismatched_or_missing_key_changes_no_file() {
         let (old, new) = (TempDir::new().unwrap(), TempDir::new().unwrap());
         init(old.path(), "home", &[1]).unwrap();
         init(new.path(), "home", &[1, 2]).unwrap();

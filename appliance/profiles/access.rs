@@ -1,4 +1,4 @@
-//! A connection as its clients see it.
+//! Collects the settings that a client needs to use a connection.
 
 use super::Unusable;
 use super::quote::plain;
@@ -14,62 +14,66 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use toml::{Table, Value};
 
-/// What an operator can say about a profile.
+/// The operator's choices for a client profile.
 #[derive(Debug, Default)]
 pub struct Wish {
-    /// What clients are to dial, in place of what the settings tell.
+    /// The server name or address that clients connect to, instead of the one derived from the
+    /// settings.
     pub server: Option<String>,
-    /// Whose profile it is, where the connection is for several.
+    /// The user whom the profile is for, if the connection serves several users.
     pub user: Option<String>,
-    /// Whether the pre-shared key is to be in it.
+    /// Whether to include the pre-shared key in the profile.
     pub with_key: bool,
 }
 
-/// How both sides prove who they are.
+/// The combination of authentication methods of the client and the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
-    /// Both with the key.
+    /// Both sides use the pre-shared key.
     Key,
-    /// Both with certificates.
+    /// Both sides use certificates.
     Certificate,
-    /// The user by EAP, after the gateway has shown its certificate.
+    /// The gateway uses a certificate, and the user logs in with EAP.
     Password,
-    /// The user with a certificate in EAP-TLS, after the gateway has shown its own.
+    /// The gateway uses a certificate, and the user logs in with EAP-TLS.
     Tls,
-    /// In any other way.
+    /// Any other combination.
     Mixed,
 }
 
-/// What clients have to be told of a connection.
+/// The settings that a client needs to use a connection.
 #[derive(Debug)]
 pub struct Access {
     pub(super) connection: Connection,
     pub(super) way: Way,
-    /// What is dialled.
+    /// The name or address that the client connects to.
     pub(super) server: String,
-    /// Whom the gateway proves to be.
+    /// The gateway's IKE identity.
     pub(super) identity: Identity,
-    /// The certificates it may show for that.
+    /// The certificates that the gateway may present for that identity.
     shown: Vec<Shown>,
-    /// The port of ESP in UDP, when it is not the usual one.
+    /// The UDP port for NAT traversal, if it is not 4500.
     pub(super) port: Option<u16>,
-    /// Whose profile it is, as a text, when that is known and is one.
+    /// The user's identity as text, if it is known and has a text form.
     pub(super) user: Option<String>,
-    /// The same as an identity.
+    /// The user's IKE identity, if it is known.
     pub(super) who: Option<Identity>,
     pub(super) key: Option<SecretBytes>,
-    /// The algorithms in the operator's words, where there are some.
+    /// The IKE and ESP proposals as the operator wrote them. A list is empty if the option is not
+    /// set.
     pub(super) ike: Vec<String>,
     pub(super) esp: Vec<String>,
     common: Vec<IpAddr>,
 }
 
 impl Access {
-    /// Finds out what the clients of a connection need, from what all members share. Digests may stand for keys there
-    /// unless the key is wished for.
+    /// Derives the client settings for the connection `name` from the cluster-wide settings.
+    /// Digests may replace secrets in `settings`, unless the profile is to include the pre-shared
+    /// key.
     ///
     /// # Errors
-    /// When there is no such connection, or nobody could connect as the operator wishes.
+    /// Fails if there is no such connection, or if no client could connect with the choices in
+    /// `wish`.
     pub fn new(settings: &SettingMap, name: &str, wish: &Wish) -> Result<Self, Unusable> {
         let config = config_of(settings).map_err(|problems| {
             let first = problems.first().map(ToString::to_string).unwrap_or_default();
@@ -112,17 +116,17 @@ impl Access {
         })
     }
 
-    /// What is reached through the tunnel.
+    /// Returns the networks that the client reaches through the tunnel.
     pub(super) fn networks(&self) -> impl Iterator<Item = AddressRange> {
         self.connection.local_ts.iter().map(|selector| selector.addresses)
     }
 
-    /// Whether all of IPv4 goes through the tunnel.
+    /// Returns whether all IPv4 traffic goes through the tunnel.
     pub(super) fn is_for_everything(&self) -> bool {
         self.networks().any(|range| matches!(range, AddressRange::V4(..)) && is_everything(&range))
     }
 
-    /// Whether nothing but the address that clients dial is behind the tunnel.
+    /// Returns whether the tunnel leads only to the common addresses, which clients connect to.
     pub(super) fn reaches_only_the_gateway(&self) -> bool {
         self.networks().all(|range| range.span() == 0 && self.common.contains(&range.first()))
     }
@@ -132,12 +136,12 @@ impl Access {
         matches!(self.way, Way::Certificate | Way::Tls)
     }
 
-    /// Whether the gateway shows a certificate.
+    /// Returns whether the gateway authenticates with a certificate.
     pub(super) fn is_shown(&self) -> bool {
         self.connection.local_auth == LocalAuth::Certificate
     }
 
-    /// The certificates of authorities that clients must know, in DER.
+    /// Returns the CA certificates that clients must trust, in DER.
     pub(super) fn anchors(&self) -> impl Iterator<Item = &[u8]> {
         let all: BTreeSet<&[u8]> = self.shown.iter().filter_map(Shown::anchor).collect();
         all.into_iter()
@@ -147,20 +151,22 @@ impl Access {
         self.anchors().map(to_pem).collect()
     }
 
-    /// The gateway's certificate for clients that know only the old signatures: one with RSA if there is any, else with
-    /// ECDSA, and never with Ed25519.
+    /// Returns the gateway's certificate for clients that support only the classic IKEv2 signature
+    /// methods: RSA if available, otherwise ECDSA, and never Ed25519.
     pub(super) fn shown_to_old_clients(&self) -> Option<&Shown> {
         let known = self.shown.iter().filter(|it| it.is_rsa() || it.curve_bits().is_some());
         known.min_by_key(|it| !it.is_rsa())
     }
 
-    /// Whether a certificate has what is dialled as a domain name, as Windows wants it, be it an address.
+    /// Returns whether a certificate has the server address as a DNS subjectAltName. Windows
+    /// requires this even for an IP address.
     pub(super) fn is_server_named(&self) -> bool {
         let name = Name::Dns(self.server.clone());
         self.shown.iter().any(|it| it.names().contains(&name))
     }
 
-    /// What is dialled, for a client that takes it for the gateway's identity as well.
+    /// Returns the server address for a client that also uses it as the gateway's identity. Fails
+    /// if the two differ.
     pub(super) fn only_name(&self) -> Result<&str, Unusable> {
         let Ok(dialled) = self.server.parse::<Identity>();
         if dialled == self.identity {
@@ -184,12 +190,13 @@ impl Access {
         Err(Unusable::new(what, remedy))
     }
 
-    /// Whether the connection has a key that is not to be in the profile.
+    /// Returns whether the connection has a pre-shared key that the profile does not include.
     pub(super) fn lacks_key(&self) -> bool {
         self.key.is_none() && !self.connection.psk.is_empty()
     }
 
-    /// The pre-shared key as people type it.
+    /// Returns the pre-shared key as text, if it is included. Fails if the key is not printable
+    /// text.
     pub(super) fn typed_key(&self) -> Result<Option<&str>, Unusable> {
         let Some(key) = &self.key else { return Ok(None) };
         let text = std::str::from_utf8(key.as_bytes()).ok();
@@ -203,7 +210,7 @@ impl Access {
         })
     }
 
-    /// Whose profile it is, for a client that can say it only as a text.
+    /// Returns the user's identity for a client that accepts it only as text.
     pub(super) fn user_text(&self) -> Result<Option<&str>, Unusable> {
         if self.user.is_none() && self.who.is_some() && !self.is_certified() {
             return Err(Unusable::new(
@@ -224,7 +231,7 @@ fn find(config: &Traffic, name: &str) -> Result<Connection, Unusable> {
     })
 }
 
-/// Whether a range is a whole version of IP.
+/// Returns whether a range covers all IPv4 or all IPv6 addresses.
 pub(super) fn is_everything(range: &AddressRange) -> bool {
     range.prefix_length() == Some(0)
 }
@@ -239,7 +246,7 @@ const fn way_of(connection: &Connection) -> Way {
     }
 }
 
-/// The entries of a list among the settings, or what one key of theirs says.
+/// Returns the string option `key` of every entry of `list` in the settings.
 fn texts(settings: &SettingMap, list: &str, key: &str) -> Vec<String> {
     let entries = settings.iter().filter(|(name, _)| name.split('.').next() == Some(list));
     let texts = entries.filter_map(|(_, setting)| {
@@ -252,7 +259,7 @@ fn texts(settings: &SettingMap, list: &str, key: &str) -> Vec<String> {
     texts.collect()
 }
 
-/// A list of words of a connection.
+/// Returns the strings in the list option `key` of the connection `name`.
 fn words(settings: &SettingMap, name: &str, key: &str) -> Vec<String> {
     let entry = settings.get(&format!("connection.{name}"));
     let entry: Option<Table> = entry.and_then(|entry| toml::from_str(text_of(entry)).ok());
@@ -260,7 +267,7 @@ fn words(settings: &SettingMap, name: &str, key: &str) -> Vec<String> {
     list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// Every certificate that may be shown.
+/// Returns every certificate that the gateway may present.
 fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<Shown>, Unusable> {
     if auth == LocalAuth::Psk {
         return Ok(Vec::new());
@@ -287,7 +294,7 @@ fn bears(shown: &Shown, identity: &Identity) -> bool {
     shown.names().contains(&name)
 }
 
-/// What clients dial, and whom the gateway proves to be.
+/// Returns the server address that clients connect to, and the gateway's identity.
 fn server(
     config: &Traffic,
     connection: &Connection,
@@ -311,7 +318,7 @@ fn server(
     }
     let is_borne = |identity: &&Identity| shown.iter().any(|it| bears(it, identity));
     let is_name = |identity: &&Identity| matches!(identity, Identity::Fqdn(_));
-    // Names for everybody are nobody's: no client can ask for one.
+    // Skip wildcard names, because no client can request one.
     let of_certificates = shown.iter().flat_map(Shown::names).find_map(|name| match name {
         Name::Dns(name) if !name.contains('*') => Some(Identity::Fqdn(name.clone())),
         _ => None,
@@ -337,7 +344,7 @@ fn plain_name(identity: &Identity) -> String {
     }
 }
 
-/// Whose profile it is, as a text if it is one, and as an identity.
+/// Returns the profile's user as text, if there is a text form, and as an identity.
 fn user(
     connection: &Connection,
     wished: Option<&str>,

@@ -1,4 +1,5 @@
-//! One set of algorithms that a client and the members have, for clients that are told one and offer no other.
+//! Selects one set of algorithms that both a client and the gateway support, for clients that offer
+//! only the set in their profile.
 
 use super::Unusable;
 use holdfast_crypto::{
@@ -13,30 +14,31 @@ pub(super) const fn cbc(mode: BlockMode, integrity: IntegrityAlgorithm) -> AeadA
     AeadAlgorithm::Composed(Composition { mode, integrity })
 }
 
-/// What a client knows, the best first, in its own words.
+/// The algorithms that a client supports, in order of preference, each with the client's name for
+/// it.
 #[derive(Debug)]
 pub(super) struct Known {
     pub(super) encryption: &'static [(IkeEncryption, &'static str)],
-    /// For the pseudorandom function, and for integrity beside a cipher that has none.
+    /// The hashes for the PRF, and for integrity with a cipher that is not an AEAD.
     pub(super) hashes: &'static [(PrfAlgorithm, &'static str)],
     pub(super) groups: &'static [(Group, &'static str)],
-    /// Each with its cipher and its integrity.
+    /// The ESP algorithms, each with the client's names for its cipher and its integrity algorithm.
     pub(super) esp: &'static [(AeadAlgorithm, [&'static str; 2])],
 }
 
-/// What it is told, in its words.
+/// The algorithms that were selected for a client, by the client's names.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Told {
     pub(super) encryption: &'static str,
     pub(super) hash: &'static str,
     pub(super) group: &'static str,
     pub(super) esp: [&'static str; 2],
-    /// The group in which Child SAs are rekeyed; `None` when they do without.
+    /// The Diffie-Hellman group for Child SA rekeys, or `None` without PFS.
     pub(super) rekey_group: Option<Group>,
 }
 
 impl Known {
-    /// The first of the client's algorithms that the members take from peers of `connection`.
+    /// Returns the client's most preferred algorithms that `connection` accepts.
     pub(super) fn shared_with(&self, connection: &Connection) -> Result<Told, Unusable> {
         let missing = |key: &str| {
             Unusable::new(

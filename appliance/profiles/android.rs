@@ -1,4 +1,4 @@
-//! What to enter in the form of Android's own client, which reads no file.
+//! Generates the values to enter in Android's built-in VPN client, which cannot import a file.
 
 use super::Unusable;
 use super::access::{Access, Way};
@@ -8,7 +8,7 @@ use holdfast_ike::IkeEncryption;
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
-/// What it offers; it cannot be told.
+/// The algorithms that Android offers. They are not configurable.
 const KNOWN: Known = Known {
     encryption: &[
         (GCM_256, ""),
@@ -41,7 +41,7 @@ const KNOWN: Known = Known {
     ],
 };
 
-/// The values, in the order of the form.
+/// Returns the instructions and values, in the order of Android's settings form.
 pub(super) fn form(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     KNOWN.shared_with(&access.connection)?;
     let server = access.only_name()?;
@@ -83,7 +83,7 @@ pub(super) fn form(access: &Access) -> Result<Zeroizing<String>, Unusable> {
         } else {
             "(the CA certificate that you installed)"
         };
-        // Without one the system's own authorities count, however the form calls that.
+        // If no CA is selected, Android uses the system's CAs, despite the label in the form.
         fields.push(("IPSec CA certificate", authority));
         fields.push(("IPSec server certificate", "(received from server)"));
     }

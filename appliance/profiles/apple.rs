@@ -1,8 +1,8 @@
-//! A configuration profile for iPhone, iPad and Mac.
+//! Generates a configuration profile for iPhone, iPad and Mac.
 //!
-//! Keys and their values are those of Apple's schema of `com.apple.vpn.managed`. The device makes its routes of the
-//! networks that the gateway leaves of everything, so none are in the profile. It offers the algorithms that it is told,
-//! and no others.
+//! The keys and values follow Apple's schema for `com.apple.vpn.managed`. The device proposes all
+//! addresses and derives its routes from the traffic selectors that the gateway narrows them to, so
+//! the profile has no routes. The device offers only the algorithms in the profile.
 
 use super::Unusable;
 use super::access::{Access, Way};
@@ -36,7 +36,7 @@ const KNOWN: Known = Known {
         (Group::Modp4096, "16"),
         (Group::Modp1024, "2"),
     ],
-    // Integrity means nothing beside an AEAD, and a value has to be there.
+    // An AEAD cipher ignores the integrity algorithm, but the profile must still have a value.
     esp: &[
         (AeadAlgorithm::Aes256Gcm16, ["AES-256-GCM", "SHA2-256"]),
         (AeadAlgorithm::Aes128Gcm16, ["AES-128-GCM", "SHA2-256"]),
@@ -50,7 +50,7 @@ const KNOWN: Known = Known {
     ],
 };
 
-/// The profile; the certificates of authorities are payloads of it.
+/// Returns the profile, with the CA certificates embedded as payloads.
 pub(super) fn profile(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     let name = &access.connection.name;
     let mut plist = Plist::new();
@@ -79,7 +79,7 @@ pub(super) fn profile(access: &Access) -> Result<Zeroizing<String>, Unusable> {
 fn gateway(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
     plist.text("RemoteAddress", &access.server);
     plist.text("RemoteIdentifier", &access.identity.to_string());
-    // Without one it says its own address.
+    // With an empty identifier, the device uses its IP address as its identity.
     plist.text("LocalIdentifier", access.user_text()?.unwrap_or_default());
     Ok(())
 }
@@ -93,7 +93,8 @@ fn log_in(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
             }
         }
         Way::Password => {
-            // That is how the gateway proves itself; the user is asked for what is not here.
+            // "Certificate" is the gateway's method. The device asks the user for any missing
+            // credentials.
             plist.text("AuthenticationMethod", "Certificate").number("ExtendedAuthEnabled", "1");
             if let Some(user) = access.user_text()? {
                 plist.text("AuthName", user);
@@ -108,7 +109,7 @@ fn log_in(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
             ));
         }
     }
-    // Unless it is told so it believes RSA alone.
+    // The device accepts only RSA certificates unless the profile names another type.
     let shown = access.shown_to_old_clients();
     if let Some((bits, issuer)) =
         shown.and_then(|it| Some((it.curve_bits()?, it.issuer_common_name()?)))
@@ -134,7 +135,7 @@ fn algorithms(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
     Ok(())
 }
 
-/// A property list that is being written.
+/// A writer for an XML property list.
 struct Plist {
     text: Zeroizing<String>,
     depth: usize,
@@ -177,7 +178,7 @@ impl Plist {
         self.key(key).line(&format!("<integer>{value}</integer>"))
     }
 
-    /// What every payload begins with.
+    /// Writes the keys that every payload starts with.
     fn payload(&mut self, access: &Access, kind: &str, part: &str) {
         let id = uuid(&["apple", part, &access.server, &access.connection.name]);
         self.text("PayloadType", kind).number("PayloadVersion", "1");

@@ -1,4 +1,4 @@
-//! Texts of users, as each kind of file keeps them what they are.
+//! Escapes user-supplied text for each profile format, and encodes base64 and UUIDs.
 
 use super::Unusable;
 use holdfast_crypto::PrfAlgorithm;
@@ -6,7 +6,7 @@ use holdfast_pki::to_pem;
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
-/// Refuses what no name or text has that people wrote on purpose.
+/// Rejects text with control characters, which no legitimate name contains.
 pub(super) fn plain(text: &str) -> Result<(), Unusable> {
     if !text.chars().any(char::is_control) {
         return Ok(());
@@ -15,7 +15,7 @@ pub(super) fn plain(text: &str) -> Result<(), Unusable> {
     Err(Unusable::new(what, "remove that character from the name"))
 }
 
-/// For XML, between two tags.
+/// Escapes text for use as the content of an XML element.
 pub(super) fn xml(text: &str) -> Zeroizing<String> {
     let mut quoted = Zeroizing::new(String::with_capacity(text.len()));
     for c in text.chars() {
@@ -23,7 +23,7 @@ pub(super) fn xml(text: &str) -> Zeroizing<String> {
             '&' => quoted.push_str("&amp;"),
             '<' => quoted.push_str("&lt;"),
             '>' => quoted.push_str("&gt;"),
-            // These are no characters there (XML 1.0, 2.2).
+            // XML does not allow these characters (XML 1.0, 2.2).
             '\u{fffe}' | '\u{ffff}' => quoted.push('\u{fffd}'),
             c if c.is_control() => quoted.push('\u{fffd}'),
             c => quoted.push(c),
@@ -32,8 +32,9 @@ pub(super) fn xml(text: &str) -> Zeroizing<String> {
     quoted
 }
 
-/// An expression of PowerShell that is this text. It is in ASCII, since Windows PowerShell reads scripts in the code page
-/// of the machine, and takes typographic quotation marks for its own.
+/// Returns a PowerShell expression that evaluates to `text`. The expression is pure ASCII, because
+/// Windows PowerShell reads scripts in the machine's code page and treats typographic quotes as
+/// string delimiters.
 pub(super) fn powershell(text: &str) -> String {
     if text.chars().all(|c| matches!(c, ' '..='~')) {
         return format!("'{}'", text.replace('\'', "''"));
@@ -42,13 +43,13 @@ pub(super) fn powershell(text: &str) -> String {
     format!("[Text.Encoding]::UTF8.GetString([Convert]::FromBase64String('{octets}'))")
 }
 
-/// A value in one of GLib's key files.
+/// Escapes a value for a GLib key file.
 pub(super) fn key_file(text: &str) -> Zeroizing<String> {
     let mut quoted = Zeroizing::new(String::with_capacity(text.len()));
     for (place, c) in text.chars().enumerate() {
         match c {
             '\\' => quoted.push_str("\\\\"),
-            // Blanks in front belong to the equals sign.
+            // The parser would strip an unescaped leading space.
             ' ' if place == 0 => quoted.push_str("\\s"),
             c if c.is_control() => quoted.push('\u{fffd}'),
             c => quoted.push(c),
@@ -57,7 +58,7 @@ pub(super) fn key_file(text: &str) -> Zeroizing<String> {
     quoted
 }
 
-/// Octets in base64, in one line.
+/// Encodes bytes as one line of base64.
 pub(super) fn base64(octets: &[u8]) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::with_capacity(octets.len().div_ceil(3).saturating_mul(4));
@@ -72,15 +73,15 @@ pub(super) fn base64(octets: &[u8]) -> String {
     text
 }
 
-/// A certificate in base64, in lines.
+/// Encodes a certificate as base64 with line breaks, without the PEM header and footer.
 pub(super) fn certificate(der: &[u8]) -> String {
     let pem = to_pem(der);
     let lines: Vec<&str> = pem.lines().filter(|line| !line.starts_with('-')).collect();
     lines.join("\n")
 }
 
-/// A number for the whole world that follows from these texts (RFC 9562, 5.8), so that a new profile takes the place of
-/// the one before.
+/// Returns a UUID that is derived from `parts` (RFC 9562, 5.8), so that a regenerated profile
+/// replaces the previous one on the device.
 pub(super) fn uuid(parts: &[&str]) -> String {
     let mut lengths_and_parts = Vec::new();
     for part in parts {
@@ -108,13 +109,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_is_that_of_rfc_4648() {
+    fn base64_matches_the_rfc_4648_test_vectors() {
         let all = ["", "f", "fo", "foo", "foob", "fooba", "foobar"].map(|it| base64(it.as_bytes()));
         assert_eq!(all, ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg==", "Zm9vYmE=", "Zm9vYmFy"]);
     }
 
     #[test]
-    fn texts_stay_texts() {
+    fn xml_powershell_and_key_file_metacharacters_are_escaped() {
         assert_eq!(xml("</string>&\u{7}").as_str(), "&lt;/string&gt;&amp;\u{fffd}");
         assert_eq!(powershell("a'; $(b) `\""), "'a''; $(b) `\"'");
         let typographic = powershell("a\u{2019}; calc");
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_uuid_has_its_form_and_follows_from_all_parts() {
+    fn a_profile_uuid_is_well_formed_and_depends_on_all_parts() {
         let uuid_of = |parts: &[&str]| uuid(parts);
         let one = uuid_of(&["a", "bc"]);
         assert_eq!(one, uuid_of(&["a", "bc"]));

@@ -1,6 +1,8 @@
-//! strongSwan in its three forms: on Linux by itself, as an app for Android, and behind NetworkManager.
+//! Generates profiles for strongSwan: `swanctl.conf` for Linux, the Android app, and the
+//! NetworkManager plugin.
 //!
-//! They know all of our algorithms but the weak ones, so they are told some only where the operator has.
+//! These clients support all of Holdfast's algorithms except the weak ones, so a profile lists
+//! proposals only if the operator configured some or requires extended sequence numbers.
 
 use super::Unusable;
 use super::access::{Access, Way};
@@ -14,10 +16,10 @@ use serde_json::{Map, Value, json};
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
-/// The shortest key that NetworkManager's plugin takes.
+/// The minimum length of a pre-shared key that NetworkManager's plugin accepts.
 const KEY_LETTERS_MIN: usize = 20;
 
-/// What has to be done beside putting the file in its place.
+/// Returns the installation instructions for the top of a `swanctl.conf`.
 fn about(access: &Access, name: &str) -> String {
     let mut text = format!(
         "strongSwan configuration for connecting to {}. Save it as \
@@ -53,7 +55,7 @@ fn about(access: &Access, name: &str) -> String {
     text
 }
 
-/// A `swanctl.conf`.
+/// Returns the client's `swanctl.conf`.
 pub(super) fn swanctl(access: &Access) -> Zeroizing<String> {
     let Access { connection, server, identity, .. } = access;
     let name = swanctl::section(&connection.name);
@@ -93,7 +95,8 @@ pub(super) fn swanctl(access: &Access) -> Zeroizing<String> {
     })
 }
 
-/// How the user proves who it is, and who that is if it is known.
+/// Returns the options of the `local` section: the user's authentication method and, if known,
+/// identity.
 fn log_in<'a>(
     connection: &Connection,
     own: Option<&'a str>,
@@ -118,7 +121,7 @@ fn log_in<'a>(
     }
 }
 
-/// Any address of the versions of IP that the pool has.
+/// Returns the value of `vips`, which requests an address of each IP version that the pool has.
 fn vips(connection: &Connection) -> Option<String> {
     let ranges = &connection.pool.as_ref()?.ranges;
     let has = |is_v4: bool| ranges.iter().any(|it| matches!(it, AddressRange::V4(..)) == is_v4);
@@ -130,7 +133,8 @@ fn networks(ranges: impl Iterator<Item = AddressRange>) -> String {
     ranges.map(|range| range.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// What is said of ESP: the operator's words, and strongSwan's own where only the numbers' length matters.
+/// Returns the client's ESP proposals: the operator's, with `-esn` added if extended sequence
+/// numbers are required. In that case, common proposals are used if the operator listed none.
 fn esp(access: &Access) -> Vec<String> {
     if access.connection.esn != EsnPolicy::Require {
         return access.esp.clone();
@@ -144,7 +148,7 @@ fn esp(access: &Access) -> Vec<String> {
         .collect()
 }
 
-/// A key as strongSwan reads it to the octet.
+/// Formats a pre-shared key so that strongSwan reads exactly the same bytes.
 fn secret(key: &[u8]) -> Zeroizing<String> {
     let text = std::str::from_utf8(key).ok().filter(|text| {
         !text.chars().any(char::is_control) && !text.starts_with("0x") && !text.starts_with("0s")
@@ -152,13 +156,13 @@ fn secret(key: &[u8]) -> Zeroizing<String> {
     text.map_or_else(|| Zeroizing::new(format!("0x{}", to_hex(key))), swanctl::quoted)
 }
 
-/// The profile of the app.
+/// Returns the profile for the strongSwan Android app.
 pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     let name = &access.connection.name;
     let mut remote = Map::new();
     remote.insert("addr".to_owned(), json!(access.server));
     remote.insert("id".to_owned(), json!(access.identity.to_string()));
-    // It takes one, in a single line.
+    // The app accepts one CA certificate, on a single line.
     let anchor = access.anchors().next().map(|der| certificate(der).replace('\n', ""));
     let mut local = Map::new();
     let put = |map: &mut Map<String, Value>, key: &str, value: Option<Value>| {
@@ -170,7 +174,7 @@ pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     put(&mut remote, "port", access.port.map(Value::from));
     let is_certified = access.is_certified();
     let who = match &access.who {
-        // Unless it is told a name it says the whole subject.
+        // Without an explicit identity, the app sends the certificate's subject.
         Some(Identity::Distinguished(_)) if is_certified => None,
         _ => access.user_text()?,
     };
@@ -184,7 +188,7 @@ pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
         _ => "ikev2-eap",
     };
     put(&mut profile, "type", Some(json!(kind)));
-    // It takes one proposal of each kind, and then offers no other.
+    // The app accepts one proposal for each protocol, and then offers no other.
     put(&mut profile, "ike-proposal", access.ike.first().map(|it| json!(it)));
     put(&mut profile, "esp-proposal", access.esp.first().map(|it| json!(it)));
     put(&mut profile, "remote", Some(Value::Object(remote)));
@@ -192,7 +196,7 @@ pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     Ok(Zeroizing::new(format!("{:#}\n", Value::Object(profile))))
 }
 
-/// A connection file of NetworkManager.
+/// Returns a NetworkManager connection file.
 pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     let connection = &access.connection;
     let key = access.typed_key()?;
@@ -236,7 +240,7 @@ pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unus
     let port = access.port.map(|port| port.to_string());
     let (ike, esp) = (access.ike.join(";"), esp(access).join(";"));
     let has_words = !(ike.is_empty() && esp.is_empty());
-    // Unless the key is here, the user's own keyring has it, as it has passwords.
+    // A key that is not in this file is stored in the user's keyring, as passwords are.
     let secrecy = if key.is_some() { "0" } else { "1" };
     section(
         "vpn",
@@ -263,7 +267,7 @@ pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unus
     Ok(text)
 }
 
-/// What has to be done with NetworkManager's file, as its first lines.
+/// Returns the installation instructions for the top of a NetworkManager file.
 fn installation(access: &Access, file: &str, authority: Option<&str>) -> String {
     let mut text = format!(
         "# To install, run as root: install -m 600 THIS-FILE \

@@ -1,4 +1,4 @@
-//! Every client's profile, for connections of every kind, and names that somebody chose to do harm.
+//! Tests the profile of every client, for every kind of connection and with malicious names.
 
 use super::*;
 use crate::config::shared::Document;
@@ -29,7 +29,7 @@ name = "web1"
 address = "192.0.2.11"
 "#;
 
-/// What all members share, with one connection.
+/// Returns cluster-wide settings with one connection.
 fn settings(name: &str, connection: &str, certificate: &str) -> SettingMap {
     let name = toml::Value::from(name);
     let text = format!(
@@ -52,7 +52,7 @@ const PEOPLE: &str = "auth = \"eap\"\npool = \"people\"";
 const KEYED: &str = "psk = \"correct horse battery staple\"\npool = \"people\"";
 const CERTIFIED: &str = "auth = \"certificate\"\npool = \"people\"";
 
-/// The texts of an XML document, each with the tag around it; panics where tags do not match.
+/// Returns each tag of an XML document with its text. Panics if the tags are unbalanced.
 fn texts_of(xml: &str) -> Vec<(String, String)> {
     let (mut open, mut texts) = (Vec::new(), Vec::new());
     for piece in xml.split('<').skip(1) {
@@ -71,7 +71,7 @@ fn texts_of(xml: &str) -> Vec<(String, String)> {
     texts
 }
 
-/// What stands behind a key of a property list.
+/// Returns the value that follows a key in a property list.
 fn value_of(plist: &str, key: &str) -> Option<String> {
     let texts = texts_of(plist);
     let place = texts.iter().position(|(tag, text)| tag == "key" && text == key)?;
@@ -79,7 +79,7 @@ fn value_of(plist: &str, key: &str) -> Option<String> {
 }
 
 #[test]
-fn every_client_learns_how_to_log_in_and_nobody_elses_secret() {
+fn every_eap_profile_has_the_server_and_ca_but_no_private_key() {
     for client in Client::value_variants() {
         let wish = Wish { user: Some("alice".to_owned()), ..Wish::default() };
         let profile = written(*client, PEOPLE, &wish).unwrap();
@@ -97,7 +97,7 @@ fn every_client_learns_how_to_log_in_and_nobody_elses_secret() {
 }
 
 #[test]
-fn the_key_is_in_a_profile_only_if_it_is_wished_for() {
+fn a_profile_contains_the_psk_only_on_request() {
     for client in [Client::Apple, Client::Strongswan, Client::Android, Client::Networkmanager] {
         let without = written(client, KEYED, &Wish::default()).unwrap();
         assert!(!without.text.contains(KEY), "{}", *without.text);
@@ -159,7 +159,7 @@ fn a_client_that_cannot_connect_is_refused_with_the_remedy() {
 }
 
 #[test]
-fn apple_and_windows_are_told_algorithms_that_the_members_take() {
+fn apple_and_windows_profiles_select_algorithms_that_the_gateway_accepts() {
     let told = |client, more: &str| {
         written(client, &format!("{PEOPLE}\n{more}"), &Wish::default()).unwrap().text
     };
@@ -187,7 +187,7 @@ fn apple_and_windows_are_told_algorithms_that_the_members_take() {
 }
 
 #[test]
-fn windows_gets_the_routes_that_nobody_else_tells_it() {
+fn the_windows_script_adds_routes_for_split_and_full_tunnels() {
     let script = |more: &str| {
         written(Client::Windows, &format!("{PEOPLE}\n{more}"), &Wish::default()).unwrap().text
     };
@@ -200,7 +200,7 @@ fn windows_gets_the_routes_that_nobody_else_tells_it() {
     assert!(whole.contains("-DestinationPrefix 2000::/3") && !whole.contains("0.0.0.0/0"));
 }
 
-/// Names that end a text, a tag, a line or a command somewhere.
+/// Names that would break out of a string, a tag, a line or a command in some format.
 const NASTY: &[&str] = &[
     "</string><key>PayloadContent</key>",
     "a'; Remove-Item C:\\ -Recurse; '",
@@ -212,7 +212,7 @@ const NASTY: &[&str] = &[
 ];
 
 #[test]
-fn names_of_users_are_names_in_every_file() {
+fn malicious_names_are_escaped_in_every_profile_format() {
     for name in NASTY {
         let connection = format!("{PEOPLE}\nremote_id = {}", toml::Value::from(*name));
         let settings = settings(name, &connection, GATEWAY_RSA);
@@ -249,9 +249,9 @@ fn names_of_users_are_names_in_every_file() {
 }
 
 #[test]
-fn what_is_dialled_is_a_name_that_the_certificate_bears() {
+fn the_server_name_must_be_in_the_certificate_for_android_and_windows() {
     let wish = |server: &str| Wish { server: Some(server.to_owned()), ..Wish::default() };
-    // That is in the certificate, and no local_id.
+    // This name is in the certificate but not in local_id.
     let other = written(Client::Android, PEOPLE, &wish("gateway.example.org")).unwrap();
     assert!(other.text.contains("gateway.example.org"), "{}", *other.text);
     let alien = written(Client::Android, PEOPLE, &wish("other.example.org")).unwrap_err();
@@ -264,7 +264,7 @@ fn what_is_dialled_is_a_name_that_the_certificate_bears() {
 }
 
 #[test]
-fn apple_is_told_of_a_certificate_that_is_not_rsas() {
+fn the_apple_profile_declares_ecdsa_and_refuses_ed25519_certificates() {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut parameters = rcgen::CertificateParams::new(["vpn.example.org".to_owned()]).unwrap();
     parameters.distinguished_name.push(rcgen::DnType::CommonName, "itself");
@@ -286,7 +286,7 @@ fn apple_is_told_of_a_certificate_that_is_not_rsas() {
 }
 
 #[test]
-fn strongswan_brings_its_own_address_or_gets_one() {
+fn the_strongswan_profile_requests_a_virtual_ip_only_with_a_pool() {
     let text =
         |connection: &str| written(Client::Strongswan, connection, &Wish::default()).unwrap().text;
     let leased = text(PEOPLE);

@@ -1,6 +1,8 @@
-//! A script for Windows PowerShell, and the same by hand.
+//! Generates a Windows PowerShell script that sets up the connection, with the equivalent manual
+//! steps.
 //!
-//! Windows takes its routes from nobody, and offers weak algorithms alone unless it is told others.
+//! Windows does not learn routes from the gateway, and offers only weak algorithms unless others
+//! are configured.
 
 use super::Unusable;
 use super::access::{Access, Way, is_everything};
@@ -42,13 +44,14 @@ const KNOWN: Known = Known {
     ],
 };
 
-/// Every address of IPv6 in the internet: Windows takes no route for all there are.
+/// The prefix of all global IPv6 addresses, because Windows does not accept a route for `::/0`.
 const GLOBAL_V6: &str = "2000::/3";
 
-/// The parameter for EAP-TLS with a certificate from the user's store; without it, Windows asks for a password.
+/// The parameter for EAP-TLS with a certificate from the user's store; without it, Windows asks for
+/// a password.
 const EAP_TLS: &str = " `\n  -EapConfigXmlStream (New-EapConfiguration -Tls -UserCertificate -VerifyServerIdentity).EapConfigXmlStream";
 
-/// What keeps Windows alone from a connection.
+/// Checks the requirements that only Windows has.
 fn check(access: &Access) -> Result<(), Unusable> {
     if !access.is_server_named() {
         let what = format!(
@@ -71,7 +74,7 @@ fn check(access: &Access) -> Result<(), Unusable> {
     Ok(())
 }
 
-/// The script.
+/// Returns the PowerShell script.
 pub(super) fn script(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     check(access)?;
     let told = KNOWN.shared_with(&access.connection)?;
@@ -115,7 +118,7 @@ Set-VpnConnectionIPsecConfiguration -AllUserConnection -ConnectionName $name -Fo
     Ok(Zeroizing::new(text))
 }
 
-/// What the script does, for people without it.
+/// Returns the script's header comment, with the steps for a manual setup.
 fn by_hand(access: &Access, is_split: bool) -> String {
     let sign_in = if access.is_certified() { "Certificate" } else { "User name and password" };
     let mut text = "\
@@ -145,7 +148,7 @@ fn by_hand(access: &Access, is_split: bool) -> String {
                 .to_owned(),
         );
     }
-    // Other signs could end a line for some code page.
+    // A non-ASCII character could act as a line break in some code page.
     let server: String =
         access.server.chars().map(|c| if c.is_ascii() { c } else { '?' }).collect();
     steps.push(format!(

@@ -1,29 +1,32 @@
-//! What the RADIUS servers are still to be told of sessions: each message until one of them has written it down.
+//! The queue of RADIUS accounting records. Each record is kept until a server acknowledges it.
 //!
-//! Both may be away for hours. The beginning and the end of a session are kept then, and of the messages between only
-//! the last one; all are told late, with the time since (Acct-Delay-Time). The ledger ends with its process.
+//! The servers may be unreachable for hours. A session's Start and Stop records are then kept, but
+//! only its latest interim update. Late records carry their delay in Acct-Delay-Time. The queue is
+//! lost when the process exits.
 
 use holdfast_eap::radius::{Accounting, Status};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where the tickets of the ledger begin, far from most SPIs of IKE SAs, which name all other questions.
+/// The first ticket (request ID) for accounting. Other requests use IKE SPIs as tickets, which
+/// rarely fall in this range.
 const TICKETS: u64 = u64::MAX << 40;
-/// Messages that are kept: a day of a busy gateway, some tens of megabytes.
+/// The maximum number of queued records: one day of a busy gateway, or some tens of megabytes.
 const MESSAGES_MAX: usize = 50_000;
-/// Messages under way at a time, so that users who log in find room.
+/// The maximum number of outstanding records, which leaves RADIUS identifiers free for logins.
 const UNDER_WAY_MAX: usize = 256;
-/// Milliseconds between two times that a message is told: both servers were asked for 8 s before.
+/// The delay in milliseconds before an unanswered record is sent again. The previous attempt has
+/// already tried both servers for 8 s.
 const PAUSE_MS: u64 = 30_000;
 
-/// Messages in the order in which they were written.
+/// The unacknowledged accounting records, in the order in which they were queued.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     last: u64,
     messages: BTreeMap<u64, Message>,
-    /// Those that are not under way.
+    /// The records that wait to be sent, by due time.
     due: BTreeSet<(Nanos, u64)>,
-    /// Of those the interim message of each session.
+    /// The waiting interim update of each session, by session ID.
     interims: BTreeMap<String, u64>,
 }
 
@@ -39,10 +42,10 @@ const fn is_interim(accounting: &Accounting) -> bool {
 }
 
 impl Ledger {
-    /// Has the servers told of this.
+    /// Queues an accounting record.
     pub(super) fn write(&mut self, now: Nanos, accounting: Accounting) {
         let session = accounting.session_id.clone();
-        // What came between tells nothing that the last one does not.
+        // A new record supersedes the session's waiting interim update.
         if let Some(older) = self.interims.remove(&session)
             && let Some(older) = self.messages.remove(&older).map(|it| (it.due, older))
         {
@@ -62,12 +65,12 @@ impl Ledger {
         self.due.insert((now, ticket));
     }
 
-    /// Whether a ticket is that of a message.
+    /// Returns whether `ticket` belongs to an accounting record.
     pub(super) fn has(&self, ticket: u64) -> bool {
         self.messages.contains_key(&ticket)
     }
 
-    /// The next message to be sent, with its ticket.
+    /// Returns the next record that is due, with its ticket.
     pub(super) fn next_due(&mut self, now: Nanos) -> Option<(u64, Accounting)> {
         let (_, ticket) =
             self.due().filter(|due| *due <= now).and_then(|_| self.due.pop_first())?;
@@ -79,11 +82,11 @@ impl Ledger {
         Some((ticket, Accounting { delay_s, ..message.accounting.clone() }))
     }
 
-    /// A message was written down, or nobody answered.
+    /// Removes a record if it was acknowledged (`is_noted`), and otherwise schedules a retry.
     pub(super) fn answered(&mut self, now: Nanos, ticket: u64, is_noted: bool) {
         let Some(mut message) = self.messages.remove(&ticket) else { return };
         let session = &message.accounting.session_id;
-        // A newer one came meanwhile.
+        // A newer interim update was queued in the meantime.
         let is_outdated = is_interim(&message.accounting) && self.interims.contains_key(session);
         if is_noted || is_outdated {
             return;
@@ -96,7 +99,7 @@ impl Ledger {
         self.messages.insert(ticket, message);
     }
 
-    /// When something is to be sent.
+    /// Returns the time at which the next record can be sent.
     pub(super) fn due(&self) -> Option<Nanos> {
         let under_way = self.messages.len().saturating_sub(self.due.len());
         self.due.first().map(|(due, _)| *due).filter(|_| under_way < UNDER_WAY_MAX)
@@ -127,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_wrote_down_is_told_again_with_the_time_since() {
+    fn accounting_records_carry_their_delay_and_supersede_interim_updates() {
         let mut ledger = Ledger::default();
         ledger.write(Nanos::ZERO, accounting("a", Status::Start));
         for (s, interim_s) in [(10, 10), (20, 20)] {
@@ -138,7 +141,7 @@ mod tests {
         assert_eq!(told, [(Status::Start, 20), (Status::Interim(20), 0)]);
         assert!(ledger.has(first[0].0) && !ledger.has(1) && ledger.due().is_none());
         ledger.answered(Nanos::from_secs(28), first[0].0, true);
-        // The end comes before anybody has answered about the middle, which is not told again then.
+        // The Stop record supersedes the unanswered interim update, which is not sent again.
         let end = Status::Stop(25, Cause::UserRequest);
         ledger.answered(Nanos::from_secs(28), first[1].0, false);
         ledger.write(Nanos::from_secs(29), accounting("a", end));
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_without_a_server_fills_it_and_leaves_users_their_room() {
+    fn queued_and_outstanding_accounting_records_are_bounded() {
         let mut ledger = Ledger::default();
         for number in 0..60_000 {
             ledger.write(Nanos::ZERO, accounting(&number.to_string(), Status::Start));

@@ -1,21 +1,21 @@
-//! Which packets an operator wants copied.
+//! Parses an operator's request for a packet capture.
 
 use holdfast_api::CaptureRequest;
 use holdfast_datapath::{CaptureFate, CaptureFilter, CaptureProtocol, Prefix};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::Side;
 
-/// The longest piece of a packet that is copied: a jumbo frame.
+/// The maximum snap length, which fits a jumbo frame.
 const SNAP_LEN_MAX: usize = 9_216;
-/// Unless another length is wanted: a whole Ethernet frame, with marks and tags.
+/// The default snap length, which fits a standard Ethernet frame with encapsulation and VLAN tags.
 const SNAP_LEN: usize = 1_600;
 
-/// A capture that is wanted.
+/// The parameters of a requested capture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CaptureWish {
-    /// Of which packets.
+    /// The filter that selects the packets.
     pub filter: CaptureFilter,
-    /// Octets of each.
+    /// The maximum number of bytes copied from each packet.
     pub snap_len: usize,
 }
 
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_becomes_a_filter_or_is_refused() {
+    fn a_capture_request_is_parsed_into_a_filter_or_rejected() {
         let request = CaptureRequest {
             side: "inside".into(),
             host: "10.77.0.0/16".into(),

@@ -12,7 +12,8 @@ const READ_BYTES_MAX: usize = 16 * 1024;
 /// The most bytes that one step writes.
 const WRITE_BYTES_MAX: usize = 256 * 1024;
 
-/// The longest request that is decoded for a read-only client. Only changes, which it may not make, are longer.
+/// The longest request that is decoded for a read-only client. Only changes, which it may not make,
+/// are longer.
 pub(super) const READER_REQUEST_BYTES_MAX: usize = 16 * 1024;
 
 /// A connected client.

@@ -1,4 +1,4 @@
-//! What becomes of a flow, step by step, in the operator's words.
+//! Describes for an operator, step by step, how the packets of a flow are handled.
 
 use super::translate::{child_sa, protocol, selector};
 use crate::plural::counted;
@@ -7,7 +7,7 @@ use holdfast_ipsec::DropReason;
 use holdfast_member::{ChildSaReply, Delivery, ExplainReply, FlowName, TargetReply};
 use std::net::{IpAddr, SocketAddr};
 
-/// The flow a request names.
+/// Parses the flow that a request names.
 pub(super) fn flow_name(request: &ExplainRequest) -> Result<FlowName, &'static str> {
     let port = |port: Option<u32>| match port.map(u16::try_from) {
         None => Ok(None),
@@ -151,7 +151,7 @@ fn known(reply: &ExplainReply) -> String {
     }
 }
 
-/// Why a flow has its target.
+/// Returns the reason why the flow goes to its target.
 fn why(reply: &ExplainReply) -> String {
     match (&reply.passed_over, reply.explanation.known) {
         (None, Some(_)) => "the flow stays with its current target".to_owned(),
@@ -167,7 +167,7 @@ fn why(reply: &ExplainReply) -> String {
     }
 }
 
-/// What keeps new connections from a target.
+/// Returns the reason why a target gets no new flows.
 const fn fault(target: &TargetReply) -> &'static str {
     match target {
         TargetReply { up: false, .. } => "does not answer ARP",
@@ -241,7 +241,7 @@ fn dropped(steps: Vec<Step>, end: &Result<usize, DropReason>, reply: &ExplainRep
     }
 }
 
-/// What to do about packets that end for a reason.
+/// Returns the suggested fix for a drop reason.
 const fn remedy(reason: DropReason) -> &'static str {
     match reason {
         DropReason::NotOwner | DropReason::LeaseExpired => {

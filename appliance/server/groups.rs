@@ -1,12 +1,13 @@
-//! The operator's sockets and the groups of the system that are let in by them.
+//! Gives system groups access to the control sockets.
 //!
 //! ```text
 //!   as root, before the daemon:  prepare --> FOLDER/group-998/   (its files belong to the group)
 //!   the daemon:                  bind_for --> FOLDER/group-998/new --renamed--> FOLDER/holdfast.sock
 //! ```
 //!
-//! A process without the right to give files away, as the packages start it, has the group of a folder on what it makes
-//! there. Without such a folder the socket is given to the group.
+//! The packaged daemon may not change the group of its files. It therefore creates each socket in a
+//! setgid directory, from which the socket inherits its group. If there is no such directory, the
+//! daemon calls `chown` instead.
 
 use super::Access;
 use crate::config::Member;
@@ -23,10 +24,11 @@ use std::time::Duration;
 /// The longest time for which a directory service can delay the start, for each group.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The bytes of a group's entry that are read. The number comes before the list of users, which can be long.
+/// The bytes of a group's entry that are read. The number comes before the list of users, which can
+/// be long.
 const ENTRY_BYTES_MAX: u64 = 1_024;
 
-/// The group that is let in with this access, and whether the configuration names it; else it is the packages' own.
+/// Returns the group that gets `access`, and whether it is configured rather than the default.
 pub(crate) fn group_of(member: &Member, access: Access) -> (&str, bool) {
     let wished = match access {
         Access::Full => &member.socket_group,
@@ -35,11 +37,12 @@ pub(crate) fn group_of(member: &Member, access: Access) -> (&str, bool) {
     (wished.as_deref().unwrap_or(access.default_group()), wished.is_some())
 }
 
-/// Makes the folders in which a daemon without rights over files finds the groups of its sockets. A group that does not
-/// exist gets none.
+/// Creates the setgid directories from which an unprivileged daemon's sockets inherit their groups.
+/// Groups that do not exist are skipped.
 ///
 /// # Errors
-/// When the socket's folder cannot be made, or is closed to a group and not ours alone.
+/// Fails if the socket's directory cannot be created, or if a group cannot enter it and it contains
+/// other files.
 pub fn prepare(member: &Member) -> io::Result<()> {
     let groups = [Access::Full, Access::Reading].map(|access| group_of(member, access).0);
     // The daemon repeats the lookup and logs why it failed.
@@ -55,24 +58,24 @@ pub fn prepare(member: &Member) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a folder for its owner only, if there is none.
+/// Creates a directory that only its owner can access, unless it exists.
 pub(super) fn make_folder(folder: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)
 }
 
-/// Where what is made belongs to the group.
+/// Returns the path of the setgid directory for `group`.
 fn folder_of(folder: &Path, group: u32) -> PathBuf {
     folder.join(format!("group-{group}"))
 }
 
-/// Listens on `path` for the users of a group, in place of what is there.
+/// Listens on `path` with access for `group`, replacing any existing socket.
 ///
 /// # Errors
-/// When the socket cannot be made, or belongs to another group and may not be given away.
+/// Fails if the socket cannot be created or its group cannot be changed.
 pub(super) fn bind_for(path: &Path, group: u32) -> io::Result<UnixListener> {
     let own = folder_of(path.parent().unwrap_or(Path::new("/")), group);
     let made = if own.is_dir() { own.join("new") } else { path.with_added_extension("new") };
-    // Of a start that was interrupted.
+    // Remove any leftover from an interrupted start.
     let _none = fs::remove_file(&made);
     let listener = UnixListener::bind(&made)?;
     if fs::metadata(&made)?.gid() != group {
@@ -83,13 +86,15 @@ pub(super) fn bind_for(path: &Path, group: u32) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Returns the number of a group from `/etc/group`, or else from the name service (LDAP, SSSD, systemd-userdb).
+/// Returns the number of a group from `/etc/group`, or else from the name service (LDAP, SSSD,
+/// systemd-userdb).
 ///
-/// This can block, so it is for the start only. `getent` asks the name service, because a lookup in this process would
-/// load NSS modules into the daemon and could not be given a timeout.
+/// This can block, so it is for the start only. `getent` asks the name service, because a lookup in
+/// this process would load NSS modules into the daemon and could not be given a timeout.
 ///
 /// # Errors
-/// [`ErrorKind::NotFound`] when the group does not exist; others when the name service does not answer.
+/// [`ErrorKind::NotFound`] when the group does not exist; others when the name service does not
+/// answer.
 pub(crate) fn find_group(group: &str) -> io::Result<u32> {
     match group_id(group, &fs::read_to_string("/etc/group").unwrap_or_default()) {
         Some(id) => Ok(id),
@@ -112,7 +117,8 @@ pub(super) fn ask_name_service(
         let what = format!("the group is not in /etc/group, and getent cannot be run: {error}");
         io::Error::new(error.kind(), what)
     })?;
-    // The command holds a copy of the child's end, which would keep the end of the output from arriving.
+    // The command holds a copy of the child's end, which would keep the end of the output from
+    // arriving.
     drop(getent);
     let mut entry = Vec::new();
     let read = ours.take(ENTRY_BYTES_MAX).read_to_end(&mut entry);
@@ -126,7 +132,7 @@ pub(super) fn ask_name_service(
     id.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "the group does not exist"))
 }
 
-/// The number of a group, as `/etc/group` has it.
+/// Looks up a group in `known`, the text of `/etc/group`, or else parses its name as a number.
 pub(super) fn group_id(group: &str, known: &str) -> Option<u32> {
     let named = known.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -135,7 +141,8 @@ pub(super) fn group_id(group: &str, known: &str) -> Option<u32> {
     named.or_else(|| group.parse().ok())
 }
 
-/// Lets a group pass through the folder of the socket, if nobody else has anything in it.
+/// Allows `group` to enter the socket's directory. Fails if a closed directory contains unrelated
+/// files.
 pub(super) fn open_folder(folder: &Path, socket: &Path, group: u32) -> io::Result<()> {
     let found = fs::metadata(folder)?;
     let passes = found.mode() & 0o001 != 0 || (found.gid() == group && found.mode() & 0o010 != 0);
@@ -143,7 +150,8 @@ pub(super) fn open_folder(folder: &Path, socket: &Path, group: u32) -> io::Resul
         return Ok(());
     }
     if found.mode() & 0o010 != 0 {
-        // Another group passes already. Whoever passes sees no names, and each socket has its own group.
+        // Another group already has access. Search permission for all does not allow listing, and
+        // each socket has its own group.
         return fs::set_permissions(folder, Permissions::from_mode(0o711));
     }
     let own = socket.file_name().unwrap_or_default().as_encoded_bytes();

@@ -1,4 +1,5 @@
-//! Pages of lists, of which the answer to each tells what to ask for the next; and which SAs an order means.
+//! Converts paged list requests, in which each response contains the request for the next page, and
+//! commands that select SAs.
 
 use crate::clock::Calendar;
 use holdfast_api as api;
@@ -14,7 +15,7 @@ use holdfast_packet::Nanos;
 pub(super) fn sa_query(request: &SaListRequest) -> SaQuery {
     SaQuery {
         after_ike: request.after_ike_spi.map(IkeSpi),
-        // What no SPI can be is before all of them.
+        // A reserved SPI sorts before all valid SPIs.
         after_child: request.after_child_spi.and_then(|spi| Spi::new(spi).ok()),
         limit: limit(request.limit),
     }
@@ -56,7 +57,7 @@ pub(super) fn next_flows(query: FlowQuery) -> FlowListRequest {
     }
 }
 
-/// What an order to close or rekey SAs means, or what is wrong with it.
+/// Converts a request to close or rekey SAs, or returns why it is invalid.
 pub(super) fn sa_order(order: ChangeSas) -> Result<OperatorRequest, &'static str> {
     let change = match api::SaChange::try_from(order.change) {
         Ok(api::SaChange::Rekey) => SaChange::Rekey,
@@ -87,7 +88,7 @@ pub(super) fn changed_sas(change: SaChange, ike_sas: usize, child_sas: usize) ->
     api::ChangedSas { change: change.into(), ike_sas, child_sas }
 }
 
-/// How a connection is that the cluster may begin.
+/// Converts the state of a connection that the cluster can initiate to its API form.
 pub(super) fn dial(dial: DialReply, calendar: Calendar) -> api::Dial {
     let (state, since, next) = match dial.state {
         DialState::Up { since } => ("up", Some(since), None),
@@ -106,7 +107,7 @@ pub(super) fn dial(dial: DialReply, calendar: Calendar) -> api::Dial {
     }
 }
 
-/// A limit of 0 is none.
+/// Converts a requested limit, where 0 means unlimited.
 fn limit(wanted: u64) -> usize {
     match wanted {
         0 => usize::MAX,
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_page_is_asked_for_with_what_the_one_before_said() {
+    fn list_paging_cursors_round_trip_through_the_api() {
         assert_eq!(sa_query(&SaListRequest::default()), SaQuery::ALL);
         assert_eq!(flow_query(&FlowListRequest::default()), FlowQuery::ALL);
         let query = SaQuery {
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_that_says_nothing_means_no_sa_rather_than_all() {
+    fn an_sa_command_without_a_selection_is_rejected() {
         let all = ChangeSas { change: api::SaChange::Close.into(), ..ChangeSas::default() };
         assert!(sa_order(all.clone()).is_err());
         let newer = ChangeSas { change: 7, connection: "road".into(), ..ChangeSas::default() };

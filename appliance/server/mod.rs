@@ -1,21 +1,23 @@
-//! The operator's sockets: who may open the first may ask and order everything, so only root may, and a group of the
-//! system. Who may open the other one, another group, may ask.
+//! The control sockets. The first gives full access, to root and one system group. The second gives
+//! another group read-only access.
 //!
 //! ```text
 //!   client --frame--> Server::poll_request  (id, request) --> controller
 //!          <--frame-- Server::answer        (id, response) <--
 //! ```
 //!
-//! Contract:
-//! * nothing here waits for a client;
-//! * a client has one request open at a time, and its socket is not read until the answer is sent;
-//! * the work in one turn of the controller is bounded, and so is each socket's share of the controller's time
-//!   (`fair_queue`). The time that the controller takes to answer counts towards both;
-//! * each socket has its own client limit and its own share, which its users get in rotation;
-//! * a socket is registered with the poll only while the server waits for it, so a client that is over its share cannot
-//!   even wake the controller;
-//! * a few clients are served even when the process has no free file descriptor;
-//! * a client that is silent or does not read is closed.
+//! Guarantees:
+//! * The server never blocks on a client.
+//! * A client has one open request at a time, and its socket is not read until the response is
+//!   sent.
+//! * The work in one turn of the controller is bounded, and so is each socket's share of the
+//!   controller's time (`fair_queue`). The time that the controller takes to respond counts towards
+//!   both.
+//! * Each socket has its own client limit and its own share, which its users get in rotation.
+//! * A socket is registered with the poll only while the server waits for it, so a client that is
+//!   over its share cannot even wake the controller.
+//! * A few clients are served even when the process has no free file descriptor.
+//! * A client that is idle or does not read is disconnected.
 
 mod capture;
 mod connection;
@@ -51,7 +53,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// One for those who order, one for those who only ask.
+/// The number of listening sockets: one for full access and one for read-only access.
 const SOCKETS: usize = 2;
 
 /// The maximum number of clients of each socket: enough for operators and a monitoring system.
@@ -69,20 +71,21 @@ const ACCEPTS_PER_STEP: usize = 8;
 /// The pause after `accept` has failed, for example for lack of file descriptors.
 const ACCEPT_RETRY_MS: u64 = 100;
 
-/// A client that neither asks nor reads for so long is closed.
+/// The time after which a client that neither sends nor reads is disconnected.
 const SILENCE_MS: u64 = 60_000;
 
-/// What the clients of a socket may do.
+/// The access level of a socket's clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Ask and order.
+    /// All requests are allowed.
     Full,
-    /// Ask, but for keys and packets.
+    /// Only queries are allowed, and they cannot reveal keys or captured packets.
     Reading,
 }
 
 impl Access {
-    /// The group that is let in unless the configuration names another one; the packages make it.
+    /// Returns the group that gets this access unless the configuration names another. The packages
+    /// create this group.
     #[must_use]
     pub const fn default_group(self) -> &'static str {
         match self {
@@ -97,7 +100,7 @@ impl Access {
 pub struct Server {
     path: PathBuf,
     listener: UnixListener,
-    /// The socket for those who only ask, once somebody may.
+    /// The read-only socket, once a group has been given access to it.
     readers: Option<UnixListener>,
     registry: Registry,
     first_token: usize,
@@ -106,11 +109,13 @@ pub struct Server {
     full_queue: FairQueue<Option<u32>>,
     reading_queue: FairQueue<Option<u32>>,
     turn: Turn,
-    /// The queue and the start of the step that is not charged yet. A step includes the controller's work on its request.
+    /// The queue and the start of the step that is not charged yet. A step includes the
+    /// controller's work on its request.
     step: Option<(Access, Nanos)>,
     accept_again: Option<Nanos>,
     reserve: Reserve,
-    /// Counts failures of `accept`, and clients that were closed to make room. They are logged at a decreasing rate.
+    /// Counts failures of `accept`, and clients that were closed to make room. They are logged at a
+    /// decreasing rate.
     accept_failures: u64,
     evictions: u64,
     next_request: u64,
@@ -120,11 +125,11 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens on `path`, readable and writable by its owner only. The tokens from `first_token`
-    /// on, [`Server::TOKENS`] of them, belong to the server.
+    /// Listens on `path`, which only its owner can read and write. The server uses
+    /// [`Server::TOKENS`] poll tokens, starting at `first_token`.
     ///
     /// # Errors
-    /// When another daemon listens there or the socket cannot be made.
+    /// Fails if another daemon listens on `path` or the socket cannot be created.
     pub fn new(path: &Path, registry: Registry, first_token: usize) -> io::Result<Self> {
         if let Some(folder) = path.parent() {
             make_folder(folder)?;
@@ -154,11 +159,12 @@ impl Server {
         })
     }
 
-    /// Lets the users of a group of the system in, given by its name or number.
+    /// Gives `access` to the users of a system group, specified by name or number.
     ///
     /// # Errors
-    /// [`ErrorKind::NotFound`] when there is no such group; others when the socket's folder is closed to it and not ours
-    /// alone, or the readers' socket cannot be made.
+    /// Returns [`ErrorKind::NotFound`] if the group does not exist. Also fails if the group cannot
+    /// enter the socket's directory and that directory contains other files, or if the socket
+    /// cannot be created.
     pub fn admit(&mut self, group: &str, access: Access) -> io::Result<()> {
         let id = find_group(group)?;
         if let Some(folder) = self.path.parent() {
@@ -179,7 +185,7 @@ impl Server {
         Ok(())
     }
 
-    /// How many tokens the server uses: two for the sockets, one for each client.
+    /// The number of poll tokens that the server uses: two for the sockets and one for each client.
     pub const TOKENS: usize = SOCKETS + SOCKETS * CLIENTS_MAX;
 
     /// Notes that a socket is ready. [`Server::poll_request`] does the work.
@@ -194,11 +200,12 @@ impl Server {
         }
     }
 
-    /// Serves the sockets that are ready until one has a request, and returns that request with its id.
+    /// Serves the sockets that are ready until one has a request, and returns that request with its
+    /// id.
     ///
-    /// Call this until it returns `None`, once in each turn. The time between two calls is charged to the client whose
-    /// request the first call returned. `None` also means that the budget is spent: [`Server::poll_timeout`] then says
-    /// when to go on.
+    /// Call this until it returns `None`, once in each turn. The time between two calls is charged
+    /// to the client whose request the first call returned. `None` also means that the budget is
+    /// spent: [`Server::poll_timeout`] then says when to go on.
     pub fn poll_request(&mut self) -> Option<(u64, RequestKind)> {
         loop {
             let now = (self.clock)();
@@ -220,27 +227,29 @@ impl Server {
         }
     }
 
-    /// Who asked a question that is not answered yet.
+    /// Returns the number of the client that waits for the response to `request`.
     #[must_use]
     pub fn asker(&self, request: u64) -> Option<u64> {
         let asker = self.clients.values().find(|client| client.open_request() == Some(request));
         asker.map(|client| client.number)
     }
 
-    /// Returns the rights of the client that waits for the answer to a request, or `None` if that client was closed.
+    /// Returns the rights of the client that waits for the answer to a request, or `None` if that
+    /// client was closed.
     #[must_use]
     pub fn access_of_request(&self, request: u64) -> Option<Access> {
         let asker = self.clients.values().find(|client| client.open_request() == Some(request));
         asker.map(|client| client.access)
     }
 
-    /// Whether a client is still connected.
+    /// Returns whether a client is still connected.
     #[must_use]
     pub fn is_connected(&self, client: u64) -> bool {
         self.clients.values().any(|known| known.number == client)
     }
 
-    /// Answers a request, unless its client has gone. `now` is the time at which the controller began to build the answer.
+    /// Answers a request, unless its client has gone. `now` is the time at which the controller
+    /// began to build the answer.
     pub fn answer(&mut self, now: Nanos, request: u64, kind: ResponseKind) {
         let asker = self.clients.iter().find(|(_, it)| it.open_request() == Some(request));
         let Some((&token, &Connection { access, .. })) = asker else { return };
@@ -252,7 +261,8 @@ impl Server {
         }
     }
 
-    /// Returns when [`Server::poll_request`] or [`Server::handle_timeout`] has work without a further event.
+    /// Returns when [`Server::poll_request`] or [`Server::handle_timeout`] has work without a
+    /// further event.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
         let silent = self.clients.values().map(|client| client.last_active.plus_ms(SILENCE_MS));
@@ -262,7 +272,8 @@ impl Server {
 
     /// Closes the clients that have been silent for too long, and retries a failed `accept`.
     pub fn handle_timeout(&mut self, now: Nanos) {
-        // The rest of the controller's turn is no client's work, even if it stopped taking requests early.
+        // The rest of the controller's turn is no client's work, even if it stopped taking requests
+        // early.
         self.end_step(now);
         self.turn = Turn::default();
         let is_silent = |client: &Connection| client.last_active.plus_ms(SILENCE_MS) <= now;
@@ -335,9 +346,9 @@ impl Server {
         self.proceed(token, Ok(Progress::More));
     }
 
-    /// Returns whether a socket has room for another client of `newcomer`. If the socket is full, the user with the
-    /// most clients loses the one that has been idle longest. A client that waits for the result of a command is not
-    /// closed.
+    /// Returns whether a socket has room for another client of `newcomer`. If the socket is full,
+    /// the user with the most clients loses the one that has been idle longest. A client that waits
+    /// for the result of a command is not closed.
     fn make_room(&mut self, access: Access, newcomer: u32) -> bool {
         let clients = || self.clients.iter().filter(|(_, client)| client.access == access);
         if clients().count() < CLIENTS_MAX {
@@ -362,7 +373,8 @@ impl Server {
         victim.map(|(token, _)| self.close(token)).is_some()
     }
 
-    /// Takes one step for a client, and returns its request if that step completed one for the controller.
+    /// Takes one step for a client, and returns its request if that step completed one for the
+    /// controller.
     fn serve(&mut self, now: Nanos, token: Token) -> Option<(u64, RequestKind)> {
         let client = self.clients.get_mut(&token)?;
         let refusal = match client.step(now) {
@@ -423,7 +435,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Best effort: a socket that stays is found stale at the next start.
+        // Best effort: the next start removes a stale socket.
         let _removed = fs::remove_file(&self.path);
         if self.readers.is_some() {
             let _removed = fs::remove_file(readers_socket(&self.path));

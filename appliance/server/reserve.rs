@@ -1,4 +1,5 @@
-//! File descriptors that are kept for the operator's sockets, so that a member at its limit can still report that.
+//! File descriptors that are kept for the operator's sockets, so that a member at its limit can
+//! still report that.
 
 use super::Access;
 use mio::net::{UnixListener, UnixStream};
@@ -35,7 +36,8 @@ impl Reserve {
         let mut outcome = listener.accept();
         let error = outcome.as_ref().err().and_then(io::Error::raw_os_error);
         if matches!(error, Some(libc::EMFILE | libc::ENFILE)) && self.0.len() > kept {
-            // Linux reports the lack even if no client waits. Another thread could take a descriptor freed in vain.
+            // Linux reports the lack even if no client waits. Another thread could take a
+            // descriptor freed in vain.
             if !is_readable(listener)? {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
@@ -48,7 +50,8 @@ impl Reserve {
     /// Closes a client's socket, and keeps its descriptor if the reserve lacks one.
     pub(super) fn recycle(&mut self, stream: UnixStream) {
         let mut descriptor = OwnedFd::from(stream);
-        // Replacing the socket with a placeholder leaves no moment in which another thread could take the number.
+        // Replacing the socket with a placeholder leaves no moment in which another thread could
+        // take the number.
         if self.0.len() < DESCRIPTORS
             && let Some(placeholder) = self.0.first()
             && dup3(placeholder, &mut descriptor, DupFlags::CLOEXEC).is_ok()

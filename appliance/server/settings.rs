@@ -1,8 +1,8 @@
-//! Between the operator's messages about the shared configuration and the member's types.
+//! Converts between the API's messages about the cluster-wide configuration and the member's types.
 //!
-//! Keys are shown as digests, and a text that comes back with such a digest means the key it stands for. A digest is
-//! keyed with a random secret that is never shown, so nobody can test guesses against it. It covers the name of its
-//! setting, so equal keys have different digests.
+//! Keys are shown as digests, and a digest in a submitted change is replaced with the key that it
+//! stands for. A digest is keyed with a random secret that is never shown, so nobody can test
+//! guesses against it. It covers the name of its setting, so equal keys have different digests.
 
 use crate::config::shared::{text_of, to_hex};
 use holdfast_api as api;
@@ -11,7 +11,8 @@ use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_member::{EditKind, SettingsPlan, SettingsReply, SettingsWish, WishedSettings};
 use std::collections::BTreeMap;
 
-/// The forms of a key in a setting's text, one line each, with what stands in place of one that is not shown.
+/// The line prefixes of secret options, each with the prefix of the line that shows its digest
+/// instead.
 const KEYS: [(&str, &str); 5] = [
     ("psk = ", "psk_digest = "),
     ("psk_octets = ", "psk_digest = "),
@@ -19,9 +20,10 @@ const KEYS: [(&str, &str); 5] = [
     ("password = ", "password_digest = "),
     ("secret = ", "secret_digest = "),
 ];
-/// What stands before any of these at the key that is valid beside the present one.
+/// The prefix of an option that holds a previous key, which is valid in addition to the current
+/// key.
 const FORMER: &str = "former_";
-/// Octets of a digest that are shown.
+/// The number of bytes of a digest that are shown.
 const DIGEST_BYTES: usize = 12;
 
 /// The secrets that digests are keyed with.
@@ -31,7 +33,8 @@ pub struct DigestKeys {
     pub cluster: Option<SecretBytes>,
     /// A random secret of this process, which is used while the log has none.
     pub own: SecretBytes,
-    /// The key of the digests that earlier releases showed. It follows from `ca.pem`, so these digests are only read.
+    /// The key of the digests that earlier releases showed. It follows from `ca.pem`, so these
+    /// digests are only read.
     pub former_seed: u64,
 }
 
@@ -41,7 +44,8 @@ impl DigestKeys {
         hidden_by(self.cluster.as_ref().unwrap_or(&self.own), name, line)
     }
 
-    /// Returns the lines with keys in `settings`, by every line that may have been shown in their place.
+    /// Returns the lines with keys in `settings`, by every line that may have been shown in their
+    /// place.
     fn lines<'a>(&self, settings: &'a SettingMap) -> BTreeMap<String, &'a str> {
         let mut lines = BTreeMap::new();
         for (name, setting) in settings {
@@ -58,10 +62,10 @@ impl DigestKeys {
     }
 }
 
-/// What an operator wants, with the keys that its digests stand for.
+/// Converts an operator's change request, and replaces digests with the keys that they stand for.
 ///
 /// # Errors
-/// A digest that stands for no key there is.
+/// Fails if a digest matches no key in the current configuration.
 pub fn wish(
     change: api::ChangeSettings,
     settings: &Settings,
@@ -101,23 +105,23 @@ pub fn wish(
     })
 }
 
-/// What marks a line as that of a former key, and the line as it is for a present one.
+/// Splits a line into its optional `former_` prefix and the rest.
 fn in_parts(line: &str) -> (&str, &str) {
     line.split_at(if line.starts_with(FORMER) { FORMER.len() } else { 0 })
 }
 
-/// The parts of a line that has a key; `None` for every other.
+/// Splits a line like [`in_parts`] if it contains a key, and returns `None` otherwise.
 fn key_line(line: &str) -> Option<(&str, &str)> {
     let (mark, line) = in_parts(line);
     KEYS.iter().any(|(key, _)| line.starts_with(key)).then_some((mark, line))
 }
 
-/// Whether a digest stands in a line for the key.
+/// Returns whether a line contains a digest in place of a key.
 fn is_hidden(line: &str) -> bool {
     KEYS.iter().any(|(_, digest)| in_parts(line).1.starts_with(digest))
 }
 
-/// What is shown in place of the line of a present key.
+/// Returns the digest line that replaces a key line without a `former_` prefix.
 fn hidden(line: &str, secret: &[u8], covered: &[&[u8]]) -> String {
     let known = KEYS.iter().find(|(key, _)| line.starts_with(key));
     let shown = known.map_or("", |(_, shown)| shown);
@@ -127,7 +131,8 @@ fn hidden(line: &str, secret: &[u8], covered: &[&[u8]]) -> String {
 }
 
 fn hidden_by(secret: &SecretBytes, name: &str, line: &str) -> String {
-    // The label keeps these digests apart from the keys for targets, which are derived from the same secret.
+    // The label keeps these digests apart from the keys for targets, which are derived from the
+    // same secret.
     let length = (name.len() as u64).to_be_bytes();
     let covered: [&[u8]; 4] = [b"holdfast digest", &length, name.as_bytes(), line.as_bytes()];
     hidden(line, secret.as_bytes(), &covered)
@@ -148,7 +153,7 @@ fn with_keys(text: &str, keys: &BTreeMap<String, &str>) -> Option<SecretBytes> {
     Some(SecretBytes::new(octets))
 }
 
-/// The text with a digest in place of each key.
+/// Returns `text` with each key replaced by its digest.
 fn without_keys(name: &str, text: &str, digests: &DigestKeys) -> String {
     let mut shown = String::with_capacity(text.len().saturating_add(1));
     for line in text.lines() {
@@ -161,7 +166,8 @@ fn without_keys(name: &str, text: &str, digests: &DigestKeys) -> String {
     shown
 }
 
-/// The shared configuration in the operator's words.
+/// Converts the cluster-wide configuration to its API form, with digests in place of keys unless
+/// `with_keys` is set.
 #[must_use]
 pub fn settings(reply: SettingsReply, with_keys: bool, digests: &DigestKeys) -> api::Settings {
     let SettingsReply { settings, used, problem, at_next_start, of_file } = reply;
@@ -193,7 +199,7 @@ pub fn settings(reply: SettingsReply, with_keys: bool, digests: &DigestKeys) -> 
     }
 }
 
-/// What a change would do, in the operator's words.
+/// Converts the planned effects of a change to their API form.
 #[must_use]
 pub(super) fn plan(plan: SettingsPlan) -> api::SettingsPlan {
     let change = |(name, kind): (String, EditKind)| {
@@ -270,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_shown_to_who_asks_for_them_and_else_as_digests() {
+    fn keys_are_shown_as_digests_unless_requested() {
         assert_eq!(shown(true, 1), ROAD);
         let hidden = shown(false, 1);
         assert!(!hidden.contains("hush") && !hidden.contains("6162"), "{hidden}");
@@ -281,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_private_key_of_a_certificate_is_hidden_likewise() {
+    fn a_private_key_is_shown_as_a_digest_and_restored() {
         let text = "certificate = \"-----BEGIN\"\nkey = \"hush\"\nname = \"gateway\"\n";
         let shown = without_keys("entry", text, &digests(1));
         assert!(shown.contains("\nkey_digest = \"") && !shown.contains("hush"), "{shown}");
@@ -291,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_of_a_user_is_hidden_likewise() {
+    fn a_user_password_is_shown_as_a_digest_and_restored() {
         let text = "name = \"alice\"\npassword = \"hush\"\n";
         let shown = without_keys("entry", text, &digests(1));
         assert!(shown.contains("\npassword_digest = \"") && !shown.contains("hush"), "{shown}");
@@ -301,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_that_comes_back_is_the_key_it_stands_for_in_either_place() {
+    fn a_submitted_digest_restores_its_key_as_the_current_or_previous_psk() {
         let in_force = reply().of_file;
         let keys = digests(1).lines(&in_force);
         let shown = shown(false, 1);

@@ -1,4 +1,4 @@
-//! The common store in the operator's words.
+//! Converts the records of the replicated SA store to their API form.
 
 use super::list;
 use super::translate::{Context, ownership};
@@ -35,7 +35,7 @@ pub(super) fn store_list(reply: StoreListReply, context: &Context<'_>) -> api::S
     }
 }
 
-/// A record of a Child SA is two for the operator: the SA, and whose it is.
+/// Converts one record. A Child SA becomes two API records: the SA itself, and a `Relation` record.
 fn records(reply: &RecordReply) -> Vec<api::StoreRecord> {
     let readiness = match reply.readiness {
         RecordReadiness::Ready => api::RecordReadiness::Ready,

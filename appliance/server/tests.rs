@@ -73,7 +73,7 @@ fn echo(request: RequestKind) -> ResponseKind {
 }
 
 #[test]
-fn questions_are_answered_one_after_the_other_however_long_the_answers() {
+fn consecutive_requests_with_large_responses_are_answered_in_order() {
     let mut daemon = Daemon::new();
     let operations = daemon.serve(
         |path| {
@@ -90,7 +90,7 @@ fn questions_are_answered_one_after_the_other_however_long_the_answers() {
 }
 
 #[test]
-fn garbage_closes_only_who_sent_it() {
+fn a_malformed_frame_closes_only_the_senders_connection() {
     let mut daemon = Daemon::new();
     let outcome = daemon.serve(
         |path| {
@@ -108,7 +108,7 @@ fn garbage_closes_only_who_sent_it() {
 }
 
 #[test]
-fn a_request_of_a_newer_cli_is_refused_in_words() {
+fn an_unknown_request_from_a_newer_cli_gets_an_error_response() {
     let mut daemon = Daemon::new();
     let answer = daemon.serve(
         |path| {
@@ -132,7 +132,7 @@ fn a_request_of_a_newer_cli_is_refused_in_words() {
 }
 
 #[test]
-fn the_socket_is_for_its_owner_only_and_goes_with_the_daemon() {
+fn control_socket_has_mode_0600_and_is_removed_on_exit() {
     let daemon = Daemon::new();
     let path = daemon.path();
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -147,11 +147,11 @@ fn the_socket_is_for_its_owner_only_and_goes_with_the_daemon() {
 }
 
 #[test]
-fn a_group_of_the_system_may_be_let_in_through_a_folder_of_our_own() {
+fn a_group_gets_socket_access_only_if_the_directory_has_no_foreign_files() {
     let mut daemon = Daemon::new();
     let (path, mode) = (daemon.path(), |path: &Path| fs::metadata(path).unwrap().mode() & 0o777);
     let folder = path.parent().unwrap();
-    // Every user may give what is his to his own group.
+    // Any user may assign their own files to their own group.
     let own = fs::metadata(folder).unwrap().gid();
     let other = own.wrapping_add(1);
     assert_eq!(group_id("staff", "root:x:0:\nstaff:x:50:anna\n"), Some(50));
@@ -168,7 +168,7 @@ fn a_group_of_the_system_may_be_let_in_through_a_folder_of_our_own() {
 }
 
 #[test]
-fn a_socket_takes_its_group_from_a_folder_made_for_it() {
+fn control_socket_inherits_its_group_from_a_setgid_directory() {
     let mut daemon = Daemon::new();
     let path = daemon.path();
     let folder = path.parent().unwrap();
@@ -196,7 +196,7 @@ fn a_socket_takes_its_group_from_a_folder_made_for_it() {
 }
 
 #[test]
-fn who_may_only_look_gets_answers_and_changes_nothing() {
+fn read_only_clients_can_query_but_cannot_read_keys_or_make_changes() {
     let mut daemon = Daemon::new();
     let folder = daemon.folder.path().join("run");
     let own = fs::metadata(&folder).unwrap().gid();
@@ -308,7 +308,8 @@ impl Daemon {
         stream
     }
 
-    /// Waits as the controller does, in virtual time, and runs one turn. Returns the number of requests in it.
+    /// Waits as the controller does, in virtual time, and runs one turn. Returns the number of
+    /// requests in it.
     fn virtual_turn(&mut self, mut handle: impl FnMut(&mut Server, u64, RequestKind)) -> usize {
         let mut events = Events::with_capacity(Server::TOKENS);
         self.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
@@ -426,7 +427,7 @@ fn a_long_request_of_a_reader_is_refused_and_the_next_one_is_answered() {
 }
 
 #[test]
-fn readers_cannot_keep_an_order_out_or_waiting() {
+fn read_only_clients_cannot_block_or_delay_a_full_access_request() {
     let mut daemon = Daemon::in_virtual_time();
     let connect = |path: &Path, bytes: &[u8]| {
         let mut stream = BlockingStream::connect(path).unwrap();
@@ -448,7 +449,7 @@ fn readers_cannot_keep_an_order_out_or_waiting() {
 }
 
 #[test]
-fn one_user_cannot_take_the_place_or_the_turn_of_another() {
+fn one_user_cannot_evict_or_starve_another_users_control_clients() {
     let mut daemon = Daemon::in_virtual_time();
     let requests = request(STATUS).repeat(100);
     let mut exporter = daemon.client(Access::Reading, 1, &request(STATUS).repeat(5));
@@ -462,7 +463,7 @@ fn one_user_cannot_take_the_place_or_the_turn_of_another() {
 }
 
 #[test]
-fn a_full_socket_closes_an_idle_client_and_not_one_that_waits_for_its_order() {
+fn a_full_control_socket_evicts_an_idle_client_and_not_a_waiting_client() {
     let mut daemon = Daemon::in_virtual_time();
     let mut waiting = daemon.client(Access::Full, 0, &request(handover(1)));
     assert_eq!(daemon.virtual_turn(|_, _, _| {}), 1);

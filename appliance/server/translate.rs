@@ -1,4 +1,4 @@
-//! Between the operator's messages and the member's types.
+//! Converts between the control API's messages and the member's types.
 
 use super::capture::{self, CaptureWish};
 use super::store::store_list;
@@ -26,29 +26,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// Days before its end from which a certificate is a problem: a month to exchange it.
+/// The number of days before expiry from which a certificate is reported as a problem. It leaves a
+/// month to replace it.
 const ENDING_DAYS: i64 = 30;
 
-/// What the shell knows and the member does not.
+/// The daemon's state that responses include but the member's state machine does not know.
 #[derive(Debug)]
 pub struct Context<'a> {
     /// The configuration.
     pub config: &'a Config,
-    /// The moment of the answer.
+    /// The time of the response.
     pub now: Nanos,
-    /// The dates of moments.
+    /// The converter from monotonic time to Unix time.
     pub calendar: Calendar,
-    /// When the daemon started, Unix milliseconds.
+    /// The daemon's start time, in Unix milliseconds.
     pub started_unix_ms: u64,
-    /// Refused connections of members, by reason.
+    /// The numbers of refused connections from members and targets, by reason.
     pub refusals: Vec<(Refusal, u64)>,
-    /// Days for which certificates are valid: of each member that is known, and of the authorities.
+    /// The days until the certificates expire: for each known member, and for the CA that expires
+    /// first.
     pub certificate_days: (BTreeMap<u64, i64>, Option<i64>),
-    /// Members and targets that show a certificate of an authority that is to go.
+    /// The members and targets that still present a certificate from the CA that is being replaced.
     pub of_former_authority: Vec<String>,
-    /// Members to whom the connections stand.
+    /// The connected members.
     pub connected: BTreeSet<u64>,
-    /// Ways that have failed to members that have two, from 1.
+    /// The failed links, numbered from 1, to each member that has two links.
     pub missing_ways: BTreeMap<u64, Vec<u32>>,
     /// The other members whose guardian is connected to this member.
     pub guardians: BTreeSet<u64>,
@@ -58,46 +60,48 @@ pub struct Context<'a> {
     pub failing_hooks: &'a [api::Problem],
     /// The sum of the workers' counters, in the layout of [`CountersView`].
     pub counters: &'a [u64],
-    /// What is wrong with the room on the log's disk.
+    /// A description of the lack of disk space for the replicated log, if any.
     pub shortage: Option<&'a str>,
-    /// What the log's disk takes.
+    /// The disk metrics of the replicated log.
     pub disk: &'a DiskFigures,
-    /// Entries of the log whose way to their commit was timed, and the microseconds of all together.
+    /// The number of log entries whose commit latency was measured, and their total latency in
+    /// microseconds.
     pub commits: (u64, u64),
-    /// They know what the ports lost.
+    /// The workers, which provide the ports' loss counters.
     pub workers: &'a WorkerSet,
-    /// What became of IKE messages.
+    /// The IKE message counters.
     pub ike: &'a IkeCounters,
 }
 
-/// Who answers a request.
+/// An operator's request, classified by the component that handles it.
 #[derive(Debug)]
 pub enum Question {
-    /// The member.
+    /// A request for the member's state machine.
     Member(OperatorRequest),
-    /// The shell itself.
+    /// A request for the drop counters, handled by the daemon alone.
     DropReasons,
-    /// The shell itself: the workers copy packets.
+    /// A request to start a packet capture in the workers.
     Capture(CaptureWish),
-    /// The shell itself.
+    /// A request for the next page of captured packets.
     CaptureNext,
-    /// The shell first: it knows which keys digests stand for.
+    /// A configuration change. The daemon replaces digests with keys before it passes the change to
+    /// the member.
     ChangeSettings(api::ChangeSettings),
     /// Handled by the daemon first, which rereads the member's file.
     ReloadSettings,
-    /// The shell itself: it reads the files that prove this member again.
+    /// A request to reload this member's cluster certificates.
     TakeCertificates,
-    /// The shell itself: what happened.
+    /// A request for recent events.
     Events(api::EventsRequest),
-    /// The shell itself.
+    /// A request to change the log level temporarily.
     SetLogLevel(api::SetLogLevel),
     /// Handled by the daemon alone, which stores the report for the status.
     ServiceReport(api::ServiceReport),
-    /// Nobody: this is wrong with it.
+    /// An invalid request, with the reason.
     Nonsense(&'static str),
 }
 
-/// What a request of the operator asks, and whom.
+/// Parses an operator's request and determines which component handles it.
 #[must_use]
 pub fn question(request: RequestKind) -> Question {
     Question::Member(match request {
@@ -128,7 +132,7 @@ pub fn question(request: RequestKind) -> Question {
         }
         RequestKind::StoreList(list) => OperatorRequest::StoreList {
             query: list::store_query(&list),
-            // What is no address at all is no common address of this cluster either.
+            // Map an unparsable address to 0.0.0.0, which matches no common address.
             address: (!list.address.is_empty())
                 .then(|| list.address.parse().unwrap_or(Ipv4Addr::UNSPECIFIED)),
         },
@@ -160,7 +164,7 @@ pub fn question(request: RequestKind) -> Question {
     })
 }
 
-/// The answer to what is not done.
+/// Builds the response to a request that was refused or has failed.
 #[must_use]
 pub fn refusal(kind: api::FailureKind, message: &str, next_action: &str) -> ResponseKind {
     ResponseKind::Failure(api::Failure {
@@ -170,7 +174,7 @@ pub fn refusal(kind: api::FailureKind, message: &str, next_action: &str) -> Resp
     })
 }
 
-/// The member's answer in the operator's words.
+/// Converts the member's reply to an API response.
 #[must_use]
 pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
     match reply {
@@ -201,7 +205,8 @@ pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
         OperatorReply::ClusterStatus(reply) => {
             ResponseKind::ClusterStatus(Box::new(cluster(*reply, context)))
         }
-        // The controller gives this answer to the thread that has the keys for digests, and never passes it here.
+        // The controller gives this answer to the thread that has the keys for digests, and never
+        // passes it here.
         OperatorReply::Settings { .. } => refusal(
             api::FailureKind::Failed,
             "the configuration cannot be shown",
@@ -225,8 +230,8 @@ pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
 }
 
 impl Context<'_> {
-    /// Every reason with its count: how frames were lost at the ports, why packets were dropped, then why
-    /// IKE did not act upon a message.
+    /// Returns every drop reason with its count: first losses at the ports, then packets dropped by
+    /// workers, then rejected IKE messages.
     #[must_use]
     pub fn drop_reasons(&self) -> ResponseKind {
         let view = CountersView::new(self.counters);
@@ -305,8 +310,8 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
     }
 }
 
-/// An implementation of AES-GCM that this processor has the instructions for and computes wrongly:
-/// a slower one serves, and something is the matter with the machine.
+/// Returns a problem if an AES-GCM implementation that this CPU supports gives wrong results. A
+/// slower implementation is then in use, and the machine is probably faulty.
 fn broken_aead(broken: &[(Level, CryptoError)], chosen: Level) -> Option<Problem> {
     let (level, error) = broken.first()?;
     let what = format!(
@@ -316,8 +321,8 @@ fn broken_aead(broken: &[(Level, CryptoError)], chosen: Level) -> Option<Problem
     Some(Problem { what, next_action })
 }
 
-/// Only the leader hears of everybody, but every member sees who does not answer its calls: a
-/// standby without its peers could not take over.
+/// Adds problems for unconnected members and failed links. Only the leader hears from all members,
+/// but every member knows its own connections, and a standby without them could not take over.
 fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
     let refused = |reason| context.refusals.iter().any(|(refusal, _)| *refusal == reason);
     let next_action = if refused(Refusal::CertificateNotValidNow) {
@@ -331,7 +336,7 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
     let absent: Vec<u64> =
         others.map(|member| member.id.0).filter(|id| !context.connected.contains(id)).collect();
     if !absent.is_empty() && refused(Refusal::CertificateNotValidNow) {
-        // Whatever else is missing follows from it.
+        // List this first, because it causes the other problems.
         let what = "members cannot connect to each other because a certificate has expired or is not yet valid".to_owned();
         reply.problems.insert(0, Problem { what, next_action: next_action.to_owned() });
     }
@@ -355,8 +360,8 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
     }
 }
 
-/// What happened at all. The ports' losses come first: whatever else is dropped, too few workers or too little
-/// memory must not hide behind it.
+/// Returns the drop reasons with a nonzero count. Losses at the ports come first, so that other
+/// drops cannot hide a lack of workers or memory.
 fn drops(context: &Context<'_>) -> Vec<api::DropReason> {
     let view = CountersView::new(context.counters);
     let by_workers = DropReason::ALL.iter().map(|reason| drop_reason(*reason, view));
@@ -384,7 +389,8 @@ pub(super) fn ownership(
     }
 }
 
-/// Certificates that end soon: whoever waits for the end has members that refuse each other.
+/// Returns a problem for each certificate that expires soon. After the expiry, members would refuse
+/// each other.
 fn ending_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
     let (members, authority) = &context.certificate_days;
     let own =
@@ -601,7 +607,7 @@ pub(super) fn selector(selector: &TrafficSelector) -> String {
     format!("{addresses}{protocol}{ports}")
 }
 
-/// Two addresses as people write a range that is a prefix of this length, or none.
+/// Formats an address range as a single address, a prefix of `length` bits, or `first-last`.
 fn range<A: Display + PartialEq>(first: &A, last: &A, length: Option<u8>) -> String {
     match length {
         Some(_) if first == last => first.to_string(),
@@ -694,7 +700,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_that_gives_wrong_answers_is_a_problem_with_its_reason() {
+    fn a_faulty_aes_gcm_implementation_is_reported_as_a_problem() {
         assert_eq!(broken_aead(&[], Level::chosen()), None);
         let wrong = (Level::Vaes512, CryptoError::SelfTest("a tag"));
         let problem = broken_aead(&[wrong], Level::Portable).expect("there is one");
@@ -706,7 +712,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_read_like_what_was_configured() {
+    fn traffic_selectors_are_formatted_as_addresses_prefixes_or_ranges() {
         let any = |first: [u8; 4], last: [u8; 4]| TrafficSelector::range(first.into(), last.into());
         assert_eq!(selector(&any([10, 0, 0, 1], [10, 0, 0, 1])), "10.0.0.1");
         assert_eq!(selector(&any([10, 77, 0, 0], [10, 77, 255, 255])), "10.77.0.0/16");

@@ -1,9 +1,12 @@
-//! What of a file has been taken already, so that an edit is known from what was always there.
+//! Records which version of the member's file was last applied, to distinguish new edits from old
+//! content.
 //!
 //! ```text
-//!   file   differs from what was taken?   no: nothing, whatever is in force by now
-//!            yes: is in force what was then?   yes: an edit, for all members
-//!                                              no: changed by two hands, a person decides
+//!   Does a setting in the file differ from the version last applied?
+//!     no:  ignore it, whatever the cluster uses by now
+//!     yes: does the cluster still have the value that it had then?
+//!            yes: an edit; apply it to all members
+//!            no:  a conflict; an operator must resolve it
 //! ```
 
 use super::{Edits, Names};
@@ -17,28 +20,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Its name in the data directory; TOML, a digest for each setting.
+/// The name of the record in the data directory. It is a TOML file with a digest for each setting.
 const FILE: &str = "configuration-taken";
-/// Octets of a digest that are kept: enough that no edit goes unnoticed.
+/// The number of bytes of a digest that are kept: enough that no edit goes unnoticed.
 const DIGEST_BYTES: usize = 16;
 
-/// Settings by their names, in digests.
+/// The digests of settings, by name.
 type Digests = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
-    /// The file as it was when it was taken.
+    /// The file's settings when the file was last applied.
     file: Digests,
-    /// What was in force when each of these was taken; absent before the first revision.
+    /// The cluster's value of each setting when it was last applied from the file. `None` before
+    /// the first revision.
     in_force: Option<Digests>,
 }
 
-/// The settings of the file as they were when it was taken last.
+/// The record of the file's settings as they were last applied.
 #[derive(Debug)]
 pub(super) struct Taken {
     path: PathBuf,
     seed: u64,
-    /// `None` before the first time.
+    /// The record, or `None` if the file has never been applied.
     record: Option<Record>,
 }
 
@@ -55,7 +59,8 @@ impl Taken {
         data_dir.join(FILE).exists()
     }
 
-    /// What was edited since and is not in force yet; nothing where no file was ever taken.
+    /// Returns the edits since the file was last applied that are not in force yet. There are none
+    /// if it was never applied.
     fn all_edits(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Edits {
         let Some(taken) = &self.record else { return Edits::new() };
         let of_file =
@@ -67,8 +72,8 @@ impl Taken {
         all.filter(|(name, to)| in_force.get(name).map(Setting::text) != to.as_ref()).collect()
     }
 
-    /// Returns the edits that a truncated file would show too: settings that are gone, and entries that have lost
-    /// options and gained none.
+    /// Returns the edits that a truncated file would show too: settings that are gone, and entries
+    /// that have lost options and gained none.
     pub(super) fn removals(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Names {
         let is_removal = |name: &String| {
             let Some(after) = file.get(name).map(options) else { return true };
@@ -85,7 +90,8 @@ impl Taken {
     /// Returns the edits that are not in force yet, except those of the `held` settings.
     ///
     /// # Errors
-    /// The names of edited settings that were changed for all members, too: neither may undo the other.
+    /// Returns the names of edited settings that were also changed cluster-wide, because neither
+    /// change may undo the other.
     pub(super) fn edits_of(
         &self,
         file: &SettingMap,
@@ -107,7 +113,7 @@ impl Taken {
 
     /// Records that the file's edits are now in force, except those of the `held` settings.
     ///
-    /// The first time all of it is noted, and of what is in force only what the file says, too.
+    /// The first call records the whole file, but only those settings in force that match the file.
     pub(super) fn take(
         &mut self,
         file: &SettingMap,
@@ -139,8 +145,8 @@ impl Taken {
         self.save(record)
     }
 
-    /// Something else is in force. What the file says, too, is taken from it, whoever wrote it there: it is no edit
-    /// when the others change it later.
+    /// Updates the record for a new revision. Settings on which the file and the revision agree
+    /// count as applied, so they are not mistaken for edits when the cluster changes them later.
     pub(super) fn follow(&mut self, file: &SettingMap, in_force: &SettingMap) -> io::Result<()> {
         let Some(mut record) = self.record.clone() else { return Ok(()) };
         let all = || in_force.iter().map(|(name, it)| (name.clone(), self.digest(it)));
@@ -169,7 +175,8 @@ impl Taken {
         Ok(())
     }
 
-    /// Names and ranks are left out: that another entry came before this one edits nothing here.
+    /// Returns the digest of a setting's text. Name and rank are excluded, so inserting an earlier
+    /// entry does not count as an edit.
     fn digest(&self, setting: &Setting) -> String {
         let key = self.seed.to_be_bytes();
         let digest = PrfAlgorithm::HmacSha256.prf(&key, &[setting.text().as_bytes()]);
@@ -199,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_is_what_differs_from_what_was_taken_last() {
+    fn file_edits_are_the_differences_from_the_last_applied_version() {
         let folder = tempfile::tempdir().unwrap();
         let first = file(&[("connection.a \"b\"\n", "psk = \"hush\""), ("takeover.idle_s", "1")]);
         let mut taken = Taken::load(folder.path(), 7);
@@ -218,20 +225,21 @@ mod tests {
     }
 
     #[test]
-    fn what_was_changed_for_all_comes_back_from_no_file() {
+    fn a_stale_file_does_not_undo_cluster_wide_changes() {
         let folder = tempfile::tempdir().unwrap();
         let mut taken = Taken::load(folder.path(), 7);
         let first = file(&[("connection.a", "old key"), ("target.x", "1")]);
         taken.take(&first, None, NONE).unwrap();
         taken.follow(&first, &first).unwrap();
-        // An entry is written into the file, and brought in force by a command; then it is removed by another.
+        // An entry is added to the file and applied by a command. Another command then removes it.
         let written =
             file(&[("connection.a", "old key"), ("connection.b", "b"), ("target.x", "1")]);
         taken.follow(&written, &written).unwrap();
         taken.follow(&written, &first).unwrap();
         assert_eq!(taken.edits_of(&written, Some(&first), NONE), Ok(vec![]));
 
-        // A key is replaced by a command, then another line of the same entry is edited in the old file.
+        // A key is replaced by a command, then another line of the same entry is edited in the old
+        // file.
         let replaced = file(&[("connection.a", "new key"), ("target.x", "1")]);
         taken.follow(&first, &replaced).unwrap();
         assert_eq!(taken.edits_of(&first, Some(&replaced), NONE), Ok(vec![]));
@@ -254,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_older_than_this_member_is_no_base_for_edits() {
+    fn editing_a_setting_that_was_already_stale_at_first_start_is_a_conflict() {
         let folder = tempfile::tempdir().unwrap();
         let mut taken = Taken::load(folder.path(), 7);
         let (old, present) = (file(&[("a", "1"), ("b", "1")]), file(&[("a", "2"), ("b", "1")]));
@@ -265,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_truncated_file_lacks_can_be_held_while_its_other_edits_are_taken() {
+    fn removals_in_a_truncated_file_are_held_while_other_edits_are_applied() {
         let folder = tempfile::tempdir().unwrap();
         let mut taken = Taken::load(folder.path(), 7);
         let whole = file(&[("a", "psk = 1"), ("b", "name = 1\nremote_id = 1"), ("c", "name = 1")]);

@@ -1,17 +1,20 @@
-//! Reads the texts of the shared configuration, where that holds nobody up, and looks what was edited in this
-//! member's own file.
+//! The settings thread, which parses the cluster-wide configuration without blocking the
+//! controller, and detects edits in this member's own file.
 //!
 //! ```text
-//!   controller --Task--> thread: own part of the file + settings of the log --> Config --> what the member uses
-//!              <--News--                                                             \--> or why not
+//!   controller --Task--> thread: the file's own sections + the log's settings --> Config
+//!              <--News-- the settings that the member uses, or the reason why it cannot
 //! ```
 //!
-//! Contract:
-//! * settings are validated together with the member's own sections as they were when this process started;
-//! * those sections, `[addresses]` and `[ike]` keep their values from startup, and edits to them are reported;
-//! * edits since the file was last applied are detected by digests in the data directory, so an old file undoes
-//!   nothing;
-//! * only a reload removes settings that the file lacks. At startup, an edit looks the same as a truncated file.
+//! Guarantees:
+//! * Settings are validated together with the member's own sections as they were when this process
+//!   started.
+//! * Those sections, `[addresses]` and `[ike]` keep their values from startup, and edits to them
+//!   are reported.
+//! * Edits since the file was last applied are detected by digests in the data directory, so an old
+//!   file undoes nothing.
+//! * Only a reload removes settings that the file lacks. At startup, an edit looks the same as a
+//!   truncated file.
 
 mod edited;
 mod translator;
@@ -32,24 +35,25 @@ use std::sync::Arc;
 use std::thread::Builder;
 pub use translator::{Job, Translated, Translator};
 
-/// The number of tasks that may wait for the thread: one for each possible plan, and as many for changes and the file.
+/// The number of tasks that may wait for the thread: one for each possible plan, and as many for
+/// changes and the file.
 const TASKS_MAX: usize = 2 * holdfast_member::limits::PLANS_MAX;
 
-/// Problems that are named where a configuration cannot be used.
+/// The maximum number of problems listed in one error message.
 const PROBLEMS_SHOWN: usize = 5;
 
-/// Settings by their names with their new texts; those without one are gone.
+/// Edited settings, each with its name and new text. `None` removes the setting.
 pub type Edits = Vec<(String, Option<SecretBytes>)>;
 
 /// Names of settings.
 pub type Names = BTreeSet<String>;
 
-/// Something to do for the thread.
+/// A task for the settings thread.
 #[derive(Debug)]
 pub enum Task {
-    /// Read a text.
+    /// Parse and validate these settings.
     Read(ReadingPurpose, SettingMap),
-    /// Look what was edited in the file since it was last taken.
+    /// Find the edits in the file since it was last applied.
     LookAtFile(Removals),
     /// The edits that were found in this version of the file are in force.
     FileTaken(Version),
@@ -64,10 +68,10 @@ pub enum Removals {
     Only(Names),
 }
 
-/// What the thread found.
+/// A result from the settings thread.
 #[derive(Debug)]
 pub enum News {
-    /// What a text means for this member, or why it cannot use it.
+    /// The parsed settings, or the reason why this member cannot use them.
     Read(ReadingPurpose, Result<Box<SharedConfig>, String>),
     /// The edits in the file, or the reason why the file cannot be used.
     File(Result<Findings, String>),
@@ -92,7 +96,8 @@ pub struct Findings {
 #[derive(Debug, Default)]
 pub struct Version {
     settings: SettingMap,
-    /// The settings that the file lacks, wholly or in part, and whose removal waits for an operator.
+    /// The settings that the file lacks, wholly or in part, and whose removal waits for an
+    /// operator.
     pub held: Names,
 }
 
@@ -101,22 +106,22 @@ pub struct Version {
 pub struct SettingsReader {
     tasks: Sender<Task>,
     news: Receiver<News>,
-    /// Refusals of tasks for which there was no room.
+    /// The error results of tasks that did not fit into the queue.
     overruns: VecDeque<News>,
     /// The thread that handles operators' messages about the shared configuration.
     pub translator: Translator,
 }
 
-/// What the thread goes by.
+/// The initial state of the settings thread.
 #[derive(Debug)]
 pub struct Origin {
     /// The member's file.
     pub path: PathBuf,
-    /// What it said at the start of this process.
+    /// The file's content when this process started.
     pub document: Document,
-    /// What this process was started with.
+    /// The configuration with which this process started.
     pub started: Config,
-    /// The settings in that.
+    /// The cluster-wide settings in `started`.
     pub started_settings: SettingMap,
     /// The settings in force; `None` while the log has none.
     pub in_force: Option<SettingMap>,
@@ -126,16 +131,19 @@ pub struct Origin {
     pub connection_seeds: [u64; 2],
 }
 
-/// Returns the configuration that the member of a file starts with. If the file is truncated or only its shared
-/// sections have a fault, the log's revision takes their place. The running member reports the fault in its status.
+/// Returns the configuration that the member of a file starts with. If the file is truncated or
+/// only its shared sections have a fault, the log's revision takes their place. The running member
+/// reports the fault in its status.
 ///
 /// # Errors
-/// The problems of the file, if its own sections have a fault or the log has no revision that fits them.
+/// The problems of the file, if its own sections have a fault or the log has no revision that fits
+/// them.
 pub fn config_at_start(path: &Path) -> Result<Config, ConfigError> {
     let with_logged_settings = || {
         let document = Document::load_own(path)?;
         let own = document.config_with_placeholders()?;
-        // Opening a new data directory would claim it for a member ID that has not been checked yet.
+        // Opening a new data directory would claim it for a member ID that has not been checked
+        // yet.
         Taken::exists(&own.member.data_dir).then_some(())?;
         let cluster = &own.cluster;
         let credentials =
@@ -147,22 +155,22 @@ pub fn config_at_start(path: &Path) -> Result<Config, ConfigError> {
 }
 
 impl SettingsReader {
-    /// Starts the threads, which call `wake` whenever they have news.
+    /// Starts the threads, which call `wake` whenever they have a result.
     ///
     /// # Errors
-    /// What the system says.
+    /// Fails if a thread cannot be started or the system provides no random numbers.
     pub fn start(origin: Origin, wake: impl Fn() + Send + Sync + 'static) -> io::Result<Self> {
         let wake = Arc::new(wake);
         let translator = Translator::start(origin.seed, wake.clone())?;
         let (tasks, received) = bounded(TASKS_MAX);
-        // No more than two for each task.
+        // The channel holds at most two results per task.
         let (report, news) = unbounded();
         let thread = Builder::new().name("holdfast-settings".into());
         thread.spawn(move || work(origin, &received, &report, &*wake))?;
         Ok(Self { tasks, news, overruns: VecDeque::new(), translator })
     }
 
-    /// Gives the thread something to do. Never waits.
+    /// Queues a task for the thread. Never blocks.
     pub fn give(&mut self, task: Task) {
         let Err(TrySendError::Full(task)) = self.tasks.try_send(task) else { return };
         let why = "too many configuration changes are waiting; try again in a moment".to_owned();
@@ -174,7 +182,7 @@ impl SettingsReader {
         });
     }
 
-    /// What the thread found next, if anything.
+    /// Returns the thread's next result, if there is one.
     pub fn poll_news(&mut self) -> Option<News> {
         self.overruns.pop_front().or_else(|| self.news.try_recv().ok())
     }
@@ -184,7 +192,7 @@ fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake:
     let mut taken = Taken::load(&origin.started.member.data_dir, origin.seed);
     let Config { cluster, traffic, .. } = &origin.started;
     let mut used = traffic.as_ref().map(|traffic| shared_config(cluster, traffic, Vec::new()));
-    // Without a receiver the daemon ends.
+    // The send fails only if the daemon is shutting down.
     let send = |news| {
         let _ended = report.send(news);
         wake();
@@ -229,9 +237,9 @@ fn faults(findings: &[Warning]) -> Vec<Problem> {
     findings.iter().filter(|it| it.is_in_status).map(|it| it.problem.clone()).collect()
 }
 
-/// These settings are in force now.
+/// Records that `settings` are now in force.
 fn follow(origin: &mut Origin, taken: &mut Taken, settings: SettingMap) {
-    // As it is now: what `config apply` took from it is no edit of it.
+    // Reread the file, so that changes that `config apply` took from it do not count as new edits.
     if let Ok(file) = Document::load(&origin.path) {
         note(taken.follow(file.settings(), &settings));
     }
@@ -280,7 +288,8 @@ fn note(outcome: io::Result<()>) {
     }
 }
 
-/// Returns what this member uses of `config`, which was parsed from `settings`. `used` is what it has used so far.
+/// Returns what this member uses of `config`, which was parsed from `settings`. `used` is what it
+/// has used so far.
 fn read(
     origin: &Origin,
     used: Option<&SharedConfig>,
@@ -301,7 +310,8 @@ fn read(
     if later.is_empty() {
         return Ok(shared_config(&cluster, &config, later));
     }
-    // Until the next start the rest is to fit what this process speaks for.
+    // Until the next start, the other settings must fit the addresses and identities that this
+    // process uses.
     let mut present: SettingMap = settings
         .iter()
         .filter(|(name, _)| !needs_restart(name))
@@ -311,7 +321,7 @@ fn read(
     present.extend(before.map(|(name, setting)| (name.clone(), setting.clone())));
     let now = origin.document.config(&present).ok().and_then(|config| config.traffic);
     let Some(now) = now else {
-        // It fits the new addresses only, and waits with them.
+        // The other settings fit only the new addresses, so they also wait for the restart.
         later.extend(["[connection]", "[target]", "[tunnel]", "[takeover]"].map(str::to_owned));
         return Ok(SharedConfig { at_next_start: later, ..used.clone() });
     };
@@ -323,7 +333,8 @@ pub(crate) fn needs_restart(setting: &str) -> bool {
     setting.starts_with("addresses.") || setting.starts_with("ike.")
 }
 
-/// The first problems in one line. Their places are those of a text that nobody has.
+/// Returns the first problems in one line, without their positions, which refer to a generated
+/// text.
 fn named(problems: &[Problem]) -> String {
     in_one_line(problems.iter().map(|problem| problem.what.as_str()))
 }

@@ -1,10 +1,12 @@
-//! The thread that hides keys in the configuration that operators see, and restores them in the changes they send.
+//! The thread that hides keys in the configuration that operators see, and restores them in the
+//! changes they send.
 //!
-//! Both take an HMAC for every key, which is too long for the controller at thousands of users. The thread pauses after
-//! each job, which also limits how much work clients that never stop asking can give the controller.
+//! Both take an HMAC for every key, which is too long for the controller at thousands of users. The
+//! thread pauses after each job, which also limits how much work clients that never stop asking can
+//! give the controller.
 //!
-//! Each socket has its own queue, and the thread gets one job at a time. Read-only clients therefore cannot fill the queue
-//! that changes use, and delay a change by one job at most.
+//! Each socket has its own queue, and the thread gets one job at a time. Read-only clients
+//! therefore cannot fill the queue that changes use, and delay a change by one job at most.
 
 use crate::config::shared::release_request;
 use crate::server::{Access, DigestKeys, settings_wish, shown_settings};
@@ -18,9 +20,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of jobs that may wait for each socket. Each of its clients has at most one open request.
+/// The number of jobs that may wait for each socket. Each of its clients has at most one open
+/// request.
 const JOBS_MAX: usize = 64;
-/// The pause after a job is one millisecond, plus one millisecond for each group of this many settings.
+/// The pause after a job is one millisecond, plus one millisecond for each group of this many
+/// settings.
 const SETTINGS_PER_MS: usize = 256;
 
 /// One operator's message about the shared configuration.
@@ -84,10 +88,11 @@ impl Translator {
         Ok(Self { full_queue, reading_queue, is_busy: false, jobs, results })
     }
 
-    /// Queues a job with the cluster's secret, if the log has one. Returns false if there is no room.
+    /// Queues a job with the cluster's secret, if the log has one. Returns false if there is no
+    /// room.
     ///
-    /// `access_of` returns the rights of a request's client, or `None` if the client was closed. The jobs of closed
-    /// clients are dropped.
+    /// `access_of` returns the rights of a request's client, or `None` if the client was closed.
+    /// The jobs of closed clients are dropped.
     #[must_use]
     pub fn give(
         &mut self,
@@ -148,10 +153,12 @@ mod tests {
     use super::*;
     use crossbeam::channel::unbounded;
 
-    /// The ID of the only request on the operator socket. All other requests are on the read-only socket.
+    /// The ID of the only request on the operator socket. All other requests are on the read-only
+    /// socket.
     const ROOT: u64 = u64::MAX;
 
-    /// Queues requests in order, and returns the IDs of the refused requests and of the first `count` results.
+    /// Queues requests in order, and returns the IDs of the refused requests and of the first
+    /// `count` results.
     fn run(
         requests: impl Iterator<Item = u64>,
         is_open: impl Fn(u64, u64) -> bool,

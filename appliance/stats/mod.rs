@@ -1,7 +1,8 @@
-//! The statistics segment: the workers' counters in a mapped file beside the operator's socket.
+//! The statistics segment: the workers' counters in a memory-mapped file next to the control
+//! socket.
 //!
-//! What it is: numbers that can be read while the controller is busy, stuck or dead. What it is
-//! not: a history; the file holds the present values of one run of the daemon.
+//! The counters can be read even while the controller is busy, stuck or dead. The file holds only
+//! the current values of one run of the daemon, and no history.
 //!
 //! ```text
 //!   word 0  magic        "HFSTATS\0"
@@ -16,17 +17,18 @@
 //!   then    workers x counters values
 //! ```
 //!
-//! What is lost at the ports belongs to no worker: it stands in the first one's row, with zeros in the others'.
+//! Losses at the ports belong to no worker. They are stored in the first worker's row, and are zero
+//! in the other rows.
 //!
-//! Words are in the machine's byte order: the file never leaves it. The names are in the file so
-//! that a CLI of another version reads it.
+//! Words are in native byte order, because the file never leaves the machine. The file contains the
+//! counters' names so that a CLI of another version can read it.
 //!
-//! Contract:
-//! * a file under its final name is complete and never changes its length; a new run of the daemon
-//!   puts a new file in its place, so that whoever still maps the old one is not disturbed;
-//! * there is one writer; single numbers are never torn, but numbers read together may be a few
-//!   packets apart;
-//! * a reader refuses what it does not understand, it never guesses.
+//! Guarantees:
+//! * A file under its final name is complete and never changes its length. A restarted daemon
+//!   replaces the file, which does not disturb readers that still map the old file.
+//! * There is one writer. Single values are never torn, but values read together may be a few
+//!   packets apart.
+//! * A reader rejects a file that it does not understand.
 
 mod read;
 mod write;
@@ -38,7 +40,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 const MAGIC: u64 = u64::from_ne_bytes(*b"HFSTATS\0");
-/// The layout above. A change that an older reader would misread takes the next number.
+/// The layout version. Increment it for any change that an older reader would misread.
 const VERSION: u64 = 1;
 
 const WORD_BYTES: usize = size_of::<u64>();
@@ -50,14 +52,14 @@ const WORD_CREATED: usize = 6;
 const WORD_PROCESS: usize = 7;
 const HEADER_WORDS: usize = 8;
 
-/// Most workers of a segment: more than any machine has queues.
+/// The maximum number of workers: more than any machine has queues.
 const WORKERS_MAX: usize = 1_024;
-/// Most counters per worker: ten times what there is.
+/// The maximum number of counters per worker, which leaves ample room for growth.
 const COUNTERS_MAX: usize = 4_096;
-/// Longest names table.
+/// The maximum size of the names table.
 const NAMES_BYTES_MAX: usize = 1 << 20;
 
-/// Where the segment of the member with this operator's socket lies.
+/// Returns the path of the statistics segment of the daemon with this control socket.
 #[must_use]
 pub fn path_beside(socket: &Path) -> PathBuf {
     let mut path = OsString::from(socket);

@@ -1,4 +1,4 @@
-//! The CLI's side of the segment.
+//! Reads the statistics segment.
 
 use super::{
     COUNTERS_MAX, HEADER_WORDS, MAGIC, NAMES_BYTES_MAX, VERSION, WORD_BYTES, WORD_COUNTERS,
@@ -10,73 +10,73 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why a segment cannot be read.
+/// An error in reading a statistics segment.
 #[derive(Debug, thiserror::Error)]
 pub enum StatsError {
     /// The file cannot be opened or mapped.
     #[error("cannot read the statistics file {path}: {source}")]
     Unreadable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The file is something else.
+    /// The file is not a statistics segment.
     #[error("{0} is not a Holdfast statistics file")]
     NotASegment(PathBuf),
-    /// The layout is another one.
+    /// The file has an unsupported layout version.
     #[error(
         "the statistics file {path} has layout version {found}, but this program reads version {VERSION}; \
          use `holdfast` from the same release as holdfastd"
     )]
     Version {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Its version.
+        /// The file's layout version.
         found: u64,
     },
-    /// Header, names and length of the file contradict each other.
+    /// The file's header, names and length are inconsistent.
     #[error("the statistics file {path} is damaged: {what}")]
     Damaged {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The contradiction.
+        /// A description of the inconsistency.
         what: &'static str,
     },
 }
 
-/// What a counter counts.
+/// The kind of a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Something that happened.
+    /// A general counter, such as received packets.
     Metric,
     /// Packets dropped for one reason.
     Drop,
-    /// Something a newer daemon counts.
+    /// A kind of counter from a newer daemon.
     Other,
 }
 
 /// One counter, summed over the workers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counter {
-    /// What it counts.
+    /// The kind of the counter.
     pub kind: Kind,
-    /// Its name.
+    /// The counter's name.
     pub name: String,
-    /// One sentence; may be empty.
+    /// A one-sentence description, which may be empty.
     pub description: String,
-    /// The sum.
+    /// The sum over all workers.
     pub value: u64,
 }
 
-/// A segment as it was at one moment.
+/// A snapshot of a statistics segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Segment {
     /// Number of workers.
     pub workers: usize,
-    /// When the daemon last wrote, Unix milliseconds.
+    /// The time of the last update, in Unix milliseconds.
     pub updated_unix_ms: u64,
-    /// When the segment was made, Unix milliseconds.
+    /// The creation time, in Unix milliseconds.
     pub created_unix_ms: u64,
     /// The daemon's process id.
     pub process: u64,
@@ -88,18 +88,18 @@ impl Segment {
     /// Reads the segment at `path`.
     ///
     /// # Errors
-    /// When there is none, or it is not understood.
+    /// Fails if the file cannot be read or is not a valid segment of a supported version.
     pub fn read(path: &Path) -> Result<Self, StatsError> {
         let unreadable = |source| StatsError::Unreadable { path: path.to_owned(), source };
         let file = File::open(path).map_err(unreadable)?;
-        // Nothing can be mapped of an empty file.
+        // An empty file cannot be mapped.
         if file.metadata().map_err(unreadable)?.len() == 0 {
             return Err(StatsError::NotASegment(path.to_owned()));
         }
         parse(&load_words(&file).map_err(unreadable)?, path)
     }
 
-    /// The drop reasons in the operator's words.
+    /// Returns the drop counters in their API form.
     #[must_use]
     pub fn drop_reasons(&self) -> api::DropReasons {
         let drops = self.counters.iter().filter(|counter| counter.kind == Kind::Drop);

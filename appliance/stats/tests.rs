@@ -22,7 +22,7 @@ fn packets(segment: &Segment, reason: DropReason) -> u64 {
     reasons.iter().find(|found| found.name == reason.name()).unwrap().packets
 }
 
-/// Writes one word of a sound segment anew and tells what the reader says.
+/// Overwrites one word of a valid segment and returns the reader's error.
 fn read_with_word(at: usize, value: u64) -> String {
     let (_folder, path) = segment_file();
     Writer::create(&path, 1).unwrap();
@@ -33,13 +33,13 @@ fn read_with_word(at: usize, value: u64) -> String {
 }
 
 #[test]
-fn the_segment_lies_beside_the_socket() {
+fn statistics_file_is_named_after_the_control_socket() {
     let path = path_beside(Path::new("/run/holdfast/holdfast.sock"));
     assert_eq!(path, Path::new("/run/holdfast/holdfast.sock.stats"));
 }
 
 #[test]
-fn what_the_workers_count_is_read_as_one_sum() {
+fn worker_counters_are_summed_when_read() {
     let (_folder, path) = segment_file();
     let writer = Writer::create(&path, 2).unwrap();
     let (first, last) = (DropReason::ALL[0], *DropReason::ALL.last().unwrap());
@@ -56,7 +56,7 @@ fn what_the_workers_count_is_read_as_one_sum() {
 }
 
 #[test]
-fn names_and_descriptions_come_from_the_file() {
+fn counter_names_and_descriptions_are_read_from_the_statistics_file() {
     let (_folder, path) = segment_file();
     Writer::create(&path, 1).unwrap();
     let segment = Segment::read(&path).unwrap();
@@ -69,7 +69,7 @@ fn names_and_descriptions_come_from_the_file() {
 }
 
 #[test]
-fn what_the_ports_lose_is_counted_once_however_many_workers_there_are() {
+fn port_losses_are_counted_once_regardless_of_the_number_of_workers() {
     let (_folder, path) = segment_file();
     let writer = Writer::create(&path, 2).unwrap();
     writer.update_ports(&std::array::from_fn(|at| at as u64 + 1));
@@ -87,7 +87,7 @@ fn what_the_ports_lose_is_counted_once_however_many_workers_there_are() {
 }
 
 #[test]
-fn a_worker_the_segment_has_no_room_for_changes_nothing() {
+fn statistics_update_for_an_out_of_range_worker_is_ignored() {
     let (_folder, path) = segment_file();
     let writer = Writer::create(&path, 1).unwrap();
     writer.update(1, &[1; COUNTERS_LEN]);
@@ -96,7 +96,7 @@ fn a_worker_the_segment_has_no_room_for_changes_nothing() {
 }
 
 #[test]
-fn a_new_run_replaces_the_file_and_leaves_the_old_writer_harmless() {
+fn a_restart_replaces_the_statistics_file_and_the_old_writer_cannot_change_it() {
     let (_folder, path) = segment_file();
     let old = Writer::create(&path, 1).unwrap();
     let _new = Writer::create(&path, 3).unwrap();
@@ -107,7 +107,7 @@ fn a_new_run_replaces_the_file_and_leaves_the_old_writer_harmless() {
 }
 
 #[test]
-fn foreign_files_are_refused() {
+fn files_that_are_not_statistics_files_are_rejected() {
     let (_folder, path) = segment_file();
     assert!(matches!(Segment::read(&path), Err(StatsError::Unreadable { .. })));
     for content in [&b""[..], b"short", b"[member]\nid = 1\ndata_dir = \"/var/lib/holdfast\"\n"] {
@@ -118,7 +118,7 @@ fn foreign_files_are_refused() {
 }
 
 #[test]
-fn another_version_is_refused_with_both_numbers_and_the_remedy() {
+fn statistics_version_mismatch_error_names_both_versions_and_the_fix() {
     let message = read_with_word(1, 2);
     assert!(message.contains("layout version 2"), "{message}");
     assert!(message.contains("reads version 1"), "{message}");
@@ -126,7 +126,7 @@ fn another_version_is_refused_with_both_numbers_and_the_remedy() {
 }
 
 #[test]
-fn contradictions_are_refused() {
+fn an_inconsistent_statistics_header_is_rejected() {
     assert!(read_with_word(WORD_WORKERS, 2).contains("length"));
     assert!(read_with_word(WORD_WORKERS, u64::MAX).contains("too many workers"));
     assert!(read_with_word(WORD_COUNTERS, 1 << 40).contains("too many counters"));
@@ -137,7 +137,7 @@ fn contradictions_are_refused() {
 }
 
 #[test]
-fn no_prefix_of_a_segment_is_taken_for_one() {
+fn a_truncated_statistics_file_is_rejected() {
     let (_folder, path) = segment_file();
     Writer::create(&path, 2).unwrap();
     let whole = fs::read(&path).unwrap();

@@ -1,4 +1,4 @@
-//! The daemon's side of the segment.
+//! Writes the statistics segment.
 
 use super::{
     HEADER_WORDS, MAGIC, VERSION, WORD_BYTES, WORD_COUNTERS, WORD_CREATED, WORD_NAMES_BYTES,
@@ -15,13 +15,13 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-/// Numbers of a worker in the segment; see the module for those of the ports.
+/// The number of values in a worker's row. Only the first row holds the ports' losses.
 const ROW_LEN: usize = COUNTERS_LEN + PORT_LOSSES_LEN;
 
 /// The exporter and both operator groups read the segment. It holds counters only.
 const MODE: u32 = 0o644;
 
-/// Copies the workers' counters into the segment.
+/// The writer that copies the workers' counters into the segment.
 #[derive(Debug)]
 pub struct Writer {
     mapping: MappedCounters,
@@ -30,10 +30,10 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Puts a new segment, all zero, at `path`.
+    /// Creates a segment at `path` with all counters at zero.
     ///
     /// # Errors
-    /// What the system says, or [`io::ErrorKind::InvalidInput`] for more workers than the format
+    /// Returns any I/O error, or [`io::ErrorKind::InvalidInput`] for more workers than the format
     /// allows.
     pub fn create(path: &Path, workers: usize) -> io::Result<Self> {
         if workers > WORKERS_MAX {
@@ -46,7 +46,7 @@ impl Writer {
         let first_value = words.len();
         let values = workers.saturating_mul(ROW_LEN);
         words.resize(first_value.saturating_add(values), 0);
-        // Complete before it gets its name; see the module's contract.
+        // Complete the file before renaming it, so that readers never see a partial file.
         let unfinished = path.with_extension("stats-new");
         let file = write_file(&unfinished, &words)?;
         let mapping = MappedCounters::map(&file, 0)?;
@@ -69,7 +69,7 @@ impl Writer {
         }
     }
 
-    /// Puts `values` behind the first `at` values of the segment.
+    /// Stores `values` starting at the counter index `at`, and updates the timestamp.
     fn store(&self, at: usize, values: &[u64]) {
         let words = self.mapping.counters();
         let places = words.get(self.first_value.saturating_add(at)..).unwrap_or_default();
@@ -82,7 +82,7 @@ impl Writer {
     }
 }
 
-/// Header and names table.
+/// Returns the words of the header and the names table.
 fn header(workers: usize) -> Vec<u64> {
     let number = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
     let names = names_table();

@@ -1,4 +1,4 @@
-//! Carries out what the log's writer asks for.
+//! Performs the file operations of the write-ahead log.
 
 use holdfast_replica::wal::FileOp;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// What a file is called while it is being written.
+/// The suffix of a file that is still being written.
 pub(super) const UNFINISHED: &str = ".new";
 
 /// The data directory and the segment that is being appended to.
@@ -30,16 +30,16 @@ pub(super) struct Folder {
 struct Current {
     name: String,
     file: File,
-    /// A sync was asked for and not done yet.
+    /// Whether a requested sync is still pending.
     owes_sync: bool,
 }
 
-/// What matters of a disk's room.
+/// The free space on a disk, and the space that a snapshot needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Room {
-    /// Octets that may still be written.
+    /// The free space in bytes.
     pub(super) free_bytes: u64,
-    /// Octets of the largest snapshot there.
+    /// The size of the largest existing snapshot in bytes.
     pub(super) snapshot_bytes: u64,
 }
 
@@ -49,18 +49,18 @@ impl Files {
         Ok(Self { folder, current: None })
     }
 
-    /// The directory, for another thread.
+    /// Returns a handle to the directory for another thread.
     pub(super) fn folder(&self) -> io::Result<Folder> {
         let directory = self.folder.directory.try_clone()?;
         Ok(Folder { path: self.folder.path.clone(), directory })
     }
 
-    /// How much room the disk has.
+    /// Returns the free space and the snapshot size.
     pub(super) fn room(&self) -> io::Result<Room> {
         let disk = fstatvfs(&self.folder.directory)?;
         let is_snapshot =
             |file: &fs::DirEntry| file.file_name().as_encoded_bytes().starts_with(b"snapshot-");
-        // A folder that was deleted under us is found out by who writes to it.
+        // If the directory was deleted, the next write to it reports that.
         let files = fs::read_dir(&self.folder.path).into_iter().flatten().flatten();
         let sizes = files.filter(is_snapshot).filter_map(|file| Some(file.metadata().ok()?.len()));
         Ok(Room {
@@ -69,8 +69,7 @@ impl Files {
         })
     }
 
-    /// Carries the steps out in order. Syncs of one segment in a row are one: that is the group
-    /// commit.
+    /// Performs the steps in order. Consecutive syncs of one segment are merged (group commit).
     pub(super) fn carry_out(&mut self, steps: impl IntoIterator<Item = FileOp>) -> io::Result<()> {
         for step in steps {
             self.step(step)?;
@@ -100,7 +99,7 @@ impl Files {
         }
     }
 
-    /// The file to append to; only the one created last is ever asked for.
+    /// Returns the segment to append to, which must be the most recently created segment.
     fn segment(&mut self, name: &str) -> io::Result<&mut Current> {
         self.current.as_mut().filter(|current| current.name == name).ok_or_else(|| {
             io::Error::other(format!(
@@ -138,7 +137,7 @@ impl Files {
 }
 
 impl Folder {
-    /// Writes a file so that a crash leaves what there was or all of this.
+    /// Replaces a file atomically: a crash leaves either the old or the complete new content.
     pub(super) fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let written = self.path.join(format!("{name}{UNFINISHED}"));
         let mut options = OpenOptions::new();
@@ -149,7 +148,7 @@ impl Folder {
             .and_then(|()| file.sync_all())
             .and_then(|()| fs::rename(&written, self.path.join(name)));
         if let Err(error) = stored {
-            // What it took is the log's; if this fails, too, the next start removes it.
+            // Free the space for the log. If this fails too, the next start removes the file.
             let _removed = fs::remove_file(&written);
             return Err(error);
         }
@@ -157,24 +156,25 @@ impl Folder {
     }
 }
 
-/// Has the disk set all of a file's room aside, where it can: one that is too long fails at once, and not
-/// after it took the last room from the log.
+/// Preallocates a file's space where supported, so that a file that is too large fails at once
+/// instead of using up the log's space.
 fn reserve(file: &File, octets: usize) -> io::Result<()> {
     let octets = u64::try_from(octets).unwrap_or(u64::MAX);
     match fallocate(file, FallocateFlags::KEEP_SIZE, 0, octets) {
         Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
-        // Where it cannot, or there is nothing to set aside, writing tells.
+        // If preallocation is unsupported or the file is empty, the write reports any lack of
+        // space.
         _ => Ok(()),
     }
 }
 
-/// Octets written at once where others want the disk too.
+/// The size in bytes of one piece of a throttled write.
 const GENTLE_OCTETS: usize = 256 << 10;
 
-/// Writes and syncs piece by piece, with a pause after each that lasts as long as the piece took.
+/// Writes and syncs in pieces, and pauses after each piece for as long as it took.
 ///
-/// The disk is the log's as well: a snapshot of forty megabytes in one piece holds a commit up for 70 ms,
-/// which in a takeover is more than all the rest. Half of the disk's time is the log's this way.
+/// The log shares the disk. Writing a 40 MB snapshot at once delays a commit by 70 ms, which is
+/// longer than the rest of a failover. The pauses leave half of the disk's time to the log.
 fn write_gently(file: &mut File, bytes: &[u8]) -> io::Result<()> {
     for piece in bytes.chunks(GENTLE_OCTETS) {
         let begun = Instant::now();
@@ -187,5 +187,5 @@ fn write_gently(file: &mut File, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// The longest of these pauses: a disk that stalled is not to hold up the snapshot twice.
+/// The maximum pause, so that a disk stall does not delay the snapshot twice.
 const GENTLE_PAUSE_MAX: Duration = Duration::from_millis(10);

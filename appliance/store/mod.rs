@@ -1,28 +1,30 @@
-//! What a member keeps on disk: its incarnation, the key that seals its log, and the log.
+//! A member's data directory: its incarnation, the key that encrypts its log, and the replicated
+//! log.
 //!
 //! ```text
 //!   data_dir/  lock          held while a daemon runs
-//!              incarnation   the boot counter, raised and synced before anything else
-//!              seal.key      256 random bits, 0600; without them the log cannot be read
-//!              promise       how long this member's vote may be promised, see [`promise`]
-//!              member        whose directory this is, in words
-//!              CACHEDIR.TAG  tells backup programs to leave it out
+//!              incarnation   the boot counter, incremented and synced at startup
+//!              seal.key      256 random bits, 0600; needed to decrypt the log
+//!              promise       the duration of this member's vote promises, see `promise`
+//!              member        the member and cluster that own this directory
+//!              CACHEDIR.TAG  tells backup programs to skip this directory
 //!              log-*.hfl, snapshot-*.hfs       see holdfast_replica::wal
 //!
-//!   controller --WriteBatch--> storage thread --append, fdatasync (one for many)--> disk
+//!   controller --WriteBatch--> storage thread --append, fdatasync (group commit)--> disk
 //!              <--Persisted--- (wakes the controller)
 //! ```
 //!
-//! Contract:
-//! * [`Store::open`] returns only after the new incarnation is on the disk, so whatever this
-//!   process is granted is granted to nobody before it;
-//! * a log that does not check is refused with file and offset, and left as it is; only the torn
-//!   end of the very last write is dropped, and that is reported;
-//! * a batch is reported persisted after it and all before it are synced, but for a checkpoint whose
-//!   snapshot is still to be encoded: what it shortens is stored already. A snapshot that a leader sent is
-//!   read before it is stored, and not stored if it cannot be read. After a disk
-//!   failed nothing more is reported: a follower acknowledges nothing and ends, an owner hands over
-//!   and ends. A member that forgets what it promised must not vote.
+//! Guarantees:
+//! * [`Store::open`] returns only after the new incarnation is on disk, so no earlier process
+//!   shares this process's grants.
+//! * A corrupt log is refused, with the file and offset, and left unchanged. Only a torn last write
+//!   is dropped, and that is reported.
+//! * A batch is reported as persisted after it and all earlier batches are synced. The exception is
+//!   a checkpoint whose snapshot is not encoded yet, because the log already holds its content.
+//! * A snapshot from the leader is decoded before it is stored, and is not stored if decoding
+//!   fails.
+//! * After a disk failure nothing more is reported. A follower acknowledges nothing and exits; an
+//!   owner switches over and exits. A member that forgets its promises must not vote.
 
 mod files;
 pub mod promise;
@@ -45,8 +47,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// A member that forgot what it promised could vote twice and let numbers be used twice, so an
-/// emptied directory is no remedy under the same number: the others notice and it ends.
+/// The fix for a damaged data directory. Emptying it and keeping the member ID is not an option:
+/// the member could vote twice and let sequence numbers be reused, so the others detect this and it
+/// exits.
 const REPLACE: &str = "replace this member with a new member that has a new ID (`holdfast cluster replace`); the \
     other members keep running meanwhile";
 
@@ -55,23 +58,23 @@ const INCARNATION: &str = "incarnation";
 const SEAL_KEY: &str = "seal.key";
 const MEMBER: &str = "member";
 
-/// Backup programs look for its beginning. A copy of the log is out of date at once, and holds
-/// every key.
+/// The name and content of the tag file whose signature tells backup programs to skip the
+/// directory. A copy of the log is outdated at once, and contains every key.
 const CACHE_TAG: (&str, &str) = (
     "CACHEDIR.TAG",
     "Signature: 8a477f597d28d172789f06886806bc55\n\
      # Do not back up this directory. Holdfast replicates it to the other members, and it contains secret keys.\n",
 );
 
-/// Why the data directory cannot be used. The operator or the disk is at fault.
+/// An error that makes the data directory unusable. The operator or the disk is at fault.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The system refused.
+    /// An I/O operation failed.
     #[error("{path}: {source}")]
     Io {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// Another daemon uses the directory.
@@ -79,7 +82,7 @@ pub enum StoreError {
         "the data directory {0} is in use by another process; stop the holdfastd that uses this directory first"
     )]
     Locked(PathBuf),
-    /// The directory is another member's.
+    /// The directory belongs to another member.
     #[error(
         "the data directory {folder} belongs to {found}, but this daemon runs as {wanted}; set `data_dir` to this member's own \
          directory, or, if you only replaced the cluster CA, delete {folder}/{MEMBER}"
@@ -87,39 +90,39 @@ pub enum StoreError {
     Foreign {
         /// The data directory.
         folder: String,
-        /// Whose it is.
+        /// The member that owns the directory.
         found: String,
-        /// Who wants to use it.
+        /// The member that tried to use the directory.
         wanted: String,
     },
-    /// A file that must be there with the log is not, or is not what it should be.
+    /// A required file is missing or corrupt.
     #[error("{path}: {what}; {remedy}")]
     Unusable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         what: &'static str,
-        /// What to do.
+        /// The suggested fix.
         remedy: &'static str,
     },
-    /// The log cannot be made that of a survivor.
+    /// A quorum cannot be forced with this log.
     #[error(
         "cannot force a quorum with the replicated log in {folder}: {source}; nothing was changed"
     )]
     Force {
         /// The data directory.
         folder: PathBuf,
-        /// What is wrong.
+        /// The underlying error.
         source: ReplicaError,
     },
-    /// The log does not check.
+    /// The log is corrupt or cannot be used.
     #[error(
         "cannot use the replicated log in {folder}: {source}; nothing was changed. To recover, {REPLACE}"
     )]
     Log {
         /// The data directory.
         folder: PathBuf,
-        /// Which file, where, and what is wrong.
+        /// The underlying error, with the file and offset.
         source: WalError,
     },
 }
@@ -136,9 +139,9 @@ impl StoreError {
 pub struct Store {
     /// The boot counter of this process.
     pub incarnation: u64,
-    /// What the log contained.
+    /// The state recovered from the log.
     pub recovered: Recovered,
-    /// What was dropped of the log's last write.
+    /// The incomplete last write that was dropped from the log, if any.
     pub torn_tail: Option<TornTail>,
     writer: WalWriter,
     files: Files,
@@ -146,10 +149,11 @@ pub struct Store {
 }
 
 impl Store {
-    /// Takes the directory (made if need be) for `member`, raises the incarnation, reads the log.
+    /// Creates the directory if necessary, locks it for `member`, increments the incarnation and
+    /// reads the log.
     ///
     /// # Errors
-    /// [`StoreError`]; a log that is refused is left as it was.
+    /// Returns a [`StoreError`] if the directory is unusable. A refused log is left unchanged.
     pub fn open(folder: &Path, member: &str) -> Result<Self, StoreError> {
         fs::DirBuilder::new()
             .recursive(true)
@@ -171,10 +175,10 @@ impl Store {
         Ok(Self { incarnation, recovered, torn_tail, writer, files, lock })
     }
 
-    /// Hands the directory to a storage thread, which calls `wake` whenever it has news.
+    /// Hands the directory to a storage thread, which calls `wake` whenever it has a report.
     ///
     /// # Errors
-    /// When the system starts no thread.
+    /// Fails if a thread cannot be started.
     pub fn start_thread(
         self,
         wake: impl Fn() + Send + 'static,
@@ -184,25 +188,26 @@ impl Store {
     }
 }
 
-/// What [`check`] found.
+/// The result of [`check`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct Checked {
     /// The boot counter of the last process.
     pub incarnation: u64,
-    /// Files of the log.
+    /// The number of log files.
     pub files: usize,
-    /// The last entry of the newest snapshot; 0 without one.
+    /// The log index of the newest snapshot, or 0 if there is none.
     pub snapshot_index: u64,
-    /// Entries behind it.
+    /// The number of entries after the snapshot.
     pub entries: usize,
     /// The last write, if it is torn: the next start drops it.
     pub torn_tail: Option<TornTail>,
 }
 
-/// Reads the log of a member that does not run, and changes nothing.
+/// Reads and verifies the log of a stopped member, without changing it.
 ///
 /// # Errors
-/// [`StoreError`] when the directory is in use, a file is missing or cannot be read, or the log does not check.
+/// Returns a [`StoreError`] if the directory is in use, a file is missing or unreadable, or the log
+/// is corrupt.
 pub fn check(folder: &Path) -> Result<Checked, StoreError> {
     let _lock = lock(folder)?;
     let logs = log_files(folder)?;
@@ -222,23 +227,23 @@ pub fn check(folder: &Path) -> Result<Checked, StoreError> {
     })
 }
 
-/// What [`force_quorum`] did.
+/// The result of [`force_quorum`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct Forced {
-    /// The entry from which on the survivor is alone.
+    /// The log index from which the survivor is the only member.
     pub index: u64,
-    /// How often that was done, this time included.
+    /// The number of times that a quorum has been forced, including this time.
     pub generation: u64,
-    /// The ids that are not used again.
+    /// The member IDs that can never be used again.
     pub retired: Vec<u64>,
 }
 
-/// Makes the member of `config`, which must not run, the whole cluster. See
-/// [`holdfast_replica::force_quorum`] for what that does and what it endangers.
+/// Makes the member of `config`, which must be stopped, the only member of the cluster. See
+/// [`holdfast_replica::force_quorum`] for the effects and risks.
 ///
 /// # Errors
-/// [`StoreError`] when the directory is in use, is another member's, has no log or cannot be written, or when the log
-/// does not check or cannot be read by this release.
+/// Returns a [`StoreError`] if the directory is in use, belongs to another member, has no log or
+/// cannot be written, or if the log is corrupt or cannot be read by this release.
 pub fn force_quorum(folder: &Path, config: &Config) -> Result<Forced, StoreError> {
     let lock = lock(folder)?;
     expect_member(folder, config.id.0)?;
@@ -291,8 +296,7 @@ fn lock(folder: &Path) -> Result<File, StoreError> {
     }
 }
 
-/// A crash in the middle of writing a file under another name leaves that: it was never the file,
-/// and holds what it would have held, keys too.
+/// Removes temporary files left by a crash. They were never in use, and may contain keys.
 fn remove_unfinished(folder: &Path) -> Result<(), StoreError> {
     for entry in fs::read_dir(folder).map_err(StoreError::io(folder))? {
         let path = entry.map_err(StoreError::io(folder))?.path();
@@ -309,7 +313,8 @@ fn remove_unfinished(folder: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Refuses a directory of somebody else; one without a name gets it.
+/// Refuses another member's directory, claims an unclaimed directory for `member`, and writes the
+/// cache tag.
 fn take_for(folder: &Path, member: &str) -> Result<(), StoreError> {
     let path = folder.join(MEMBER);
     match read_text(&path, STATE_BYTES_MAX) {
@@ -327,7 +332,7 @@ fn take_for(folder: &Path, member: &str) -> Result<(), StoreError> {
     if folder.join(tag).exists() { Ok(()) } else { write_durably(folder, tag, text.as_bytes()) }
 }
 
-/// Refuses a directory that has the name of another member. Which cluster's it is its key tells.
+/// Refuses a directory that belongs to another member ID. The cluster is not compared here.
 pub(crate) fn expect_member(folder: &Path, id: u64) -> Result<(), StoreError> {
     let path = folder.join(MEMBER);
     let wanted = format!("member {id}");
@@ -337,13 +342,13 @@ pub(crate) fn expect_member(folder: &Path, id: u64) -> Result<(), StoreError> {
             let (folder, found) = (folder.display().to_string(), found.trim_end().to_owned());
             Err(StoreError::Foreign { folder, found, wanted })
         }
-        // Of a release that gave it none.
+        // Earlier releases did not write this file.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(source) => Err(StoreError::Io { path, source }),
     }
 }
 
-/// Names of the log's files.
+/// Returns the sorted names of the log's files.
 fn log_files(folder: &Path) -> Result<Vec<String>, StoreError> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder).map_err(StoreError::io(folder))? {
@@ -359,7 +364,8 @@ fn log_files(folder: &Path) -> Result<Vec<String>, StoreError> {
 }
 
 fn read_log(folder: &Path, key: &WalKey, names: &[String]) -> Result<Recovery, StoreError> {
-    // Read and not mapped: what the disk cannot give is an error with its path then, and not a signal.
+    // Read instead of mapping, so that a disk error is reported with its path and does not raise a
+    // signal.
     let mut read: Vec<(&str, Vec<u8>)> = Vec::with_capacity(names.len());
     for name in names {
         let path = folder.join(name);
@@ -385,7 +391,7 @@ fn read_incarnation(folder: &Path) -> Result<Option<u64>, StoreError> {
     })
 }
 
-/// The boot counter of this process, on the disk when this returns.
+/// Increments the boot counter, syncs it to disk and returns it.
 fn raise_incarnation(folder: &Path, log_exists: bool) -> Result<u64, StoreError> {
     let path = folder.join(INCARNATION);
     let earlier = read_incarnation(folder)?;

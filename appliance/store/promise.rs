@@ -1,8 +1,9 @@
-//! For how long the process before this one may have promised its vote.
+//! Waits until the vote promise of the previous daemon process has expired.
 //!
-//! A member that starts votes for nobody as long as a promise lasts by its own `timing`. Where the last
-//! process ran with a slower one, a leader may count on that one's promise for longer: it is waited for
-//! before anything else, once.
+//! A member promises the leader not to vote for another member for a time that depends on `timing`.
+//! After a start, the member does not vote for that long. If the previous process had a slower
+//! timing, a leader may rely on its promise for longer, so the daemon first waits for that promise
+//! to expire.
 
 use super::{StoreError, write_durably};
 use crate::config::files::{STATE_BYTES_MAX, read_text};
@@ -11,14 +12,14 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// Nanoseconds that a promise of this member lasts.
+/// The name of the file that holds the duration of this member's promises, in nanoseconds.
 const PROMISE: &str = "promise";
 
-/// Waits until no promise that an earlier process gave under another timing is left, then notes down how
-/// long those of this process last.
+/// Waits until any longer promise of an earlier process has expired, then records the duration of
+/// this process's promises.
 ///
 /// # Errors
-/// [`StoreError`] when the file cannot be read or written.
+/// Returns a [`StoreError`] if the file cannot be read or written.
 pub fn outlast(folder: &Path, timing: &Timing, incarnation: u64) -> Result<(), StoreError> {
     let noted = noted_ns(folder)?;
     std::thread::sleep(Duration::from_nanos(left_ns(noted, incarnation, timing)));
@@ -28,9 +29,10 @@ pub fn outlast(folder: &Path, timing: &Timing, incarnation: u64) -> Result<(), S
     write_durably(folder, PROMISE, format!("{}\n", timing.promise_ns()).as_bytes())
 }
 
-/// What a process of this timing has to wait for: the quarantine at its start covers its own promise.
+/// Returns the time to wait. The quarantine at startup already covers promises that are no longer
+/// than those of `timing`.
 fn left_ns(noted: Option<u64>, incarnation: u64, timing: &Timing) -> u64 {
-    // An earlier release noted nothing down.
+    // Earlier releases did not record the duration.
     let unknown = if incarnation > 1 { Timing::RELAXED.promise_ns() } else { 0 };
     let earlier = noted.unwrap_or(unknown).min(Timing::RELAXED.promise_ns());
     if earlier > timing.promise_ns() { earlier } else { 0 }
@@ -39,7 +41,7 @@ fn left_ns(noted: Option<u64>, incarnation: u64, timing: &Timing) -> u64 {
 fn noted_ns(folder: &Path) -> Result<Option<u64>, StoreError> {
     let path = folder.join(PROMISE);
     match read_text(&path, STATE_BYTES_MAX) {
-        // What is no number was not written here: the longest promise is assumed.
+        // If the file is corrupt, assume the longest promise.
         Ok(text) => Ok(Some(text.trim_end().parse().unwrap_or(u64::MAX))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(StoreError::Io { path, source }),
@@ -51,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_to_a_faster_timing_waits_for_the_slower_ones_promise() {
+    fn restart_with_faster_timing_waits_for_the_previous_vote_promise() {
         let [brisk, usual, relaxed] = [Timing::BRISK, Timing::DEFAULT, Timing::RELAXED];
         let noted = |timing: Timing| Some(timing.promise_ns());
         assert_eq!(left_ns(noted(relaxed), 9, &usual), 180_000_000);
@@ -64,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn each_process_notes_down_how_long_its_promises_last() {
+    fn each_start_records_the_duration_of_its_vote_promises() {
         let folder = tempfile::tempdir().unwrap();
         for (incarnation, timing) in (1..).zip([Timing::RELAXED, Timing::DEFAULT, Timing::BRISK]) {
             outlast(folder.path(), &timing, incarnation).unwrap();

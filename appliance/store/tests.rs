@@ -25,7 +25,7 @@ fn batch(number: u64, text: &'static str) -> WriteBatch {
     }
 }
 
-/// Stores `batches` with a process that then goes; returns its incarnation.
+/// Opens the store, writes `batches`, closes it and returns its incarnation.
 fn store(folder: &Path, batches: Vec<WriteBatch>) -> u64 {
     let store = Store::open(folder, ONE).unwrap();
     let incarnation = store.incarnation;
@@ -59,7 +59,7 @@ fn last_segment(folder: &Path) -> PathBuf {
 }
 
 #[test]
-fn what_was_persisted_is_there_after_a_restart_under_a_new_incarnation() {
+fn persisted_entries_are_recovered_after_a_restart_with_a_new_incarnation() {
     let folder = tempfile::tempdir().unwrap();
     assert_eq!(store(folder.path(), vec![batch(1, "one"), batch(2, "two")]), 1);
 
@@ -80,20 +80,20 @@ fn every_start_is_a_new_incarnation_even_without_any_write() {
 }
 
 #[test]
-fn the_directory_of_another_member_is_refused_by_name_and_left_alone() {
+fn another_members_data_directory_is_refused_and_left_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     three_entries(folder.path());
     let message = Store::open(folder.path(), "member 2 of cluster 5f").unwrap_err().to_string();
     assert!(message.contains(ONE) && message.contains("member 2"), "{message}");
     assert_eq!(check(folder.path()).unwrap().incarnation, 1, "it has not begun");
-    // One of a release that wrote no name gets it.
+    // A directory from an earlier release has no member file, and gets one.
     fs::remove_file(folder.path().join(MEMBER)).unwrap();
     assert_eq!(Store::open(folder.path(), ONE).unwrap().recovered.entries.len(), 3);
     assert_eq!(fs::read_to_string(folder.path().join(MEMBER)).unwrap().trim_end(), ONE);
 }
 
 #[test]
-fn backup_programs_are_told_to_leave_the_directory_out() {
+fn data_directory_has_a_cachedir_tag_to_exclude_it_from_backups() {
     let folder = tempfile::tempdir().unwrap();
     three_entries(folder.path());
     let tag = fs::read_to_string(folder.path().join("CACHEDIR.TAG")).unwrap();
@@ -101,7 +101,7 @@ fn backup_programs_are_told_to_leave_the_directory_out() {
 }
 
 #[test]
-fn a_second_daemon_is_kept_out() {
+fn data_directory_is_locked_against_a_second_daemon() {
     let folder = tempfile::tempdir().unwrap();
     let first = Store::open(folder.path(), ONE).unwrap();
     assert!(matches!(Store::open(folder.path(), ONE), Err(StoreError::Locked(_))));
@@ -135,7 +135,7 @@ fn a_corrupt_log_is_refused_with_file_and_offset_and_left_alone() {
     three_entries(folder.path());
     let segment = last_segment(folder.path());
     let mut bytes = fs::read(&segment).unwrap();
-    // In the first of several records: not a torn write.
+    // Corrupt the first of several records, so that it is not a torn write.
     let middle = bytes.len() / 3;
     bytes[middle] ^= 1;
     fs::write(&segment, &bytes).unwrap();
@@ -164,7 +164,7 @@ fn a_log_without_its_key_or_its_incarnation_is_refused() {
 }
 
 #[test]
-fn a_log_of_another_key_is_refused() {
+fn a_log_encrypted_with_another_key_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     three_entries(folder.path());
     fs::write(folder.path().join(SEAL_KEY), [7; 32]).unwrap();
@@ -173,7 +173,7 @@ fn a_log_of_another_key_is_refused() {
 }
 
 #[test]
-fn nothing_readable_of_the_entries_lies_on_the_disk() {
+fn log_entries_are_encrypted_on_disk() {
     let folder = tempfile::tempdir().unwrap();
     store(folder.path(), vec![batch(1, "a key of a security association")]);
     for name in log_files(folder.path()).unwrap() {
@@ -183,7 +183,7 @@ fn nothing_readable_of_the_entries_lies_on_the_disk() {
 }
 
 #[test]
-fn the_check_of_a_sound_directory_counts_what_is_there() {
+fn checking_a_valid_data_directory_reports_its_incarnation_and_entries() {
     let folder = tempfile::tempdir().unwrap();
     three_entries(folder.path());
     let checked = check(folder.path()).unwrap();
@@ -191,13 +191,13 @@ fn the_check_of_a_sound_directory_counts_what_is_there() {
 }
 
 #[test]
-fn a_disk_that_fails_is_told_once_and_nothing_is_acknowledged_after_it() {
+fn a_disk_failure_is_reported_once_and_nothing_is_acknowledged_after_it() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let store = Store::open(&data, ONE).unwrap();
     let (bell, rings) = mpsc::channel();
     let (_, thread) = store.start_thread(move || bell.send(()).unwrap()).unwrap();
-    // The next snapshot finds no folder to be written to.
+    // Remove the directory, so that writing the next snapshot fails.
     fs::remove_dir_all(&data).unwrap();
     let snapshot = SnapshotImage { index: 1, term: 1, data: vec![1].into() };
     let hard_state = HardState { term: 1, vote: 1, commit: 1 };
@@ -212,10 +212,10 @@ fn a_disk_that_fails_is_told_once_and_nothing_is_acknowledged_after_it() {
 }
 
 #[test]
-fn a_disk_that_stands_still_holds_nobody_up_and_has_failed_in_the_end() {
+fn a_stalled_disk_never_blocks_the_writer_and_is_reported_as_failed() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::open(folder.path(), ONE).unwrap();
-    // The thread stops in the middle, as it does in a disk.
+    // Block the storage thread, as a stalled disk would.
     let (go_on, stopped) = mpsc::channel::<()>();
     let (_, thread) = store.start_thread(move || _ = stopped.recv()).unwrap();
     let most = u64::try_from(thread::WAITING_BATCHES_MAX).unwrap();
@@ -232,7 +232,7 @@ fn a_disk_that_stands_still_holds_nobody_up_and_has_failed_in_the_end() {
 }
 
 #[test]
-fn an_empty_or_foreign_directory_is_not_forced() {
+fn force_quorum_refuses_an_empty_or_foreign_data_directory() {
     let folder = tempfile::tempdir().unwrap();
     let members = [1, 2, 3].map(holdfast_cluster::MemberId).to_vec();
     let config = Config::new(
@@ -243,7 +243,7 @@ fn an_empty_or_foreign_directory_is_not_forced() {
     );
     let refused = force_quorum(folder.path(), &config).unwrap_err().to_string();
     assert!(refused.contains("contains no replicated log"), "{refused}");
-    // Entries that are no commands: a log of something else.
+    // These entries are not valid commands.
     three_entries(folder.path());
     let refused = force_quorum(folder.path(), &config).unwrap_err().to_string();
     assert!(refused.contains("member 1 of cluster") && refused.contains("member 2"), "{refused}");
@@ -255,7 +255,7 @@ fn an_empty_or_foreign_directory_is_not_forced() {
 
 const KEY: &[u8] = b"the very key of an SA, 32 octets";
 
-/// Every file of the data directory, whatever it is called.
+/// Returns the name and content of every file in the data directory.
 fn all_bytes(folder: &Path) -> Vec<(String, Vec<u8>)> {
     let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
     files
@@ -267,7 +267,7 @@ fn contains(bytes: &[u8], wanted: &[u8]) -> bool {
     bytes.windows(wanted.len()).any(|window| window == wanted)
 }
 
-/// What the log says to who has the key that seals it, which lies beside it.
+/// Returns the log's content, decrypted with the key from the data directory.
 fn opened(folder: &Path) -> Vec<u8> {
     let key = seal_key(folder, true).unwrap();
     let names = log_files(folder).unwrap();
@@ -279,7 +279,7 @@ fn opened(folder: &Path) -> Vec<u8> {
 }
 
 #[test]
-fn a_key_is_in_no_raw_file_and_after_a_checkpoint_without_it_nowhere_at_all() {
+fn an_sa_key_is_encrypted_on_disk_and_gone_after_a_checkpoint_without_it() {
     let folder = tempfile::tempdir().unwrap();
     let mut with_key = batch(1, "");
     with_key.entries[0].data = Bytes::from_static(KEY);
@@ -307,7 +307,7 @@ fn a_key_is_in_no_raw_file_and_after_a_checkpoint_without_it_nowhere_at_all() {
 }
 
 #[test]
-fn what_a_crash_left_half_written_is_removed_at_the_next_start() {
+fn temporary_files_left_by_a_crash_are_removed_at_the_next_start() {
     let folder = tempfile::tempdir().unwrap();
     three_entries(folder.path());
     let half = folder.path().join("snapshot-0000000000000007.hfs.new");
@@ -319,7 +319,7 @@ fn what_a_crash_left_half_written_is_removed_at_the_next_start() {
     assert!(!half.exists());
 }
 
-/// Three entries, and a checkpoint behind the second whose snapshot is still to be encoded.
+/// Returns three entries and a checkpoint at the second, whose snapshot is not encoded yet.
 fn three_entries_and_a_checkpoint() -> Vec<WriteBatch> {
     let mut state = State::new();
     state.apply(1, &Command::Noop);
@@ -339,10 +339,10 @@ fn three_entries_and_a_checkpoint() -> Vec<WriteBatch> {
 }
 
 #[test]
-fn what_is_stored_while_a_snapshot_is_encoded_is_in_its_checkpoint_too() {
+fn entries_written_during_snapshot_encoding_are_kept_in_the_checkpoint() {
     let folder = tempfile::tempdir().unwrap();
     let mut batches = three_entries_and_a_checkpoint();
-    // Two entries more, and then others in the place of the last two.
+    // Append two more entries, and then overwrite them with another.
     for (number, index, text) in [(5, 4, "old"), (6, 5, "old"), (7, 4, "new")] {
         batches.push(WriteBatch { number, ..batch(index, text) });
     }
@@ -358,7 +358,7 @@ fn what_is_stored_while_a_snapshot_is_encoded_is_in_its_checkpoint_too() {
 }
 
 #[test]
-fn a_snapshot_without_room_is_put_off_and_costs_nothing_but_length() {
+fn a_snapshot_is_postponed_on_a_full_disk_while_appends_continue() {
     let folder = tempfile::tempdir().unwrap();
     let Store { files, writer, lock, .. } = Store::open(folder.path(), ONE).unwrap();
     let (bell, rings) = mpsc::channel();
@@ -394,7 +394,7 @@ fn a_snapshot_without_room_is_put_off_and_costs_nothing_but_length() {
 }
 
 #[test]
-fn an_encoder_that_panics_ends_the_thread_with_the_reason_and_nothing_reported_is_lost() {
+fn a_snapshot_encoder_panic_is_reported_and_loses_no_acknowledged_entry() {
     let folder = tempfile::tempdir().unwrap();
     let Store { files, writer, lock, .. } = Store::open(folder.path(), ONE).unwrap();
     let (bell, rings) = mpsc::channel();
@@ -402,7 +402,7 @@ fn an_encoder_that_panics_ends_the_thread_with_the_reason_and_nothing_reported_i
     let panics = |_: &files::Folder, _: &SnapshotTask| panic!("on purpose, by a test");
     let thread = StorageThread::start_with(files, writer, lock, wake, panics).unwrap();
     three_entries_and_a_checkpoint().into_iter().for_each(|batch| thread.write(batch));
-    // They may come before the end is noticed or after it.
+    // These batches may arrive before or after the panic is noticed.
     for number in 5..9 {
         thread.write(WriteBatch { number, ..batch(number - 1, "behind") });
     }
@@ -426,7 +426,7 @@ fn an_encoder_that_panics_ends_the_thread_with_the_reason_and_nothing_reported_i
     assert!(recovered.entries.iter().map(|entry| entry.index).eq(1..=last));
 }
 
-/// A log of one entry, a checkpoint with a snapshot that a leader sent, and two entries behind it.
+/// Returns one entry, a checkpoint with a snapshot from the leader, and two later entries.
 fn one_entry_and_a_received_checkpoint(snapshot: Bytes) -> Vec<WriteBatch> {
     let checkpoint = Checkpoint {
         snapshot: SnapshotImage { index: 9, term: 1, data: SnapshotData::received(snapshot) },
@@ -447,7 +447,7 @@ fn snapshot_of_entry_nine() -> Bytes {
 }
 
 #[test]
-fn a_received_snapshot_is_read_and_stored_elsewhere_and_what_is_behind_it_waits() {
+fn entries_after_a_received_snapshot_are_acknowledged_only_once_it_is_stored() {
     let folder = tempfile::tempdir().unwrap();
     let Store { files, writer, lock, .. } = Store::open(folder.path(), ONE).unwrap();
     let (bell, rings) = mpsc::channel();
@@ -481,7 +481,7 @@ fn a_received_snapshot_is_read_and_stored_elsewhere_and_what_is_behind_it_waits(
 }
 
 #[test]
-fn a_received_snapshot_that_cannot_be_read_is_not_stored_nor_what_is_behind_it() {
+fn an_unreadable_received_snapshot_and_later_entries_are_not_stored() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::open(folder.path(), ONE).unwrap();
     let (bell, rings) = mpsc::channel();

@@ -1,18 +1,20 @@
-//! The thread that waits for the disk, so that the controller does not, and the one that encodes, reads,
-//! seals and writes snapshots, so that no vote and no commit waits for that.
+//! The storage thread, which waits for the disk so that the controller does not. A second thread
+//! encodes, decodes, encrypts and writes snapshots, so that votes and commits do not wait for that
+//! work.
 //!
 //! ```text
 //!   batch --> written, synced, reported
-//!     '--- with a snapshot that is still to be encoded ---> encoder (an ordinary thread)
-//!     |          what is stored meanwhile is taken in          |  snapshot's file written, synced
-//!     |    checkpoint written, files before it deleted <-------'
-//!     '--- with a snapshot that a leader sent ------------> encoder: it is read first
-//!                what comes behind it is taken in and waits    |
-//!          checkpoint written, all of that reported <----------'
+//!     '--- with a snapshot that is not encoded yet -------> encoder (normal priority)
+//!     |          later batches are added to the checkpoint    |  snapshot file written, synced
+//!     |    checkpoint written, older files deleted <----------'
+//!     '--- with a snapshot from the leader ---------------> encoder: decodes it first
+//!                later batches are added to it and wait       |
+//!          checkpoint written, all batches reported <---------'
 //! ```
 //!
-//! A snapshot of our own for which the disk has no room is put off: what it would shorten is stored. Every
-//! member has the same snapshot, so a member that ended for it would only be the first of all.
+//! A local snapshot is postponed if the disk is full, because the log still holds its content. All
+//! members take the same snapshot, so if one exited for lack of space, the others would soon
+//! follow.
 
 use super::files::{Files, Folder, Room};
 use crate::os::schedule_first_in_first_out;
@@ -32,35 +34,38 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
-/// Batches that may wait for the disk. When so many do, it has stood still for seconds while those of others
-/// did not: it counts as failed. The controller never waits for it.
+/// The maximum number of batches that may wait for the disk. A disk that is this far behind has
+/// stalled for seconds and counts as failed. The controller never waits for it.
 pub(super) const WAITING_BATCHES_MAX: usize = 4_096;
 
-/// Batches that share one sync at most: what arrives while the disk is busy.
+/// The maximum number of batches that share one sync. Batches that arrive while the disk is busy
+/// are grouped.
 const GROUP_BATCHES_MAX: usize = 256;
 
-/// News that may wait for the controller: it takes all of them in each of its turns.
+/// The maximum number of reports that may wait for the controller, which takes all of them in each
+/// turn.
 const WAITING_NEWS_MAX: usize = 1_024;
 
-/// Pause before news are offered again to a controller that has left so many untaken.
+/// The delay before retrying when the queue of reports is full.
 const NEWS_PAUSE: Duration = Duration::from_millis(1);
 
-/// Below the controller, above ordinary threads.
+/// The storage thread's real-time priority: below the controller, and above normal threads.
 const REAL_TIME_PRIORITY: i32 = 9;
 
-/// Pause between two looks at the disk's room, and before a snapshot that was put off is tried again.
+/// The interval between checks of the free disk space, and between retries of a postponed snapshot.
 const ROOM_PAUSE: Duration = Duration::from_secs(2);
 
-/// So many snapshots should fit beside what is stored: the next one is written before the last one goes, and
-/// the log grows meanwhile.
+/// The number of snapshots that should fit into the free space. A new snapshot is written before
+/// the old one is deleted, and the log grows meanwhile.
 const ROOM_SNAPSHOTS: u64 = 3;
-/// What a snapshot is taken to need at least, in octets: while it is small the log needs more.
+/// The minimum size assumed for a snapshot, in bytes. While snapshots are small, the log needs more
+/// space than they do.
 const ROOM_EACH_MIN: u64 = 4 << 20;
 
-/// News of the storage thread.
+/// A report from the storage thread.
 #[derive(Debug)]
 pub enum Stored {
-    /// Whether the disk has room; why not.
+    /// Whether the disk has enough free space, or a description of the shortage.
     Room(Result<(), String>),
     /// The batch of this number and all before it are on the disk.
     Persisted(u64),
@@ -68,7 +73,7 @@ pub enum Stored {
     Failed(String),
 }
 
-/// What the disk takes, for whoever watches it.
+/// The disk metrics of the replicated log.
 #[derive(Debug, Default)]
 pub struct DiskFigures {
     writes: AtomicU64,
@@ -79,19 +84,19 @@ pub struct DiskFigures {
 }
 
 impl DiskFigures {
-    /// Groups of batches that were written and synced.
+    /// Returns the number of batch groups that were written and synced.
     #[must_use]
     pub fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }
 
-    /// How long all of them took together, microseconds.
+    /// Returns the total duration of all writes, in microseconds.
     #[must_use]
     pub fn writes_us(&self) -> u64 {
         self.writes_us.load(Ordering::Relaxed)
     }
 
-    /// Octets that are free on the log's disk.
+    /// Returns the free space on the log's disk, in bytes.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed)
@@ -110,20 +115,22 @@ impl DiskFigures {
     }
 }
 
-/// The controller's end of the storage thread. Dropping it lets the thread finish what it has.
+/// The controller's handle to the storage thread. Dropping it waits for pending writes to finish.
 #[derive(Debug)]
 pub struct StorageThread {
     batches: Option<Sender<WriteBatch>>,
     encode: Sender<Task>,
-    /// A ring, because a channel's receiver spins for a sender that it preempted in the middle of sending.
+    /// A ring, because a channel's receiver spins for a sender that it preempted in the middle of
+    /// sending.
     news: RingReceiver<Stored>,
     overrun: Cell<Overrun>,
-    /// What the disk takes.
+    /// The disk metrics.
     pub figures: Arc<DiskFigures>,
     handle: Option<JoinHandle<()>>,
 }
 
-/// Whether more batches came than may wait. Nothing is written behind one that was left out.
+/// Whether the queue of batches has overflowed, and whether that was reported. No batch is written
+/// after a dropped batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Overrun {
     No,
@@ -141,7 +148,8 @@ impl StorageThread {
         Self::start_with(files, writer, lock, wake, store_snapshot)
     }
 
-    /// Starts the storage thread, which calls `wake` whenever it has news; `store` makes and stores the snapshots.
+    /// Starts the storage thread, which calls `wake` whenever it has a report. `store` encodes and
+    /// writes snapshots.
     pub(super) fn start_with(
         files: Files,
         writer: WalWriter,
@@ -174,12 +182,13 @@ impl StorageThread {
         Ok(Self { batches: Some(batches), encode, news, overrun, figures, handle: Some(handle) })
     }
 
-    /// Stores a batch behind all earlier ones. Never waits: a disk that is too far behind has failed.
+    /// Queues a batch after all earlier batches. Never blocks: a disk that is too far behind is
+    /// reported as failed.
     pub fn write(&self, batch: WriteBatch) {
         if self.overrun.get() != Overrun::No {
             return;
         }
-        // Without a receiver the thread has failed and its news say so.
+        // If there is no receiver, the thread has failed and has reported that.
         if let Some(batches) = &self.batches
             && let Err(TrySendError::Full(_)) = batches.try_send(batch)
         {
@@ -187,13 +196,13 @@ impl StorageThread {
         }
     }
 
-    /// Drops something large, behind the snapshots that are to be made.
+    /// Frees a large value on the snapshot thread, after any pending snapshots.
     pub fn discard(&self, discarded: Discarded) {
-        // Without a receiver it is dropped here: the thread has failed, and the member ends.
+        // If that thread has failed, the value is dropped here. The member is exiting anyway.
         let _sent = self.encode.send(Task::Discard(discarded));
     }
 
-    /// The next piece of news, if there is one.
+    /// Returns the next report, if there is one.
     pub fn poll_news(&self) -> Option<Stored> {
         match self.overrun.get() {
             Overrun::No => self.news.pop(),
@@ -212,7 +221,7 @@ impl Drop for StorageThread {
     fn drop(&mut self) {
         self.batches = None;
         if let Some(handle) = self.handle.take() {
-            // It must not wait for somebody to take its news.
+            // Keep draining reports, so that the thread does not block on a full queue.
             while !handle.is_finished() {
                 while self.news.pop().is_some() {}
                 std::thread::sleep(NEWS_PAUSE);
@@ -223,29 +232,31 @@ impl Drop for StorageThread {
     }
 }
 
-/// What there is time for beside the storage thread.
+/// A task for the snapshot thread.
 enum Task {
-    /// Make the file of a snapshot.
+    /// Encode and write a snapshot file.
     Store(SnapshotTask),
-    /// Drop it.
+    /// Free a large value.
     Discard(Discarded),
 }
 
-/// What became of a snapshot.
+/// The result of writing a snapshot.
 struct Encoded {
-    /// The entry it is of.
+    /// The log index of the snapshot.
     of: u64,
-    /// The entry again once the snapshot is stored, or why it is not.
+    /// The same index if the snapshot was stored, or the error.
     outcome: io::Result<u64>,
 }
 
-/// Makes the files of snapshots with ordinary priority: with a hundred thousand SAs that takes the better part
-/// of a second, for which no vote and no commit may wait. It ends with its senders.
+/// Starts the snapshot thread, with normal priority. A snapshot of 100,000 SAs takes most of a
+/// second, and votes and commits must not wait for it. The thread ends when its senders are
+/// dropped.
 fn start_encoder(
     folder: Folder,
     store: impl Fn(&Folder, &SnapshotTask) -> io::Result<u64> + Send + 'static,
 ) -> io::Result<(Sender<Task>, Receiver<Encoded>)> {
-    // A replica has one snapshot at a time to encode, and discards something with each it receives.
+    // The queue stays short: a replica encodes one snapshot at a time, and discards a value for
+    // each snapshot it receives.
     let (encode, to_encode) = unbounded::<Task>();
     let (done, encoded) = unbounded();
     let store =
@@ -266,7 +277,7 @@ fn encoder_ended() -> io::Error {
     io::Error::other("the thread that writes snapshots has exited unexpectedly")
 }
 
-/// Stores the snapshot of a task; its index.
+/// Stores the snapshot of a task and returns its log index.
 pub(super) fn store_snapshot(folder: &Folder, task: &SnapshotTask) -> io::Result<u64> {
     if let FileOp::Replace { name, bytes } = task.seal().map_err(io::Error::other)? {
         tracing::debug!(name, bytes = bytes.len(), "snapshot encoded");
@@ -276,7 +287,7 @@ pub(super) fn store_snapshot(folder: &Folder, task: &SnapshotTask) -> io::Result
 }
 
 impl Room {
-    /// Whether it will do; why not.
+    /// Checks whether there is enough free space, and describes any shortage.
     fn verdict(&self) -> Result<(), String> {
         let needed = self.snapshot_bytes.max(ROOM_EACH_MIN).saturating_mul(ROOM_SNAPSHOTS);
         if self.free_bytes >= needed {
@@ -302,16 +313,16 @@ struct Storage<W> {
     writer: WalWriter,
     ends: Ends,
     wake: W,
-    /// Waits for its snapshot to be stored. It grows by what is stored meanwhile.
+    /// The checkpoint that waits for its snapshot to be stored. Later batches are added to it.
     checkpoint: Option<Checkpoint>,
-    /// The last batch that is nowhere but in that checkpoint, whose snapshot a leader sent: the log on the
-    /// disk ends before it.
+    /// The last batch that exists only in `checkpoint`, if its snapshot came from the leader. The
+    /// log on disk ends before that snapshot.
     waiting: Option<u64>,
-    /// Why the snapshot of that checkpoint could not be stored yet.
+    /// The reason why the checkpoint's snapshot was postponed.
     put_off: Option<String>,
-    /// It is being tried again.
+    /// Whether the postponed snapshot is being retried.
     tries_again: bool,
-    /// What was told of the disk's room.
+    /// The last reported state of the disk space.
     room: Result<(), String>,
     figures: Arc<DiskFigures>,
     /// The number of writes at the last check of the disk.
@@ -336,18 +347,19 @@ impl<W: Fn()> Storage<W> {
                 recv(looks) -> _ => self.try_idle_disk().and_then(|()| self.look_for_room()),
                 recv(self.ends.encoded) -> done => match done {
                     Ok(done) => self.take_encoded(done),
-                    // It ends with this thread, or by a panic: waiting for it would spin.
+                    // The encoder has panicked. Its closed channel would make this loop spin.
                     Err(_) => Err(encoder_ended()),
                 },
             };
         }
-        // At the end nobody waits for anything any more.
+        // On shutdown, blocking on a pending checkpoint delays nothing else.
         if let Err(error) = outcome.and_then(|()| self.finish()) {
             self.tell(Stored::Failed(error.to_string()));
         }
     }
 
-    /// Writes to a disk that has had nothing to do, so that a stall is known before a failover depends on that disk.
+    /// Writes to a disk that has had nothing to do, so that a stall is known before a failover
+    /// depends on that disk.
     fn try_idle_disk(&mut self) -> io::Result<()> {
         let writes = self.figures.writes();
         if std::mem::replace(&mut self.writes_seen, writes) != writes {
@@ -370,7 +382,7 @@ impl<W: Fn()> Storage<W> {
         (self.wake)();
     }
 
-    /// Stores a batch with everything that waits behind it, up to a limit.
+    /// Stores a batch together with the batches queued behind it, up to a limit.
     fn store_group(&mut self, first: WriteBatch) -> io::Result<()> {
         let mut group = vec![first];
         while group.len() < GROUP_BATCHES_MAX {
@@ -399,8 +411,9 @@ impl<W: Fn()> Storage<W> {
         Ok(())
     }
 
-    /// Takes a checkpoint out of its batch when its snapshot is still to be encoded: what it would
-    /// begin anew is stored already, only longer. Or still to be read: that is stored nowhere.
+    /// Moves a checkpoint out of its batch if its snapshot must still be encoded or decoded. The
+    /// log already holds the content of a local snapshot, but a snapshot from the leader is not
+    /// stored anywhere yet.
     fn defer_checkpoint(&mut self, batch: &mut WriteBatch) -> io::Result<()> {
         let takes_time = |checkpoint: &mut Checkpoint| {
             let data = &checkpoint.snapshot.data;
@@ -414,7 +427,7 @@ impl<W: Fn()> Storage<W> {
             let _taken = self.ends.encode.send(Task::Store(task));
             (self.checkpoint, self.put_off) = (Some(checkpoint), None);
         } else if batch.checkpoint.is_some() {
-            // It supersedes the one that waits as well.
+            // This checkpoint also supersedes the pending checkpoint.
             (self.checkpoint, self.waiting, self.put_off) = (None, None, None);
         }
         if let Some(checkpoint) = &mut self.checkpoint {
@@ -423,7 +436,8 @@ impl<W: Fn()> Storage<W> {
         Ok(())
     }
 
-    /// A snapshot is stored, or it is not. One that a leader sent is needed; of our own the log has the contents.
+    /// Handles the result of writing a snapshot. A failure is fatal for a snapshot from the leader.
+    /// A local snapshot is only postponed, because the log holds its content.
     fn take_encoded(&mut self, Encoded { of, outcome }: Encoded) -> io::Result<()> {
         self.tries_again = false;
         let waits = |checkpoint: &Checkpoint| checkpoint.snapshot.index == of;
@@ -431,7 +445,7 @@ impl<W: Fn()> Storage<W> {
         match outcome {
             Ok(index) => {
                 self.store_checkpoint(index)?;
-                // Another one may still wait.
+                // Another checkpoint may still be pending.
                 if self.checkpoint.is_none() {
                     self.put_off = None;
                 }
@@ -444,7 +458,7 @@ impl<W: Fn()> Storage<W> {
         Ok(())
     }
 
-    /// Looks whether the disk has room, and tries again what was put off.
+    /// Checks the free disk space, and retries a postponed snapshot.
     fn look_for_room(&mut self) -> io::Result<()> {
         self.tell_room();
         if self.put_off.is_none() || self.tries_again {
@@ -461,7 +475,7 @@ impl<W: Fn()> Storage<W> {
         Ok(())
     }
 
-    /// Tells of the disk's room when that has changed.
+    /// Reports the state of the disk space if it has changed.
     fn tell_room(&mut self) {
         let found = self.files.room();
         if let Ok(room) = &found {
@@ -472,7 +486,7 @@ impl<W: Fn()> Storage<W> {
                 Err(format!("cannot write a snapshot of the replicated log: {reason}"))
             }
             (None, Ok(room)) => room.verdict(),
-            // Who writes there hears more.
+            // The next write will report a more specific error.
             (None, Err(_)) => return,
         };
         if self.room != room {
@@ -481,7 +495,7 @@ impl<W: Fn()> Storage<W> {
         }
     }
 
-    /// Stores the checkpoint that waits for the snapshot at `index`, which is stored.
+    /// Stores the checkpoint that was waiting for the snapshot at `index`, which is now on disk.
     fn store_checkpoint(&mut self, index: u64) -> io::Result<()> {
         let waits = |checkpoint: &mut Checkpoint| checkpoint.snapshot.index == index;
         match self.checkpoint.take_if(waits) {
@@ -500,7 +514,7 @@ impl<W: Fn()> Storage<W> {
         }
     }
 
-    /// Waits for a checkpoint that is under way: at the end it holds nobody up.
+    /// Waits for a pending checkpoint on shutdown.
     fn finish(&mut self) -> io::Result<()> {
         while self.checkpoint.is_some() && (self.put_off.is_none() || self.tries_again) {
             let encoded = self.ends.encoded.recv().map_err(|_| encoder_ended())?;

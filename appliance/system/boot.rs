@@ -1,4 +1,4 @@
-//! The boot loader's partition.
+//! Reads and writes the boot loader's partition.
 
 use super::SystemError;
 use super::entries::{Entry, Slot};
@@ -7,12 +7,13 @@ use crate::config::files::{STATE_BYTES_MAX, read_text};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Where the loader looks for what it starts.
+/// The directory of the boot entries.
 const ENTRIES: &str = "loader/entries";
-/// Its own settings: the systems of an appliance count among each other, whichever the first one was.
+/// The content of `loader.conf`. The pattern makes the entries of both slots candidates for the
+/// default.
 const SETTINGS: &str = "default holdfast*\ntimeout 3\n";
 
-/// The loader's files, and which of its entries runs.
+/// The boot loader's files, and the slot that is running.
 #[derive(Debug)]
 pub(crate) struct Boot {
     folder: PathBuf,
@@ -20,7 +21,8 @@ pub(crate) struct Boot {
 }
 
 impl Boot {
-    /// Those of this machine. An appliance of 0.1 does not mount them by itself.
+    /// Returns this machine's boot files, and mounts them if needed: appliances of release 0.1 do
+    /// not.
     pub(crate) fn of_this_machine() -> Result<Self, SystemError> {
         let boot = Self::without_mounting().ok_or(SystemError::NoAppliance)?;
         if !boot.folder.join(ENTRIES).exists() {
@@ -29,7 +31,8 @@ impl Boot {
         Ok(boot)
     }
 
-    /// Returns the loader's files of this machine, mounted or not, or `None` if the machine is not an appliance.
+    /// Returns the loader's files of this machine, mounted or not, or `None` if the machine is not
+    /// an appliance.
     pub(super) fn without_mounting() -> Option<Self> {
         let options = fs::read_to_string("/proc/cmdline").ok()?;
         Some(Self::new(Path::new("/boot"), Slot::of_options(&options)?))
@@ -39,7 +42,7 @@ impl Boot {
         Self { folder: folder.to_owned(), running }
     }
 
-    /// Every system that the loader knows.
+    /// Returns all Holdfast boot entries.
     pub(crate) fn entries(&self) -> Result<Vec<Entry>, SystemError> {
         let folder = self.folder.join(ENTRIES);
         let failed = |source| SystemError::file(&folder, source);
@@ -57,7 +60,7 @@ impl Boot {
         Ok(entries)
     }
 
-    /// The entry of the system that runs.
+    /// Returns the boot entry of the running system.
     pub(crate) fn current(&self) -> Result<Entry, SystemError> {
         let mut entries = self.entries()?.into_iter();
         let folder = || self.folder.join(ENTRIES);
@@ -66,7 +69,8 @@ impl Boot {
             .ok_or_else(|| SystemError::NoEntry(folder()))
     }
 
-    /// Returns whether the machine may still fall back automatically to the other system, which has passed its trial.
+    /// Returns whether the machine may still fall back automatically to the other system, which has
+    /// passed its trial.
     pub(crate) fn is_on_trial(&self) -> Result<bool, SystemError> {
         let entries = self.entries()?;
         let is_kept = |slot| entries.iter().any(|it| it.slot == slot && it.tries.is_none());
@@ -87,8 +91,8 @@ impl Boot {
         read_text(&path, STATE_BYTES_MAX).ok()?.strip_prefix(&name)?.trim().parse().ok()
     }
 
-    /// Returns the file with a system's level, and the text before the number. The text names the system, because older
-    /// releases leave the file in place when they overwrite a partition.
+    /// Returns the file with a system's level, and the text before the number. The text names the
+    /// system, because older releases leave the file in place when they overwrite a partition.
     fn level_file(&self, entry: &Entry) -> (PathBuf, String) {
         (self.kernel(entry.slot).join("level"), format!("{} {} ", entry.version, entry.release))
     }
@@ -97,12 +101,12 @@ impl Boot {
         self.folder.join(ENTRIES).join(entry.file_name())
     }
 
-    /// Writes an entry; at no moment is there half of it.
+    /// Writes a boot entry atomically.
     pub(crate) fn put(&self, entry: &Entry) -> Result<(), SystemError> {
         write_synced(&self.path(entry), entry.text().as_bytes())
     }
 
-    /// Takes away what starts the system in `slot`, before that is overwritten.
+    /// Removes the boot entries of `slot`, before its partition is overwritten.
     pub(crate) fn forget(&self, slot: Slot) -> Result<(), SystemError> {
         for entry in self.entries()?.iter().filter(|entry| entry.slot == slot) {
             let path = self.path(entry);
@@ -111,7 +115,7 @@ impl Boot {
         sync_folder(&self.folder.join(ENTRIES))
     }
 
-    /// Gives the running system so many tries; `None` keeps it.
+    /// Sets the boot counters of the running system. `None` marks the system as good.
     pub(crate) fn set_tries(&self, tries: Option<(u32, u32)>) -> Result<(), SystemError> {
         let entry = self.current()?;
         let path = self.path(&entry);
@@ -120,12 +124,12 @@ impl Boot {
         sync_folder(&self.folder.join(ENTRIES))
     }
 
-    /// Where the kernel of a system lies.
+    /// Returns the directory with the kernel of a slot.
     pub(crate) fn kernel(&self, slot: Slot) -> PathBuf {
         self.folder.join(slot.name())
     }
 
-    /// Has the loader choose among all of them: that of 0.1 knew one.
+    /// Configures the boot loader to choose between both slots. Release 0.1 configured only one.
     pub(crate) fn choose_among_all(&self) -> Result<(), SystemError> {
         let path = self.folder.join("loader/loader.conf");
         if read_text(&path, STATE_BYTES_MAX).is_ok_and(|text| text == SETTINGS) {

@@ -1,33 +1,34 @@
-//! The file that a system is upgraded with: its squashfs, and one line at the end that says what it is.
+//! Parses the system image for upgrades: a squashfs, followed by one trailer line that describes
+//! it.
 //!
-//! Any Linux mounts it as it stands. `scripts/lib/disk.sh` writes that line.
+//! Any Linux can mount the file as it is. `scripts/lib/disk.sh` writes the trailer.
 
 use std::str;
 
-/// The longest last line that is looked for.
+/// The number of bytes at the end of the file that are searched for the trailer.
 pub(crate) const LABEL_BYTES_MAX: u64 = 256;
-/// What the line begins with: a kind and its version.
+/// The first two words of the trailer: the file type and the format version.
 const KIND: [&str; 2] = ["holdfast-system", "1"];
-/// What a squashfs begins with.
+/// The magic number of a squashfs.
 const MAGIC: &[u8] = b"hsqs";
-/// Where it tells its length, in octets.
+/// The offset of the superblock field that holds the file system's length in bytes.
 const LENGTH_AT: usize = 40;
-/// As much of its beginning as is looked at.
+/// The size of the squashfs superblock.
 pub(crate) const SUPERBLOCK_BYTES: usize = 96;
 
-/// What the last line says.
+/// The content of the trailer line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Label {
-    /// The release.
+    /// The Holdfast release in the image.
     pub(crate) release: String,
-    /// Octets before the line.
+    /// The number of bytes before the trailer.
     pub(crate) length: u64,
-    /// Their SHA-256, in hexadecimal.
+    /// The SHA-256 digest of those bytes, in hexadecimal.
     pub(crate) digest: String,
 }
 
 impl Label {
-    /// Reads the end of a file that has `total` octets.
+    /// Parses the trailer from `tail`, the end of a file of `total` bytes.
     pub(crate) fn parse(tail: &[u8], total: u64) -> Result<Self, &'static str> {
         const FOREIGN: &str = "the file is not a Holdfast system image, or is truncated";
         let text = tail.strip_suffix(b"\n").ok_or(FOREIGN)?;
@@ -44,7 +45,7 @@ impl Label {
             return Err("the system image has a format that this release does not support");
         }
         let length = length.parse().map_err(|_| FOREIGN)?;
-        // The line has a line's end before and after it.
+        // The trailer has a newline before and after it.
         let own = u64::try_from(words.join(" ").len()).map_or(0, |own| own.saturating_add(2));
         if total != own.saturating_add(length) {
             return Err("the system image is incomplete");
@@ -53,7 +54,7 @@ impl Label {
     }
 }
 
-/// The length that a squashfs tells at its beginning; `None` where there is none.
+/// Returns the length in a squashfs superblock, or `None` if `start` is not such a superblock.
 pub(crate) fn squashfs_length(start: &[u8]) -> Option<u64> {
     let field = start.get(LENGTH_AT..LENGTH_AT.checked_add(8)?)?;
     start.starts_with(MAGIC).then(|| field.try_into().ok().map(u64::from_le_bytes)).flatten()

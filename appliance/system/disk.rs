@@ -1,4 +1,5 @@
-//! The disk of an appliance of 0.1, which had one system partition of twice the size.
+//! Repartitions the disk of a release 0.1 appliance, which had one system partition of twice the
+//! size.
 
 use super::entries::{Entry, Slot};
 use super::table::{self, Cut};
@@ -8,11 +9,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The running system's partition stays in use meanwhile, and what is on the disk is nobody's to remove.
+/// The sfdisk options for a disk in use: the running system's partition stays mounted, and no data
+/// may be wiped.
 const QUIETLY: [&str; 5] =
     ["--quiet", "--no-reread", "--no-tell-kernel", "--wipe=never", "--wipe-partitions=never"];
 
-/// A disk, and the root of the system whose sfdisk reads and writes its table.
+/// A disk, and the root directory of the system whose sfdisk edits the partition table.
 #[derive(Debug)]
 pub(super) struct Disk<'a> {
     pub(super) path: &'a Path,
@@ -26,7 +28,7 @@ impl Disk<'_> {
         finish(command.args(arguments).arg(self.path), input)
     }
 
-    /// How its system partition, whose system has so many octets, becomes two.
+    /// Plans the split of the system partition, whose file system takes `system_bytes`.
     pub(super) fn plan(&self, system_bytes: u64) -> Result<Cut, SystemError> {
         let dump = self.sfdisk(&["--dump"], b"")?;
         if dump.contains(&format!("name=\"{}\"", Slot::Second.label())) {
@@ -40,14 +42,15 @@ impl Disk<'_> {
     }
 }
 
-/// Cuts the system partition of such an appliance in two while it runs.
+/// Splits the system partition of a release 0.1 appliance in two while the system is running.
 pub(super) fn make_room(boot: &Boot, new: &Mounted) -> Result<(), SystemError> {
     let own = partition(Slot::First);
     let path = disk_of(&own)?;
-    // The release that runs may have no sfdisk: that of the new one serves, with its libraries.
+    // The running release may lack sfdisk, so use the new system's sfdisk and libraries.
     let disk = Disk { path: &path, root: &new.0 };
     let cut = disk.plan(system_bytes(&own)?)?;
-    // Should the power fail while the table is written, the kernel goes by the copy at the disk's end only if told.
+    // If power fails while the table is written, the kernel uses the backup GPT only with the `gpt`
+    // option.
     let entry = boot.current()?;
     if !entry.options.split_whitespace().any(|word| word == "gpt") {
         boot.put(&Entry { options: format!("{} gpt", entry.options), ..entry })?;
@@ -61,7 +64,7 @@ pub(super) fn make_room(boot: &Boot, new: &Mounted) -> Result<(), SystemError> {
     if partition(Slot::Second).exists() { Ok(()) } else { Err(SystemError::Unseen) }
 }
 
-/// The device that has a partition.
+/// Returns the disk device that contains a partition.
 fn disk_of(partition: &Path) -> Result<PathBuf, SystemError> {
     let real = |path: &Path| fs::canonicalize(path).map_err(|error| SystemError::file(path, error));
     let device = real(partition)?;

@@ -1,24 +1,25 @@
-//! What the boot loader starts, as systemd-boot has it: one file an entry, with the tries that are left in its name.
+//! Boot entries for systemd-boot. Each entry is a file whose name includes the number of remaining
+//! boot attempts.
 //!
 //! ```text
-//!   holdfast-b+1.conf    installed, never started       the next start takes it
-//!   holdfast-b+0-1.conf  started once: on trial         the next start takes the other one, unless it is kept first
-//!   holdfast-b.conf      kept                           the newest of these starts
+//!   holdfast-b+1.conf    installed, never booted    the next boot uses this entry
+//!   holdfast-b+0-1.conf  booted once: on trial      the next boot falls back, unless it is kept
+//!   holdfast-b.conf      kept (marked as good)      the newest such entry boots
 //! ```
 
-/// Which of the two partitions of the disk has a system.
+/// One of the two system partitions (A/B slots).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Slot {
-    /// The one that every appliance has had.
+    /// The original system partition, which every appliance has.
     First,
-    /// The one beside it.
+    /// The second system partition.
     Second,
 }
 
 impl Slot {
     pub(crate) const ALL: [Self; 2] = [Self::First, Self::Second];
 
-    /// The partition's name.
+    /// Returns the partition label.
     pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::First => "holdfast-system",
@@ -26,7 +27,7 @@ impl Slot {
         }
     }
 
-    /// The name of its entry, and of the folder with its kernel.
+    /// Returns the name of the slot's boot entry and of the directory with its kernel.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::First => "holdfast",
@@ -41,7 +42,7 @@ impl Slot {
         }
     }
 
-    /// The one that a kernel's command line names as its root.
+    /// Returns the slot that a kernel command line names as its root.
     pub(crate) fn of_options(options: &str) -> Option<Self> {
         let label = options.split_whitespace().find_map(|word| word.strip_prefix(ROOT))?;
         Self::ALL.into_iter().find(|slot| slot.label() == label)
@@ -50,22 +51,23 @@ impl Slot {
 
 const ROOT: &str = "root=PARTLABEL=";
 
-/// One system that the boot loader knows.
+/// The boot entry of one installed system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) slot: Slot,
-    /// Starts that are left to it, and that it has had; `None` once it is kept.
+    /// The remaining and the past boot attempts, or `None` once the system is kept (marked as
+    /// good).
     pub(crate) tries: Option<(u32, u32)>,
-    /// Counts installations, not releases: the latest starts, though it be an older release.
+    /// The installation counter. The latest installation boots, even if it is an older release.
     pub(crate) version: u64,
-    /// The release.
+    /// The Holdfast release of the system.
     pub(crate) release: String,
     /// The kernel's command line.
     pub(crate) options: String,
 }
 
 impl Entry {
-    /// Reads a file of the boot loader's; `None` for those that are not ours.
+    /// Parses a boot entry file. Returns `None` if the entry is not Holdfast's.
     pub(crate) fn parse(file_name: &str, text: &str) -> Option<Self> {
         let name = file_name.strip_suffix(".conf")?;
         let (name, tries) = match name.split_once('+') {
@@ -105,12 +107,14 @@ impl Entry {
         )
     }
 
-    /// Whether it was started, or given up, without having been kept.
+    /// Returns whether the entry has no boot attempts left: it was booted without being kept, or
+    /// was rolled back.
     pub(crate) fn is_spent(&self) -> bool {
         matches!(self.tries, Some((0, _)))
     }
 
-    /// The entry of a system that is installed beside this one, which runs: for one start.
+    /// Returns the entry for a new system in the other slot, with one boot attempt. `self` is the
+    /// running system.
     pub(crate) fn successor(&self, release: &str, all: &[Self]) -> Self {
         let (from, to) = (self.slot, self.slot.other());
         let root = |slot: Slot| format!("{ROOT}{}", slot.label());
@@ -129,8 +133,8 @@ impl Entry {
 
 const TITLE: &str = "Holdfast";
 
-/// What the boot loader starts next: those without a try left come last, those without a version before them, and
-/// else the highest version is first.
+/// Returns the entry that the boot loader starts next. Entries with no attempts left rank last.
+/// Otherwise the highest version wins, and a missing version counts as the lowest.
 pub(crate) fn next(entries: &[Entry]) -> Option<&Entry> {
     entries.iter().min_by_key(|entry| (entry.is_spent(), std::cmp::Reverse(entry.version)))
 }

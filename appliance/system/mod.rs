@@ -1,20 +1,22 @@
-//! The appliance's own system: two partitions, of which one runs and the other takes the next release.
+//! A/B upgrades of the appliance image: one system partition runs while the other receives the next
+//! release.
 //!
 //! ```text
-//!   FILE --checked--> the other partition --one start--> trial --the member could take over--> kept
-//!                                                          |
-//!                                 in time it could not, or the kernel panicked, or it hung
-//!                                                          v
-//!                                              the system before starts again
+//!   FILE --verified--> inactive partition --one boot--> trial --member ready for failover--> kept
+//!                                                         |
+//!                                     not ready in time, kernel panic, or hang
+//!                                                         v
+//!                                         the previous system boots again
 //! ```
 //!
-//! What it is: the order of the steps, so that a power failure between any two leaves a machine that starts. What it is
-//! not: it does not know how a member is; whoever calls asks it.
+//! This module orders the steps so that a power failure between any two leaves a bootable machine.
+//! It does not check the member's health; the caller does.
 //!
-//! Contract:
-//! * nothing that starts the machine today is changed before the new system is on the disk and was read back;
+//! Guarantees:
+//! * nothing that currently boots the machine is changed before the new system has been written to
+//!   disk and read back;
 //! * the only system that has passed its trial is never overwritten;
-//! * [`entries`], [`bundle`], [`table`] and [`trial`] decide and touch nothing.
+//! * [`entries`], [`bundle`], [`table`] and [`trial`] are pure logic and do no I/O.
 
 mod boot;
 mod bundle;
@@ -40,27 +42,27 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use tools::{copy, digest, run, sync_folder, write_synced};
 
-/// Where the new system is looked into.
+/// The mount point of the new system image.
 const MOUNT: &str = "/run/holdfast-system";
-/// Where udev tells partitions by their names.
+/// The directory in which udev lists partitions by label.
 const PARTITIONS: &str = "/dev/disk/by-partlabel";
 
-/// Why a system was not changed.
+/// The reason why an upgrade or a rollback failed.
 #[derive(Debug, Error)]
 pub(crate) enum SystemError {
-    /// It was not started from an appliance's disk.
+    /// The machine was not booted from an appliance disk.
     #[error("this machine does not run the Holdfast appliance image")]
     NoAppliance,
-    /// The loader's files are not as the appliance makes them.
+    /// The running system has no boot entry.
     #[error("{} has no boot entry for the running system", .0.display())]
     NoEntry(PathBuf),
-    /// The file is no system, or not whole.
+    /// The file is not a system image, or is incomplete or corrupt.
     #[error("{}: {detail}", path.display())]
     Unsound { path: PathBuf, detail: String },
-    /// There is nothing to go back to.
+    /// There is no other system to roll back to.
     #[error("there is no previous system to roll back to")]
     NoOther,
-    /// What is there was given up, or never tried.
+    /// The other system was rolled back, or has not passed its trial.
     #[error(
         "cannot roll back to the inactive system image ({0}), because it has not passed its trial boot or \
          was itself rolled back"
@@ -77,13 +79,13 @@ pub(crate) enum SystemError {
          level {system}, so its daemon would not start"
     )]
     LevelTooLow { cluster: u32, system: u32 },
-    /// The disk is not divided as the appliance's is.
+    /// The disk does not have the appliance's layout, or did not store the data correctly.
     #[error("cannot install a second system on this disk: {0}")]
     Disk(String),
-    /// The partition for the next system is in the disk's table only.
+    /// The second system partition is in the partition table, but the kernel has not detected it.
     #[error("the partition for upgrades was created, but the kernel has not detected it yet")]
     Unseen,
-    /// One of the system's programs failed.
+    /// An external program failed.
     #[error("{name} failed: {detail}")]
     Program { name: String, detail: String },
     /// A file cannot be read or written.
@@ -100,7 +102,7 @@ impl SystemError {
         Self::Unsound { path: path.to_owned(), detail: detail.into() }
     }
 
-    /// What to do about it.
+    /// Returns the suggested fix for the operator.
     pub(crate) const fn next_action(&self) -> &'static str {
         match self {
             Self::NoAppliance => {
@@ -133,8 +135,9 @@ pub(crate) fn may_install(boot: &Boot) -> Result<(), SystemError> {
     if boot.is_on_trial()? { Err(SystemError::OnTrial) } else { Ok(()) }
 }
 
-/// Installs the system in `file` beside the running one, for one trial boot. Nothing is restarted. `running_level` is
-/// the highest cluster level that the running system supports, which a later rollback needs to know.
+/// Installs the system in `file` beside the running one, for one trial boot. Nothing is restarted.
+/// `running_level` is the highest cluster level that the running system supports, which a later
+/// rollback needs to know.
 pub(crate) fn install(
     boot: &Boot,
     file: &Path,
@@ -174,7 +177,8 @@ pub(crate) fn install(
     Ok(entry)
 }
 
-/// Returns the system that a rollback would boot, if that system has passed its trial and supports the cluster's level.
+/// Returns the system that a rollback would boot, if that system has passed its trial and supports
+/// the cluster's level.
 pub(crate) fn previous(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry, SystemError> {
     let entries = boot.entries()?;
     let other = entries.into_iter().find(|entry| entry.slot != boot.running);
@@ -190,7 +194,7 @@ pub(crate) fn previous(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry,
     }
 }
 
-/// Has the machine start with the other system from now on; it is not restarted.
+/// Makes the other system the one that boots from now on. Does not reboot the machine.
 pub(crate) fn go_back(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry, SystemError> {
     let other = previous(boot, cluster_level)?;
     boot.set_tries(Some((0, 0)))?;
@@ -201,7 +205,7 @@ fn partition(slot: Slot) -> PathBuf {
     Path::new(PARTITIONS).join(slot.label())
 }
 
-/// Whether a file is a whole system of the appliance.
+/// Verifies that a file is a complete and intact system image, and returns its trailer.
 fn check(path: &Path) -> Result<Label, SystemError> {
     let read = || {
         let mut file = File::open(path)?;
@@ -225,7 +229,7 @@ fn check(path: &Path) -> Result<Label, SystemError> {
     Ok(label)
 }
 
-/// How long the squashfs at the beginning of a file or a partition is.
+/// Returns the length of the squashfs at the start of a file or partition.
 fn system_bytes(path: &Path) -> Result<u64, SystemError> {
     let mut start = [0; SUPERBLOCK_BYTES];
     let read = File::open(path).and_then(|mut file| file.read_exact(&mut start));
@@ -234,7 +238,7 @@ fn system_bytes(path: &Path) -> Result<u64, SystemError> {
         .ok_or_else(|| SystemError::unsound(path, "no squashfs file system was found"))
 }
 
-/// A system's file, as a folder that can be read. It goes with this value.
+/// A system image that is mounted read-only, and is unmounted on drop.
 #[derive(Debug)]
 struct Mounted(PathBuf);
 
@@ -254,7 +258,7 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // One that stays is in nobody's way: the next start has none.
+        // A leftover mount is harmless, and disappears at the next boot.
         let _gone = run("umount", &[&self.0]);
     }
 }

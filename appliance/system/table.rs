@@ -1,22 +1,23 @@
-//! Makes one system partition two, in the words of `sfdisk --dump`.
+//! Splits the system partition in two by editing the output of `sfdisk --dump`.
 
 use super::entries::Slot;
 
-/// Sectors of 512 octets in a MiB, to which partitions are aligned.
+/// The number of 512-byte sectors in a MiB, to which partitions are aligned.
 const MIB: u64 = 2_048;
 
-/// A disk's new partition table, and what the kernel is to be told of it.
+/// A new partition table, and the changes that the kernel must be informed of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cut {
-    /// For sfdisk.
+    /// The table as input for sfdisk.
     pub(crate) table: String,
-    /// Number and sectors of the partition that is smaller now.
+    /// The number and the size in sectors of the shrunk partition.
     pub(crate) first: (u32, u64),
-    /// Number, first sector and sectors of the new one.
+    /// The number, the first sector and the size in sectors of the new partition.
     pub(crate) second: (u32, u64, u64),
 }
 
-/// Cuts the partition that has the running system, of so many octets, in two halves.
+/// Splits the running system's partition into two halves. Fails if `system_bytes` do not fit into
+/// one half.
 pub(crate) fn cut(dump: &str, system_bytes: u64) -> Result<Cut, String> {
     let name = format!("name=\"{}\"", Slot::First.label());
     let lines: Vec<&str> = dump.lines().collect();
@@ -62,14 +63,14 @@ pub(crate) fn cut(dump: &str, system_bytes: u64) -> Result<Cut, String> {
     Ok(Cut { table, first: (old, half), second: (new, second.0, second.1) })
 }
 
-/// The size as it stands there: sfdisk sets it right with spaces.
+/// Returns the size as it appears in the dump, where sfdisk right-aligns it with spaces.
 fn spaced(fields: &str, size: u64) -> String {
     let after = fields.split_once("size=").map_or("", |(_, after)| after);
     let spaces = after.len().saturating_sub(after.trim_start().len());
     format!("{}{size}", " ".repeat(spaces))
 }
 
-/// The number at the end of a partition's device.
+/// Returns the partition number at the end of a device name.
 fn number(device: &str) -> Option<u32> {
     let device = device.trim();
     let name = device.trim_end_matches(|c: char| c.is_ascii_digit());

@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// As an image of 0.1 has it, which had one system.
+/// The boot entry of a release 0.1 image, which had only one system.
 const EARLIEST: &str = "title Holdfast\nlinux /holdfast/vmlinuz\ninitrd /holdfast/initrd.img\n\
     options root=PARTLABEL=holdfast-system rootfstype=squashfs ro panic=5 systemd.hostname=m1\n";
 
@@ -18,14 +18,14 @@ fn earliest() -> Entry {
     Entry::parse("holdfast.conf", EARLIEST).unwrap()
 }
 
-/// What systemd-boot does with the name of the entry that it starts.
+/// Updates the boot counters as systemd-boot does when it boots an entry.
 fn started(entry: &Entry) -> Entry {
     let tries = entry.tries.map(|(left, done)| (left - 1, done + 1));
     Entry { tries, ..entry.clone() }
 }
 
 #[test]
-fn an_entry_reads_as_it_was_written() {
+fn boot_entries_round_trip_and_foreign_entries_are_ignored() {
     let new = earliest().successor("0.2.0", &[earliest()]);
     assert_eq!(
         (new.slot, new.version, new.file_name()),
@@ -42,7 +42,7 @@ fn an_entry_reads_as_it_was_written() {
 }
 
 #[test]
-fn a_new_system_starts_once_and_then_only_if_it_was_kept() {
+fn a_new_system_boots_once_and_again_only_if_it_was_kept() {
     let old = earliest();
     let new = old.successor("0.2.0", std::slice::from_ref(&old));
     assert_eq!(next(&[old.clone(), new.clone()]), Some(&new));
@@ -70,7 +70,7 @@ sector-size: 512
 ";
 
 #[test]
-fn the_system_partition_is_cut_in_two_and_the_others_stay() {
+fn splitting_the_system_partition_leaves_the_other_partitions_unchanged() {
     let cut = cut(DUMP, 130 << 20).unwrap();
     assert_eq!((cut.first, cut.second), ((2, 524_288), (4, 788_480, 524_288)));
     let (before, after): (Vec<_>, Vec<_>) = (DUMP.lines().collect(), cut.table.lines().collect());
@@ -84,7 +84,7 @@ fn the_system_partition_is_cut_in_two_and_the_others_stay() {
     assert_eq!(after.len(), 9);
 }
 
-/// The disk of an appliance of 0.1, with the partition that is kept made smaller.
+/// The partition table of a release 0.1 appliance, with a smaller persistent partition.
 const EARLIEST_DISK: &str = "label: gpt
 start=1MiB, size=128MiB, type=uefi, name=holdfast-start
 start=129MiB, size=512MiB, type=linux, name=holdfast-system
@@ -92,14 +92,15 @@ start=641MiB, size=64MiB, type=4D21B016-B534-45C2-A9FB-5C16E091FD2D, name=holdfa
 ";
 
 #[test]
-fn a_disk_gets_a_second_system_and_keeps_all_that_is_on_it() {
+fn adding_the_second_system_partition_preserves_the_data_on_the_disk() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("disk");
     let file = fs::File::options().create_new(true).read(true).write(true).open(&path).unwrap();
     file.set_len(706 << 20).unwrap();
     let disk = Disk { path: &path, root: Path::new("/") };
     disk.sfdisk(&["--quiet"], EARLIEST_DISK.as_bytes()).unwrap();
-    // Something at both ends of what is to stay: the start, the system's half, and what is kept.
+    // Write markers at both ends of the boot partition, the system's half and the persistent
+    // partition.
     let ends = [1, 129, 129 + 256, 641, 641 + 64].map(|mib: u64| mib << 20);
     let ends = [ends[0], ends[1] - 8, ends[1], ends[2] - 8, ends[3], ends[4] - 8];
     ends.iter().for_each(|at| file.write_all_at(&at.to_le_bytes(), *at).unwrap());
@@ -107,7 +108,7 @@ fn a_disk_gets_a_second_system_and_keeps_all_that_is_on_it() {
 
     disk.carry_out(&disk.plan(155 << 20).unwrap()).unwrap();
     let after = disk.sfdisk(&["--dump"], b"").unwrap();
-    // Names, kinds and ids of all that was there are as before, and so are the places.
+    // The existing partitions keep their names, types, IDs and start sectors.
     let half = before.replacen("size=     1048576", "size=      524288", 1);
     assert_ne!(half, before);
     assert!(after.starts_with(&half), "{after}");
@@ -125,13 +126,13 @@ fn a_disk_gets_a_second_system_and_keeps_all_that_is_on_it() {
 }
 
 #[test]
-fn a_partition_on_a_card_with_names_of_its_own_is_found_too() {
+fn the_partition_split_handles_nvme_device_names() {
     let table = cut(&DUMP.replace("/dev/vda", "/dev/nvme0n1p"), 1).unwrap().table;
     assert!(table.contains("\n/dev/nvme0n1p4 : start=788480"), "{table}");
 }
 
 #[test]
-fn a_system_that_fills_more_than_half_is_not_cut() {
+fn the_partition_is_not_split_if_the_system_fills_more_than_half() {
     let error = cut(DUMP, (256 << 20) + 1).unwrap_err();
     assert!(error.contains("more than half"), "{error}");
     assert!(cut(DUMP, 256 << 20).is_ok());
@@ -140,7 +141,7 @@ fn a_system_that_fills_more_than_half_is_not_cut() {
 }
 
 #[test]
-fn a_file_says_what_it_is_and_whether_it_is_whole() {
+fn the_image_trailer_identifies_the_release_and_detects_truncation() {
     let squashfs = [b"hsqs".as_slice(), &[7; 36], &96_u64.to_le_bytes(), &[0; 48]].concat();
     assert_eq!(squashfs_length(&squashfs), Some(96));
     assert_eq!(squashfs_length(&squashfs[1..]), None);
@@ -156,7 +157,8 @@ fn a_file_says_what_it_is_and_whether_it_is_whole() {
     assert!(read(&later).unwrap_err().contains("does not support"));
 }
 
-/// What becomes of a system whose member is ready from one second to another.
+/// Returns the time and the verdict of a trial in which the member is ready during the seconds
+/// `ready`.
 fn judged(ready: std::ops::Range<u64>) -> (u64, Verdict) {
     let mut trial = Trial::new(Duration::from_secs(600));
     (0..)
@@ -166,7 +168,7 @@ fn judged(ready: std::ops::Range<u64>) -> (u64, Verdict) {
 }
 
 #[test]
-fn a_system_stays_once_its_member_could_take_over_for_a_while() {
+fn a_trial_boot_passes_only_if_the_member_is_ready_in_time_and_stays_ready() {
     assert_eq!(judged(90..u64::MAX), (100, Verdict::Keep));
     assert_eq!(judged(595..u64::MAX), (605, Verdict::Keep), "ready in time");
     assert_eq!(judged(0..0), (600, Verdict::GoBack));
@@ -174,7 +176,7 @@ fn a_system_stays_once_its_member_could_take_over_for_a_while() {
     assert_eq!(judged(601..u64::MAX), (600, Verdict::GoBack));
 }
 
-/// The loader's partition of an appliance whose first system runs.
+/// Creates the boot partition of an appliance that runs its first system.
 fn machine() -> (tempfile::TempDir, Boot) {
     let folder = tempfile::tempdir().unwrap();
     let entries = folder.path().join("loader/entries");
@@ -186,7 +188,7 @@ fn machine() -> (tempfile::TempDir, Boot) {
 }
 
 #[test]
-fn a_machine_goes_back_only_to_a_system_that_was_kept() {
+fn rollback_requires_a_system_that_passed_its_trial() {
     let (folder, boot) = machine();
     assert!(matches!(go_back(&boot, None), Err(SystemError::NoOther)));
     let new = boot.current().unwrap().successor("0.2.0", &boot.entries().unwrap());
@@ -235,7 +237,7 @@ fn a_rollback_below_the_cluster_level_is_refused() {
 }
 
 #[test]
-fn a_file_that_was_changed_on_its_way_is_refused() {
+fn a_corrupt_system_image_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("holdfast.system");
     let mut file = [b"hsqs".as_slice(), &[7; 36], &96_u64.to_le_bytes(), &[0; 48]].concat();

@@ -1,4 +1,4 @@
-//! Files that survive a power failure, and the system's own programs.
+//! Helpers that write files durably and run external programs.
 
 use super::SystemError;
 use crate::config::shared::to_hex;
@@ -11,16 +11,16 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Read and written at once.
+/// The size of each read and write.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Runs a program to its end, and yields what it printed.
+/// Runs a program to completion, and returns its standard output.
 pub(super) fn run<A: AsRef<OsStr>>(program: &str, arguments: &[A]) -> Result<String, SystemError> {
     let mut command = Command::new(program);
     finish(command.args(arguments), b"")
 }
 
-/// Runs a program with this on its standard input.
+/// Runs a command with `input` on its standard input, and returns its standard output.
 pub(super) fn finish(command: &mut Command, input: &[u8]) -> Result<String, SystemError> {
     let name = command.get_program().to_string_lossy().into_owned();
     let failed = |detail: String| SystemError::Program { name: name.clone(), detail };
@@ -37,7 +37,7 @@ pub(super) fn finish(command: &mut Command, input: &[u8]) -> Result<String, Syst
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Writes a file beside its place, and puts it there once the disk has it.
+/// Replaces a file atomically: writes a temporary file, syncs it to disk and renames it.
 pub(super) fn write_synced(path: &Path, content: &[u8]) -> Result<(), SystemError> {
     let written = durable::replace(path, &path.with_extension("new"), content, 0o644);
     written.map_err(|error| SystemError::file(path, error))
@@ -47,14 +47,15 @@ pub(super) fn sync_folder(folder: &Path) -> Result<(), SystemError> {
     durable::sync_folder(folder).map_err(|error| SystemError::file(folder, error))
 }
 
-/// Hands the first `length` octets of `from` to `take`, and yields their SHA-256 in hexadecimal.
+/// Passes the first `length` bytes of `from` to `take`, and returns their SHA-256 digest in
+/// hexadecimal.
 fn pass(
     from: &Path,
     length: u64,
     mut take: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<String> {
     let file = File::open(from)?;
-    // What the disk has, not what the memory remembers of it.
+    // Drop the page cache, so that the data is read from the disk.
     fadvise(&file, 0, None, Advice::DontNeed)?;
     let (mut rest, mut digest) = (file.take(length), Sha256::new());
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -67,12 +68,12 @@ fn pass(
     Ok(to_hex(&digest.finalize()))
 }
 
-/// The SHA-256 of the first `length` octets of a file or a partition.
+/// Returns the SHA-256 digest of the first `length` bytes of a file or partition.
 pub(super) fn digest(path: &Path, length: u64) -> Result<String, SystemError> {
     pass(path, length, |_| Ok(())).map_err(|error| SystemError::file(path, error))
 }
 
-/// Copies the first `length` octets of a file to a partition, and returns once they are on the disk.
+/// Copies the first `length` bytes of a file to a partition, and returns once they are on the disk.
 pub(super) fn copy(from: &Path, length: u64, to: &Path) -> Result<(), SystemError> {
     let failed = |error| SystemError::file(to, error);
     let mut target = File::options().write(true).open(to).map_err(failed)?;

@@ -1,22 +1,23 @@
-//! Whether a new system stays.
+//! Decides whether a newly booted system is kept or rolled back.
 
 use std::time::Duration;
 
-/// A member has to be ready for so long without a break: one that ends again and again is not.
+/// The time for which a member must be continuously ready, so that a member in a crash loop does
+/// not pass.
 const STEADY: Duration = Duration::from_secs(10);
 
-/// What is done about a system on trial.
+/// The decision about a system on trial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It is looked at again.
+    /// Check again later.
     Wait,
-    /// It stays.
+    /// Keep the new system.
     Keep,
-    /// The one before comes back.
+    /// Roll back to the previous system.
     GoBack,
 }
 
-/// A system that was started for the first time.
+/// The trial of a system that has booted for the first time.
 #[derive(Debug)]
 pub(crate) struct Trial {
     limit: Duration,
@@ -24,17 +25,18 @@ pub(crate) struct Trial {
 }
 
 impl Trial {
-    /// It has so long to become ready.
+    /// Starts a trial in which the member must become ready within `limit`.
     pub(crate) const fn new(limit: Duration) -> Self {
         Self { limit, ready_since: None }
     }
 
-    /// What follows from how the member is, so long after the trial began.
+    /// Records whether the member is ready at the time `at` since the trial began, and returns the
+    /// verdict.
     pub(crate) fn observe(&mut self, at: Duration, is_ready: bool) -> Verdict {
         self.ready_since = if is_ready { self.ready_since.or(Some(at)) } else { None };
         match self.ready_since {
             Some(since) if at.saturating_sub(since) >= STEADY => Verdict::Keep,
-            // Whoever became ready in time is not sent back while it shows that it stays so.
+            // A member that became ready before the limit may still complete its `STEADY` period.
             Some(since) if since < self.limit => Verdict::Wait,
             _ if at >= self.limit => Verdict::GoBack,
             _ => Verdict::Wait,

@@ -1,4 +1,5 @@
-//! Lets the daemon know whether the appliance's system is on trial, without any file access on the controller thread.
+//! Lets the daemon know whether the appliance's system is on trial, without any file access on the
+//! controller thread.
 
 use super::Boot;
 use std::sync::{Arc, Weak};

@@ -1,4 +1,4 @@
-//! How the host is: do its services accept connections, and how busy is it.
+//! Checks the host's health: whether its services accept connections, and how high its load is.
 
 use crate::config::HealthChecks;
 use std::fs;
@@ -7,35 +7,35 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// How long a service may take to accept a connection.
+/// The timeout for a service to accept a connection.
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);
 
-/// What was found last.
+/// The results of the latest round of checks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Health {
     /// Services that did not accept a connection.
     pub(super) failed: Vec<SocketAddr>,
-    /// The load average over the last minute in percent of the processors.
+    /// The one-minute load average, as a percentage of the number of CPUs.
     pub(super) load_percent: u32,
-    /// TCP sockets in use.
+    /// The number of TCP sockets in use.
     pub(super) connections: u64,
-    /// Packets the filter dropped because they came in clear.
+    /// The number of packets that the nftables filter dropped because they arrived without GUE.
     pub(super) clear_dropped: u64,
-    /// Whether there should be a filter and is none.
+    /// Whether the nftables filter is required but missing.
     pub(super) unfiltered: bool,
-    /// Whether anything was looked at yet.
+    /// Whether at least one round of checks has completed.
     pub(super) known: bool,
 }
 
 impl Health {
-    /// Whether every service accepts connections, as far as known.
+    /// Returns whether no service failed its latest check.
     pub(super) fn is_well(&self) -> bool {
         self.failed.is_empty()
     }
 }
 
-/// Looks again and again, on a thread of its own: a connection that hangs must not keep a notice
-/// waiting. `found` is called after each round.
+/// Runs the checks periodically on their own thread, so that a hanging connection cannot delay an
+/// owner announcement. `found` is called after each round.
 pub(super) fn watch(
     checks: &HealthChecks,
     clear_dropped: impl Fn() -> Option<u64> + Send + 'static,
@@ -77,13 +77,13 @@ fn look(checks: &HealthChecks) -> Health {
     }
 }
 
-/// The first number of `/proc/loadavg`, in percent of `cpus`.
+/// Returns the first number of `/proc/loadavg` as a percentage of `cpus`.
 fn load_percent(loadavg: &str, cpus: usize) -> Option<u32> {
     let load: f64 = loadavg.split_whitespace().next()?.parse().ok()?;
     Some((load * 100.0 / cpus.max(1) as f64) as u32)
 }
 
-/// "TCP: inuse 5 orphan ..." of `/proc/net/sockstat`.
+/// Returns the count in the line "TCP: inuse 5 orphan ..." of `/proc/net/sockstat`.
 fn tcp_in_use(sockstat: &str) -> Option<u64> {
     let line = sockstat.lines().find_map(|line| line.strip_prefix("TCP: inuse "))?;
     line.split_whitespace().next()?.parse().ok()
@@ -95,7 +95,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn load_and_sockets_are_read_as_the_kernel_writes_them() {
+    fn load_and_socket_counts_are_parsed_from_proc() {
         assert_eq!(load_percent("1.50 0.97 0.93 2/345 12345\n", 2), Some(75));
         assert_eq!(load_percent("", 2), None);
         let sockstat =
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_listens_is_well_and_one_that_does_not_is_named() {
+    fn the_tcp_health_check_reports_only_the_closed_port() {
         let open = TcpListener::bind("127.0.0.1:0").unwrap();
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let tcp = vec![open.local_addr().unwrap(), closed];

@@ -1,5 +1,5 @@
-//! What the kernel's own tables say of routes and neighbours: read without running a program, so that it can be
-//! looked at often.
+//! Reads the kernel's routing and neighbour tables from `/proc`. No program is run, so the tables
+//! can be polled often.
 
 use crate::config::Network;
 use holdfast_packet::MacAddr;
@@ -11,39 +11,41 @@ const ROUTES: &str = "/proc/net/route";
 const ROUTES_V6: &str = "/proc/net/ipv6_route";
 const NEIGHBOURS: &str = "/proc/net/arp";
 
-/// A neighbour that does not age: `ATF_PERM` of `linux/if_arp.h`.
+/// The flag of a permanent neighbour entry: `ATF_PERM` in `linux/if_arp.h`.
 const PERMANENT: u32 = 4;
 
-/// Leads nowhere: `RTF_REJECT` of `linux/route.h`. The kernel has such a route to everything.
+/// The flag of an unreachable route: `RTF_REJECT` in `linux/route.h`. The kernel has such a route
+/// for `::/0`.
 const REJECTS: u32 = 0x200;
 
-/// A route.
+/// An entry of the kernel's routing table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Route {
     pub(super) device: String,
-    /// Exactly this network.
+    /// The destination prefix.
     pub(super) to: Network,
 }
 
-/// The routes there are, of either version of IP.
+/// Returns all IPv4 and IPv6 routes.
 pub(super) fn routes() -> io::Result<Vec<Route>> {
     let mut routes = parse_routes(&fs::read_to_string(ROUTES)?);
     match fs::read_to_string(ROUTES_V6) {
         Ok(text) => routes.extend(parse_routes_v6(&text)),
-        // A kernel without IPv6.
+        // The kernel has no IPv6 support.
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
     Ok(routes)
 }
 
-/// Whether `address` is pinned to `station` on a device.
+/// Returns whether `device` has a permanent neighbour entry that maps `address` to the MAC address
+/// `station`.
 pub(super) fn is_pinned(address: Ipv4Addr, station: MacAddr, device: &str) -> io::Result<bool> {
     Ok(has_pinned(&fs::read_to_string(NEIGHBOURS)?, address, station, device))
 }
 
-/// Lines of interface, destination, gateway, flags, three counts and mask behind a title. Addresses are numbers
-/// in the order of the machine's octets.
+/// Parses `/proc/net/route`. After a header, each line has the interface, destination, gateway,
+/// flags, three counts and mask. Addresses are hexadecimal numbers in host byte order.
 fn parse_routes(text: &str) -> Vec<Route> {
     let address = |field: &str| {
         u32::from_str_radix(field, 16).ok().map(|number| Ipv4Addr::from(number.to_ne_bytes()))
@@ -58,8 +60,9 @@ fn parse_routes(text: &str) -> Vec<Route> {
     text.lines().skip(1).filter_map(route).collect()
 }
 
-/// Lines of destination and its length, source and its length, gateway, metric, two counts, flags and interface.
-/// Numbers are hexadecimal, addresses in the order of the wire.
+/// Parses `/proc/net/ipv6_route`. Each line has the destination and its length, the source and its
+/// length, the gateway, metric, two counts, flags and interface. Numbers are hexadecimal, and
+/// addresses are in network byte order.
 fn parse_routes_v6(text: &str) -> Vec<Route> {
     let route = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -75,7 +78,8 @@ fn parse_routes_v6(text: &str) -> Vec<Route> {
     text.lines().filter_map(route).collect()
 }
 
-/// Lines of address, kind, flags, station, mask and device behind a title.
+/// Searches `/proc/net/arp` for a permanent entry. After a header, each line has the IP address,
+/// hardware type, flags, MAC address, mask and device.
 fn has_pinned(text: &str, address: Ipv4Addr, station: MacAddr, device: &str) -> bool {
     let is_it = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -93,7 +97,7 @@ fn has_pinned(text: &str, address: Ipv4Addr, station: MacAddr, device: &str) -> 
 mod tests {
     use super::*;
 
-    /// As a kernel of a machine with the least octet first writes it.
+    /// The routing table as a little-endian kernel prints it.
     const ROUTE_TABLE: &str = "\
 Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT
 inside\t00004D0A\t640200C0\t0003\t0\t0\t0\t0000FFFF\t0\t0\t0
@@ -115,7 +119,7 @@ IP address       HW type     Flags       HW address            Mask     Device
     }
 
     #[test]
-    fn a_route_of_ipv6_is_found_as_well() {
+    fn ipv6_routes_are_parsed_and_reject_routes_are_skipped() {
         const TABLE: &str = "\
 fd770000000000000000000000000000 40 00000000000000000000000000000000 00 \
 fd000000000000000000000000000100 00000400 00000001 00000000 00000003   inside
@@ -131,7 +135,7 @@ fd000000000000000000000000000100 00000400 00000001 00000000 00000003   inside
     }
 
     #[test]
-    fn a_neighbour_counts_when_it_is_pinned_where_it_should_be() {
+    fn a_neighbour_is_pinned_only_if_permanent_with_the_right_mac_and_device() {
         let station = |last| MacAddr([2, 0, 0, 0, 2, last]);
         let inside = Ipv4Addr::new(192, 0, 2, 100);
         let pinned =

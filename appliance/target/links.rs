@@ -1,4 +1,4 @@
-//! One connection to each member, dialled again with growing pauses whenever it is gone.
+//! Maintains one TLS connection to each member, and reconnects with exponential backoff.
 
 use crate::notice::{
     FromTarget, FromTargetBody, Hello, MESSAGE_BYTES_MAX, ToTarget, VERSION_MAJOR,
@@ -15,14 +15,14 @@ use std::io;
 use std::net::SocketAddr;
 use zeroize::Zeroizing;
 
-/// First and longest pause before a member is dialled again. A member that comes back may be the
-/// next owner, and what it has to tell cannot wait.
+/// The initial and the maximum delay before reconnecting to a member. The maximum is short because
+/// a returning member may be the next owner, whose announcement is urgent.
 const REDIAL_MS: (u64, u64) = (50, 1_000);
 
-/// How long a connection may take until TLS stands.
+/// The timeout for connecting and completing the TLS handshake.
 const CONNECT_MS: u64 = 3_000;
 
-/// What may wait for one member: a few reports and answers.
+/// The limits of the send queue for one member, which holds a few reports and replies.
 const QUEUE: QueueLimits = QueueLimits { messages: 16, bytes: 16 * MESSAGE_BYTES_MAX };
 
 #[derive(Debug)]
@@ -34,7 +34,8 @@ enum State {
         channel: Box<Channel>,
         deadline: Nanos,
         greeted: bool,
-        /// Stays open until this one stands, and serves on if it never does.
+        /// The previous connection. It stays open until the new one is established, and is used
+        /// again if the new one fails.
         former: Option<Box<Channel>>,
     },
     Up {
@@ -59,12 +60,13 @@ pub(crate) struct Links {
     first_token: usize,
     links: Vec<Link>,
     received: VecDeque<(u64, ToTarget)>,
-    /// Members whose connection stands since the last call.
+    /// The members whose connection was established since the last call of `take_joined`.
     joined: Vec<u64>,
 }
 
 impl Links {
-    /// Dials `members` in the name of target `name`; tokens from `first_token` on, one each.
+    /// Prepares connections to `members` as the target `name`. Each member uses one poll token,
+    /// starting at `first_token`.
     pub(crate) fn new(
         name: &str,
         members: &[(u64, SocketAddr)],
@@ -89,7 +91,8 @@ impl Links {
         }
     }
 
-    /// Proves the target with `credentials` from now on. Each connection is made anew before it ends.
+    /// Switches to new credentials. Each established connection is replaced by a new one before it
+    /// is closed.
     pub(crate) fn renew(&mut self, now: Nanos, credentials: Credentials) {
         self.credentials = credentials;
         for at in 0..self.links.len() {
@@ -103,23 +106,23 @@ impl Links {
         }
     }
 
-    /// The members that are connected.
+    /// Returns the IDs of the connected members.
     pub(crate) fn connected(&self) -> Vec<u64> {
         let up = self.links.iter().filter(|link| matches!(link.state, State::Up { .. }));
         up.map(|link| link.member).collect()
     }
 
-    /// What a member said next.
+    /// Returns the next received message and the ID of the member that sent it.
     pub(crate) fn poll_received(&mut self) -> Option<(u64, ToTarget)> {
         self.received.pop_front()
     }
 
-    /// Members that were joined since the last call.
+    /// Returns the members whose connection was established since the last call.
     pub(crate) fn take_joined(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.joined)
     }
 
-    /// Says something to a member, when it is connected.
+    /// Sends a message to a member. The message is dropped if the member is not connected.
     pub(crate) fn send(&mut self, now: Nanos, member: u64, body: FromTargetBody) {
         let found = self.links.iter().position(|link| link.member == member);
         let Some(at) = found else { return };
@@ -132,7 +135,7 @@ impl Links {
         }
     }
 
-    /// Takes an event of the poll.
+    /// Handles a readiness event for one connection.
     pub(crate) fn handle_event(&mut self, now: Nanos, token: Token) {
         let at = token.0.saturating_sub(self.first_token);
         if let Err(end) = self.progress(at) {
@@ -140,7 +143,7 @@ impl Links {
         }
     }
 
-    /// When [`Self::handle_timeout`] is due.
+    /// Returns the time at which [`Self::handle_timeout`] must be called next.
     pub(crate) fn poll_timeout(&self) -> Option<Nanos> {
         let due = self.links.iter().filter_map(|link| match link.state {
             State::Waiting { until } => Some(until),
@@ -150,7 +153,7 @@ impl Links {
         due.min()
     }
 
-    /// Dials who is due and gives up what took too long.
+    /// Starts the connection attempts that are due, and aborts the attempts that have timed out.
     pub(crate) fn handle_timeout(&mut self, now: Nanos) {
         for at in 0..self.links.len() {
             let Some(link) = self.links.get(at) else { continue };

@@ -1,4 +1,5 @@
-//! Marked packets in, inner packets out: a UDP socket at one end, a tun device at the other.
+//! Receives authenticated GUE ("marked") packets on a UDP socket, and writes the inner packets to a
+//! TUN device.
 //!
 //! ```text
 //!   inside network --UDP 6080--> socket -> open_mark -> tun device --> the host's own IP stack
@@ -17,51 +18,52 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::net::IpAddr;
 
-/// Datagrams taken before timers and connections get their turn.
+/// The maximum number of datagrams that are processed before timers and connections are served.
 const DATAGRAMS_PER_TURN: usize = 512;
 
-/// The longest datagram there is.
+/// The maximum size of a UDP datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_535;
 
-/// Datagrams that may wait in the kernel: 100 ms of a gigabit.
+/// The size of the socket's receive buffer, on the order of 100 ms of traffic at 1 Gbit/s.
 const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
-/// The epoch whose marks are accepted.
+/// The ownership epoch whose packets are accepted, and its key.
 #[derive(Debug)]
 struct Accepted {
     epoch: u64,
     key: MarkKey,
-    /// What the members say is served, beside what this host's own file says.
+    /// The service addresses that the owner announced, in addition to those in this host's file.
     services: Vec<IpAddr>,
 }
 
-/// The two ends, and what was counted between them.
+/// The UDP socket, the TUN device and the packet counters.
 #[derive(Debug)]
 pub(super) struct Marks {
     socket: UdpSocket,
     tun: File,
     accepted: Option<Accepted>,
-    /// The addresses that are served here.
+    /// The service addresses in this host's configuration.
     service: Vec<IpAddr>,
-    /// This host's own member is the owner: what comes marked now comes from somebody else.
+    /// Whether the member on this host is the owner. If so, any GUE packet comes from another
+    /// sender and is refused.
     local: bool,
     counts: MarkCounts,
     buffer: Vec<u8>,
 }
 
-/// What became of marked packets.
+/// The counters of received GUE packets.
 #[derive(Debug, Clone, Default)]
 pub(super) struct MarkCounts {
-    /// Handed to the host.
+    /// Packets that were delivered to the host.
     pub(super) accepted: u64,
-    /// Dropped, by reason.
+    /// Packets that were dropped, by reason.
     pub(super) refused: BTreeMap<&'static str, u64>,
-    /// Authentic, and the tun device did not take them.
+    /// Authentic packets that the TUN device did not accept.
     pub(super) undelivered: u64,
 }
 
 impl MarkCounts {
-    /// All that were dropped because of their mark.
+    /// Returns the number of refused packets for all reasons together.
     pub(super) fn refused_total(&self) -> u64 {
         self.refused.values().sum()
     }
@@ -72,14 +74,14 @@ impl MarkCounts {
     }
 }
 
-/// Why a mark is refused while this host's own member owns the address.
+/// The reason for refusing a packet while the member on this host is the owner.
 const LOCAL: &str = "local";
-/// Why a mark is refused before any owner was heard of.
+/// The reason for refusing a packet before any owner is known.
 const NO_OWNER: &str = "no_owner";
 
 impl Marks {
-    /// Listens for marks at `address` and opens the tun device `device`. It takes packets for `service`, and for what
-    /// members tell.
+    /// Listens for GUE packets at `address` and opens the TUN device `device`. Inner packets are
+    /// accepted for the addresses in `service` and for those that the owner announces.
     pub(super) fn open(
         address: IpAddr,
         device: &str,
@@ -91,7 +93,7 @@ impl Marks {
         if address.is_ipv6() {
             os::take_without_checksum(&socket)?;
         }
-        // What the system grants at most; less only means earlier drops under a burst.
+        // The kernel may grant less, which only causes earlier drops during a burst.
         let _granted = socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         registry.register(&mut socket, token, Interest::READABLE)?;
         let tun = os::open_tun(device)?;
@@ -109,7 +111,8 @@ impl Marks {
         Ok(Self { socket, tun, accepted: None, service, local: false, counts, buffer })
     }
 
-    /// Follows a new owner; `own` is the member on this host, if there is one.
+    /// Switches to the epoch and key of a new owner. `own` is the member on this host, if there is
+    /// one.
     pub(super) fn follow(&mut self, notice: &Notice, own: Option<MemberId>) {
         self.local = own == Some(notice.owner.member);
         self.accepted = notice.key.clone().map(|key| Accepted {
@@ -119,18 +122,19 @@ impl Marks {
         });
     }
 
-    /// What was counted.
+    /// Returns the packet counters.
     pub(super) const fn counts(&self) -> &MarkCounts {
         &self.counts
     }
 
-    /// Takes what has arrived; true when there may be more.
+    /// Processes a batch of received datagrams. Returns `true` if more may be waiting.
     pub(super) fn receive(&mut self) -> bool {
         for _ in 0..DATAGRAMS_PER_TURN {
             match self.socket.recv_from(&mut self.buffer) {
                 Ok((length, _)) => self.take(length),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // Anything but "nothing there" belongs to an earlier datagram of somebody else.
+                // Any error other than `WouldBlock` concerns an earlier datagram, not a waiting
+                // one.
                 Err(_) => return false,
             }
         }
@@ -154,7 +158,7 @@ impl Marks {
     }
 }
 
-/// The inner packet, when it is marked as it must be and for the address served here.
+/// Returns the inner packet if it is authentic and is addressed to a service address.
 fn open<'a>(
     payload: &'a [u8],
     accepted: &Accepted,

@@ -1,22 +1,24 @@
-//! `holdfast-target`: what runs beside the services of a target.
+//! The `holdfast-target` agent, which runs alongside the services on a target (backend server).
 //!
-//! What it is: one thread that keeps a connection to every member, follows the owner, tells how the
-//! host is, and takes marked packets. What it is not: it serves nothing and decides nothing about
-//! ownership.
+//! A single event loop keeps a connection to every member, follows the current owner, reports the
+//! host's health, and receives authenticated GUE packets. The agent serves no traffic itself and
+//! has no say in which member is the owner.
 //!
 //! ```text
 //!   member 1 --mTLS--> links --notice--> OwnerBook --latest--> Host: neighbour, route, filter
-//!   member 2 --mTLS-->   |               (pure)                Marks: the key of the epoch
+//!   member 2 --mTLS-->   |               (no I/O)              Marks: the GUE key of the epoch
 //!   member 3 --mTLS-->   |<-- acknowledged, refused, report --
 //!   inside network --GUE--> Marks --inner packets--> tun device --> the host's services
 //! ```
 //!
-//! Contract:
-//! * a notice is acknowledged after it took effect, not before;
-//! * a notice of an epoch that is not the latest changes nothing, is counted, and its sender told;
-//! * what the host loses of it meanwhile, as with a link that goes down, is made again; while that fails the target
-//!   is not well;
-//! * everything done to the host is undone at the end; after a crash `holdfast-target restore` does.
+//! Guarantees:
+//! * an owner announcement (notice) is acknowledged only after it has taken effect;
+//! * an announcement from an older epoch changes nothing, is counted, and is rejected to its
+//!   sender;
+//! * routes, neighbour entries and filters that the host loses, for example when a link goes down,
+//!   are restored; while that fails, the target reports itself as unhealthy;
+//! * all changes to the host are undone at exit; after a crash, `holdfast-target restore` undoes
+//!   them.
 
 mod health;
 mod kernel;
@@ -50,25 +52,25 @@ const SIGNALS: Token = Token(1);
 const MARKS: Token = Token(2);
 const LINKS_FIRST: usize = 16;
 
-/// Events of one turn of the poll.
+/// The maximum number of events per poll.
 const EVENTS_MAX: usize = 64;
 
-/// How often members are told how this host is, and the state file is written.
+/// The interval at which the agent reports its health to the members and writes the state file.
 const REPORT_MS: u64 = 1_000;
 const EVENT_LOOP_FAILED: &str = "cannot set up the event loop";
 
-/// Why the program did not start or could not go on.
+/// The reason why the agent failed to start or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum TargetError {
     /// The certificates cannot be used.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// The system refused something.
+    /// An operating system call failed.
     #[error("{what}: {source}")]
     Io {
-        /// What for.
+        /// The description of the operation that failed.
         what: String,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -78,10 +80,11 @@ fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> TargetError {
     move |source| TargetError::Io { what, source }
 }
 
-/// Runs until asked to stop, then puts the host back as it was.
+/// Runs the agent until it is asked to stop, then restores the host's network configuration.
 ///
 /// # Errors
-/// [`TargetError`] says what it could not do without.
+/// Returns a [`TargetError`] if the certificates cannot be loaded, the host cannot be set up, or
+/// the event loop fails.
 pub fn run(config: &TargetProgram) -> Result<(), TargetError> {
     let mut program = Program::start(config)?;
     let outcome = program.turns();
@@ -89,7 +92,7 @@ pub fn run(config: &TargetProgram) -> Result<(), TargetError> {
     outcome.map_err(io("cannot wait for network events"))
 }
 
-/// Undoes what a program that crashed has left behind.
+/// Undoes the changes to the host that a crashed agent left behind.
 pub fn restore(config: &TargetProgram) {
     Host::new(config).restore();
 }
@@ -103,12 +106,12 @@ struct Program<'a> {
     host: Host<'a>,
     book: OwnerBook,
     health: Arc<Mutex<Health>>,
-    /// What was told last.
+    /// The latest health check results, which are reported to the members.
     told: Health,
     state: StateFile,
-    /// Why the latest owner is not followed, if so.
+    /// The reason why the latest owner announcement could not be applied, if any.
     unfollowed: Option<String>,
-    /// Why the host has not what replies need, if so.
+    /// The reason why the return path or the filter could not be restored, if any.
     lacking: Option<String>,
     next_report: Nanos,
     stop: bool,
@@ -220,7 +223,7 @@ impl<'a> Program<'a> {
         }
     }
 
-    /// Uses the certificates as their files are now.
+    /// Reloads the certificates from their files.
     fn renew_certificates(&mut self) {
         let config = self.config;
         match Credentials::load(&config.ca, &config.certificate, &config.key) {
@@ -274,7 +277,7 @@ impl<'a> Program<'a> {
                     self.acknowledge(from, epoch);
                 }
             }
-            // What could not be done then may be possible now.
+            // A repeated announcement is a chance to retry what failed the first time.
             Verdict::Known => {
                 if self.unfollowed.is_some() {
                     self.follow(&notice);
@@ -293,7 +296,7 @@ impl<'a> Program<'a> {
     }
 
     fn follow(&mut self, notice: &Notice) {
-        // The key first: packets of the new owner are on their way already.
+        // Switch the key first, because packets from the new owner are already in flight.
         if let Some(marks) = &mut self.marks {
             let own = self.config.local.as_ref().map(|local| MemberId(local.member));
             marks.follow(notice, own);
@@ -347,7 +350,8 @@ impl<'a> Program<'a> {
         self.keep_host();
     }
 
-    /// Has the host keep what replies need, and tells the members at once when it cannot, or can again.
+    /// Restores the return path and the filter if needed, and reports to the members at once when
+    /// that starts or stops failing.
     fn keep_host(&mut self) {
         let followed = self.book.latest().filter(|_| self.unfollowed.is_none());
         let kept = self
@@ -370,7 +374,7 @@ impl<'a> Program<'a> {
         self.next_report = Nanos::ZERO;
     }
 
-    /// Whether new connections would be served and answered.
+    /// Returns whether the services accept connections and replies can reach the owner.
     fn is_well(&self) -> bool {
         self.told.is_well() && self.lacking.is_none()
     }

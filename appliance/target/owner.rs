@@ -1,30 +1,32 @@
-//! What a target knows of the owner: pure, and the only place that believes a notice or refuses it.
+//! Tracks the current owner for a target. This module does no I/O, and is the only place that
+//! accepts or rejects an owner announcement (notice).
 
 use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner};
 use holdfast_datapath::MarkKey;
 use holdfast_packet::MacAddr;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// A notice as it arrived, checked for its form.
+/// A well-formed owner announcement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
     /// The owner with its epoch.
     pub owner: Owner,
-    /// The address it speaks for.
+    /// The common address (cluster VIP) that the owner holds.
     pub common: Ipv4Addr,
-    /// Every address that targets serve; empty from members of earlier releases.
+    /// All service addresses. The list is empty if the member runs an earlier release.
     pub services: Vec<IpAddr>,
-    /// The address replies go through.
+    /// The inside address, which is the next hop for replies.
     pub inside: Ipv4Addr,
-    /// The station that has the inside address.
+    /// The MAC address of the inside address.
     pub inside_mac: MacAddr,
-    /// Under which packets are marked in this epoch.
+    /// The key that authenticates GUE packets in this epoch.
     pub key: Option<MarkKey>,
 }
 
 impl Notice {
-    /// Reads a message; `None` when it is not one, of another major version, or not about the
-    /// member that sent it: nobody tells of an ownership but the owner.
+    /// Parses a message from the member `from`. Returns `None` if the message is malformed, has
+    /// another major version, or names another member: only the owner itself may announce an
+    /// ownership.
     pub(crate) fn read(from: u64, message: &crate::notice::ToTarget) -> Option<Self> {
         let mac: [u8; 6] = message.inside_mac.as_slice().try_into().ok()?;
         let key = match message.key.as_slice() {
@@ -50,27 +52,28 @@ impl Notice {
     }
 }
 
-/// The address with these octets.
+/// Parses 4 or 16 bytes as an IP address.
 fn address(octets: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
 }
 
-/// What became of a notice.
+/// The decision about an owner announcement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// A new owner: follow it, then acknowledge.
+    /// The announcement is new: apply it, then acknowledge it.
     New,
-    /// Known already: acknowledge again, for the first acknowledgement may be lost.
+    /// The announcement is a repeat: acknowledge it again, because the first acknowledgement may
+    /// have been lost.
     Known,
-    /// Not the latest: refuse, and tell the sender what is.
+    /// The announcement is outdated: reject it, and send the latest epoch to the sender.
     Stale {
         /// The latest epoch.
         known: Epoch,
     },
 }
 
-/// The latest owner.
+/// The latest owner announcement, with counters.
 #[derive(Debug, Default)]
 pub struct OwnerBook {
     latest: Option<Notice>,
@@ -80,10 +83,10 @@ pub struct OwnerBook {
 }
 
 impl OwnerBook {
-    /// Judges a notice and remembers it if it is the latest.
+    /// Evaluates an announcement, and stores it if it is the latest.
     ///
-    /// An epoch has one owner, whatever happens; a second one under the same number comes from a
-    /// cluster that was made anew or from a liar, and is refused like an old one.
+    /// An epoch never has more than one owner. A second owner with the same epoch comes from a
+    /// recreated cluster or from an impostor, and is rejected as stale.
     pub fn hear(&mut self, notice: Notice, now_unix_ms: u64) -> Verdict {
         let verdict = match &self.latest {
             Some(latest) if notice.owner.epoch < latest.owner.epoch => {
@@ -114,24 +117,24 @@ impl OwnerBook {
         verdict
     }
 
-    /// An acknowledgement was sent.
+    /// Counts an acknowledgement that was sent.
     pub const fn acknowledged(&mut self) {
         self.acknowledged = self.acknowledged.saturating_add(1);
     }
 
-    /// The latest notice.
+    /// Returns the latest announcement.
     #[must_use]
     pub const fn latest(&self) -> Option<&Notice> {
         self.latest.as_ref()
     }
 
-    /// When the latest owner was first heard of, Unix milliseconds.
+    /// Returns the time at which the current owner was first announced, in Unix milliseconds.
     #[must_use]
     pub const fn since_unix_ms(&self) -> u64 {
         self.since_unix_ms
     }
 
-    /// Acknowledgements sent, and stale notices refused.
+    /// Returns the number of acknowledgements sent and of stale announcements rejected.
     #[must_use]
     pub const fn counts(&self) -> (u64, u64) {
         (self.acknowledged, self.refused_stale)
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_takeovers_in_any_order_the_later_one_stands() {
+    fn the_announcement_with_the_highest_epoch_wins_in_any_arrival_order() {
         for order in [[2, 3], [3, 2]] {
             let mut book = OwnerBook::default();
             assert_eq!(book.hear(notice(1, 1), 10), Verdict::New);
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revived_owner_is_refused_and_told_the_latest_epoch() {
+    fn a_previous_owners_announcement_is_rejected_with_the_latest_epoch() {
         let mut book = OwnerBook::default();
         book.hear(notice(2, 7), 10);
         assert_eq!(book.hear(notice(1, 6), 20), Verdict::Stale { known: Epoch(7) });
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_notice_is_known_and_a_key_that_came_later_is_taken() {
+    fn a_repeated_announcement_is_known_unless_it_adds_a_gue_key() {
         let mut book = OwnerBook::default();
         assert_eq!(book.hear(notice(2, 7), 10), Verdict::New);
         assert_eq!(book.hear(notice(2, 7), 20), Verdict::Known);
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_can_tell_of_its_own_ownership_only() {
+    fn malformed_announcements_and_those_for_another_member_are_rejected() {
         let message = |member, version_major, mac: &[u8], key: &[u8]| ToTarget {
             version_major,
             member,

@@ -1,4 +1,4 @@
-//! The state file: what `holdfast-target status` shows.
+//! The agent's state file, which `holdfast-target status` displays.
 
 use super::health::Health;
 use super::marks::MarkCounts;
@@ -13,71 +13,72 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
-/// A file not written for so long is of a program that is gone.
+/// The age at which a state file is assumed to belong to an agent that is no longer running.
 const STALE_MS: u64 = 5_000;
 
-/// Everything a running program tells of itself. No key has a place in it.
+/// The status that a running agent publishes. It never contains a secret.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateFile {
     /// The target's name.
     pub name: String,
-    /// The program's process.
+    /// The agent's process ID.
     pub process: u32,
-    /// When this was written, Unix milliseconds.
+    /// The time at which the file was written, in Unix milliseconds.
     pub updated_unix_ms: u64,
-    /// Who owns the common address, once known.
+    /// The owner of the common address, once it is known.
     pub owner: Option<OwnerState>,
-    /// Members whose connection stands.
+    /// The IDs of the connected members.
     pub connected: Vec<u64>,
-    /// Acknowledgements sent.
+    /// The number of owner announcements that were acknowledged.
     pub notices_acknowledged: u64,
-    /// Notices refused because a later epoch was known.
+    /// The number of owner announcements that were rejected as stale.
     pub notices_refused_stale: u64,
-    /// Messages that were no proper notice of their sender's.
+    /// The number of messages that were not a valid announcement by their sender.
     pub notices_malformed: u64,
-    /// Why the owner cannot be followed, or replies have no way to it, if so.
+    /// The reason why the latest announcement cannot be applied or replies cannot reach the owner,
+    /// if any.
     pub problem: Option<String>,
-    /// Whether all services accept connections, and replies have a way back.
+    /// Whether all services accept connections and replies can reach the owner.
     pub healthy: bool,
-    /// Services that do not.
+    /// The addresses of the services that failed their health check.
     pub failed_checks: Vec<String>,
-    /// Load average in percent of the processors.
+    /// The load average, as a percentage of the number of CPUs.
     pub load_percent: u32,
-    /// TCP sockets in use.
+    /// The number of TCP sockets in use.
     pub connections: u64,
-    /// Marked packets, when protected flows must arrive marked.
+    /// The GUE packet counters, if GUE is required.
     pub marks: Option<MarkState>,
 }
 
 /// The owner as the target knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnerState {
-    /// The member.
+    /// The owner's member ID.
     pub member: u64,
-    /// Its boot counter.
+    /// The owner's boot counter.
     pub incarnation: u64,
-    /// The epoch of its ownership.
+    /// The ownership epoch.
     pub epoch: u64,
-    /// The station that has the inside address.
+    /// The MAC address of the inside address.
     pub inside_mac: String,
-    /// When it was first heard of, Unix milliseconds.
+    /// The time at which this owner was first announced, in Unix milliseconds.
     pub since_unix_ms: u64,
-    /// Whether this host's own member is the owner, so that its connections are local.
+    /// Whether the owner is the member on this host, so that packets are delivered locally.
     pub local: bool,
 }
 
-/// What became of marked packets and of those that should have been.
+/// The counters of GUE packets, and of packets that should have arrived in GUE.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarkState {
-    /// Handed to the host.
+    /// Packets that were delivered to the host.
     pub accepted: u64,
-    /// Dropped because of their mark.
+    /// GUE packets that were refused.
     pub refused_total: u64,
-    /// Dropped because of their mark, by reason.
+    /// GUE packets that were refused, by reason.
     pub refused: BTreeMap<String, u64>,
-    /// Authentic, and the host did not take them.
+    /// Authentic packets that the kernel did not accept.
     pub undelivered: u64,
-    /// Dropped because they came in clear.
+    /// Packets that were dropped because they arrived without GUE.
     pub clear_dropped: u64,
 }
 
@@ -111,7 +112,7 @@ impl StateFile {
         });
     }
 
-    /// Replaces the file at `path` whole.
+    /// Replaces the file at `path` atomically.
     pub(super) fn write(&self, path: &Path) -> io::Result<()> {
         let new = path.with_extension("new");
         let text = serde_json::to_vec_pretty(self).map_err(io::Error::other)?;
@@ -121,21 +122,21 @@ impl StateFile {
         fs::rename(new, path)
     }
 
-    /// Reads what a running program wrote.
+    /// Reads the state file of an agent.
     ///
     /// # Errors
-    /// When there is no such file or it is of another release.
+    /// Fails if the file cannot be read or parsed, for example because another release wrote it.
     pub fn read(path: &Path) -> io::Result<Self> {
         serde_json::from_slice(&read_plain(path, STATE_BYTES_MAX)?).map_err(io::Error::other)
     }
 
-    /// Whether the program that wrote this is most likely gone.
+    /// Returns whether the file is so old that its agent has most likely stopped.
     #[must_use]
     pub fn is_stale(&self) -> bool {
         clock::unix_ms().saturating_sub(self.updated_unix_ms) > STALE_MS
     }
 
-    /// What is not as it should be.
+    /// Returns a message for each current problem.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
@@ -170,7 +171,7 @@ impl StateFile {
         problems
     }
 
-    /// For programs: the file's fields and `problems`.
+    /// Returns the state as JSON, with the additional field `problems`.
     #[must_use]
     pub fn json(&self) -> String {
         let mut value = serde_json::to_value(self).unwrap_or_default();
@@ -180,7 +181,7 @@ impl StateFile {
         format!("{value:#}")
     }
 
-    /// For people.
+    /// Returns the state as human-readable text.
     #[must_use]
     pub fn text(&self) -> String {
         let mut lines = vec![format!("Target    {}", self.name)];
@@ -227,7 +228,7 @@ marks.accepted, marks.refused_total, marks.undelivered, marks.clear_dropped
     }
 }
 
-/// Makes the folder of the state file.
+/// Creates the directory of the state file.
 pub(super) fn make_folder(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(folder) => fs::DirBuilder::new().recursive(true).mode(0o755).create(folder),
@@ -240,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_a_silent_program_is_noticed() {
+    fn the_state_file_round_trips_and_an_old_one_is_reported_as_stale() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("state.json");
         let mut state = StateFile { name: "web1".into(), ..StateFile::default() };

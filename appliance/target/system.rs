@@ -1,9 +1,10 @@
-//! What is changed on the host, and changed back: a neighbour, a route, a device, a filter.
+//! Applies and reverts the agent's changes to the host: neighbour entries, routes, devices and the
+//! nftables filter.
 //!
-//! It is done by `ip` and `nft` with fixed arguments and no shell. Both are on every host that has
-//! the kernel features they configure; a change happens once per ownership and takes a few
-//! milliseconds; and what the program does can be read in its log and repeated by hand. The
-//! netlink crates at hand would bring an asynchronous runtime for four messages.
+//! The agent runs `ip` and `nft` with fixed arguments and without a shell. Both programs are on
+//! every host that has the kernel features they configure. A change happens once per change of
+//! owner and takes a few milliseconds, and an operator can read the actions in the log and repeat
+//! them by hand. The available netlink crates would add an asynchronous runtime for four messages.
 
 use super::kernel;
 use super::owner::Notice;
@@ -13,24 +14,27 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::process::{Command, Stdio};
 
-/// The table of the packet filter; nobody else's rules are in it.
+/// The name of the nftables table, which holds only the agent's rules.
 const TABLE: &str = "holdfast_target";
 
-/// Packets of flows that must come marked are looked at before connection tracking sees them.
+/// The chain priority, which filters packets that must arrive in GUE before connection tracking
+/// sees them.
 const PRIORITY: &str = "raw";
 
-/// Reverse path filtering that asks only whether the source is known: the kernel's mode 2.
+/// The `rp_filter` value for loose reverse path filtering, which only requires some route to the
+/// source.
 const LOOSE: &str = "2";
 
-/// The host as this program changes it.
+/// The agent's changes to the host's network configuration.
 #[derive(Debug)]
 pub(super) struct Host<'a> {
     config: &'a TargetProgram,
-    /// Routes this program made: to be removed at the end.
+    /// The routes that the agent added, and removes at exit.
     own_routes: Vec<Network>,
-    /// Where the inside address was pinned last.
+    /// The device on which the neighbour entry for the inside address was last pinned.
     pinned: Option<String>,
-    /// Addresses that members say are served, beside those of the configuration.
+    /// The service addresses that the owner announced and that are not in the agent's
+    /// configuration.
     told: Vec<IpAddr>,
 }
 
@@ -39,18 +43,18 @@ impl<'a> Host<'a> {
         Self { config, own_routes: Vec::new(), pinned: None, told: Vec::new() }
     }
 
-    /// Makes the return routes that are missing, readies the tun device and installs the filter.
+    /// Adds the missing return routes, sets up the TUN device and installs the filter.
     pub(super) fn prepare(&mut self) -> io::Result<()> {
         self.complete_routes(None)?;
         self.ready_devices()?;
         self.install_filter()
     }
 
-    /// Makes again what is gone of the return routes and the owner's neighbour entry. The kernel drops both when
-    /// their link goes down, and does not bring them back; so do others who tidy up.
+    /// Restores missing return routes and the owner's neighbour entry. The kernel removes both when
+    /// their link goes down and does not bring them back, and other software may remove them too.
     ///
     /// # Errors
-    /// What cannot be made now: replies have no way to the owner.
+    /// Fails if an entry cannot be restored, in which case replies cannot reach the owner.
     pub(super) fn keep(&mut self, notice: Option<&Notice>) -> io::Result<()> {
         let device = notice.map(|notice| self.device_towards(notice).to_owned());
         let mut is_mended = self.complete_routes(device.as_deref())?;
@@ -58,7 +62,8 @@ impl<'a> Host<'a> {
             && self.config.network.gateway.is_none()
             && !kernel::is_pinned(notice.inside, notice.inside_mac, &device)?
         {
-            // What takes one of them takes that of IPv6 as well.
+            // Whatever removes the IPv4 entry also removes the IPv6 entry, so both are pinned
+            // again.
             self.pin(notice, &device)?;
             is_mended = true;
         }
@@ -69,8 +74,9 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
-    /// Makes the return routes that are missing, and tells whether there were any. The operator's own may lead
-    /// anywhere, but on a member's host they must follow the owner, through `device`.
+    /// Adds the missing return routes, and returns whether any were missing. The operator's own
+    /// routes may use any device, but on a member's host they must use `device`, which leads to the
+    /// owner.
     fn complete_routes(&mut self, device: Option<&str>) -> io::Result<bool> {
         let network = &self.config.network;
         let routes = kernel::routes()?;
@@ -92,7 +98,8 @@ impl<'a> Host<'a> {
         Ok(is_incomplete)
     }
 
-    /// Readies the devices that packets of protected sources come in through beside the network.
+    /// Sets up the devices other than the network interface on which packets from protected
+    /// networks arrive.
     fn ready_devices(&self) -> io::Result<()> {
         if let Some(marks) = &self.config.marks {
             ip(&["link", "set", &marks.device, "up"])?;
@@ -104,7 +111,8 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Has the host take packets of protected flows only when they are marked, if that is wanted.
+    /// Installs the filter that drops packets from protected networks unless they arrived in GUE,
+    /// if GUE is required.
     pub(super) fn install_filter(&self) -> io::Result<()> {
         match &self.config.marks {
             Some(marks) => nft(&self.filter(&marks.device)).map(drop),
@@ -112,28 +120,29 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// The device through which the owner is reached: on its own host not the network's.
+    /// Returns the device that leads to the owner: the local device if the owner is on this host,
+    /// and otherwise the network interface.
     fn device_towards(&self, notice: &Notice) -> &str {
         let local = self.config.local.as_ref().filter(|l| l.member == notice.owner.member.0);
         local.map_or(&self.config.network.interface, |local| &local.device)
     }
 
-    /// Lets packets of protected sources in through `device`, although they are answered through
-    /// another one: reverse path filtering must be loose there, and it refuses everything that comes
-    /// in through a device without an address. The service's own is given to it, which is the host's
-    /// already.
+    /// Lets packets from protected networks in through `device`, although replies leave through
+    /// another device. This needs loose reverse path filtering, which still rejects everything on a
+    /// device without an address. The device therefore gets the service addresses, which the host
+    /// already has.
     fn admit(&self, device: &str) -> io::Result<()> {
         for address in self.config.network.service.iter().filter(|address| address.is_ipv4()) {
             ip(&["address", "replace", &format!("{address}/32"), "dev", device])?;
         }
         if self.config.network.inside_v6.is_some() {
-            // It has no such filter, and may be switched off for new devices.
+            // IPv6 has no `rp_filter`, but may be disabled by default on new devices.
             fs::write(format!("/proc/sys/net/ipv6/conf/{device}/disable_ipv6"), "0")?;
         }
         fs::write(format!("/proc/sys/net/ipv4/conf/{device}/rp_filter"), LOOSE)
     }
 
-    /// Sends replies to the owner from now on, whatever ARP says or does not say.
+    /// Sends replies to the announced owner from now on, regardless of ARP.
     pub(super) fn follow(&mut self, notice: &Notice) -> io::Result<()> {
         let device = self.device_towards(notice).to_owned();
         self.pin(notice, &device)?;
@@ -151,7 +160,7 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
-    /// Has flows to these services come marked as well, if any must.
+    /// Extends the filter, if there is one, to the service addresses that the owner announced.
     fn protect(&mut self, services: &[IpAddr]) -> io::Result<()> {
         let own = &self.config.network.service;
         let told: Vec<_> = services.iter().filter(|told| !own.contains(told)).copied().collect();
@@ -164,7 +173,7 @@ impl<'a> Host<'a> {
         self.install_filter()
     }
 
-    /// The inside addresses: where replies over either version of IP go.
+    /// Returns the IPv4 and IPv6 inside addresses, which are the next hops for replies.
     fn inside(&self) -> impl Iterator<Item = IpAddr> {
         let network = &self.config.network;
         [Some(IpAddr::from(network.inside)), network.inside_v6.map(IpAddr::from)]
@@ -185,25 +194,26 @@ impl<'a> Host<'a> {
             self.place_next_hop(&via, device)?;
         }
         let to = prefix.to_string();
-        // On a device without an address of the inside network the next hop is taken on trust.
+        // `onlink` accepts the next hop even on a device without an address in the inside network.
         ip(&["route", "replace", &to, "via", &via, "dev", device, "onlink"]).map(drop)
     }
 
-    /// Has the kernel look for the next hop of IPv6 on the way to the own member while that owns, and on the network
-    /// else. Older ones refuse a route through another device than the next hop's.
+    /// Routes the IPv6 next hop through the local device while the member on this host is the
+    /// owner, and through the network otherwise. Older kernels refuse a route whose device differs
+    /// from that of its next hop.
     fn place_next_hop(&self, inside: &str, device: &str) -> io::Result<()> {
         let Some(local) = &self.config.local else { return Ok(()) };
         let host = format!("{inside}/128");
         if device == local.device {
             return ip(&["-6", "route", "replace", &host, "dev", device]).map(drop);
         }
-        // It is there only after an ownership of the own member.
+        // The route exists only if the member on this host has been the owner.
         let _ = ip(&["-6", "route", "del", &host, "dev", &local.device]);
         Ok(())
     }
 
-    /// Has the inside addresses at the owner's station, whatever neighbours say. Beyond a router that is the router's
-    /// business.
+    /// Adds permanent neighbour entries that map the inside addresses to the owner's MAC address.
+    /// Does nothing for a target behind a router, because the router resolves these addresses.
     fn pin(&self, notice: &Notice, device: &str) -> io::Result<()> {
         if self.config.network.gateway.is_some() {
             return Ok(());
@@ -221,13 +231,13 @@ impl<'a> Host<'a> {
             return;
         }
         for inside in self.inside() {
-            // Unlike `del` no failure where nothing is pinned, as after an end in order.
+            // Unlike `del`, `flush` succeeds if no entry exists, as after a clean exit.
             let inside = inside.to_string();
             best_effort(ip(&["neigh", "flush", "to", &inside, "dev", device, "nud", "permanent"]));
         }
     }
 
-    /// Puts everything back, so that gratuitous ARP is followed again.
+    /// Reverts all changes, so that the host follows gratuitous ARP again.
     pub(super) fn restore(&mut self) {
         let network = &self.config.network;
         if self.config.marks.is_some() {
@@ -257,8 +267,8 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Protected sources may reach the service through the tun device, and through the own
-    /// member's device, and no other way.
+    /// Returns the nftables script that lets protected networks reach the services only through the
+    /// TUN device, the local member's device and loopback.
     fn filter(&self, tun: &str) -> String {
         let network = &self.config.network;
         let trusted = match &self.config.local {
@@ -275,7 +285,7 @@ impl<'a> Host<'a> {
                  counter name clear_dropped drop\n"
             )
         };
-        // An empty set is a mistake to the filter.
+        // nftables rejects an empty set.
         let has = |is_v6: bool| {
             network.protected.iter().any(|prefix| prefix.is_v6() == is_v6)
                 && services().any(|address| address.is_ipv6() == is_v6)
@@ -304,7 +314,8 @@ fn list(items: impl Iterator<Item = impl ToString>) -> String {
     items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// Packets the filter dropped because they came in clear; `None` without a filter.
+/// Returns the number of packets that the filter dropped for arriving without GUE, or `None` if
+/// there is no filter.
 pub(super) fn clear_dropped() -> Option<u64> {
     let listed = run("nft", &["-j", "list", "counter", "inet", TABLE, "clear_dropped"], None);
     let value: serde_json::Value = serde_json::from_str(&listed.ok()?).ok()?;
@@ -326,7 +337,8 @@ fn nft(script: &str) -> io::Result<String> {
     run("nft", &["-f", "-"], Some(script))
 }
 
-/// Runs a program to its end; what it says on failure is the error.
+/// Runs a program to completion and returns its output. On failure, the error includes its standard
+/// error.
 fn run(program: &str, arguments: &[&str], input: Option<&str>) -> io::Result<String> {
     let mut command = Command::new(program);
     command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());

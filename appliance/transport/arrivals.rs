@@ -1,9 +1,9 @@
 //! Incoming connections after their TLS handshake, which [`Handshakes`] does on another thread.
 //!
 //! ```text
-//!   handshake --> stranger (deadline) --[its first message, judged by the caller]--> known as W
-//!                     |                                                                |
-//!                     +--> late, refused, lost: ended and counted <--------------------+
+//!   handshake --> unidentified (deadline) --[caller checks the first message]--> identified as W
+//!                     |                                                             |
+//!                     +--> late, refused or lost: closed; refusals are counted <----+
 //! ```
 
 use super::channel::{Channel, Drained, End, QueueLimits, READ_BUDGET_BYTES};
@@ -17,33 +17,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-/// What is allowed to who arrives.
+/// The limits for incoming connections.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ArrivalLimits {
-    /// The most unfinished TLS handshakes, and also the most authenticated connections without a first message.
+    /// The most unfinished TLS handshakes, and also the most authenticated connections without a
+    /// first message.
     pub(crate) strangers: usize,
     /// The time for the handshake, and again for the first message.
     pub(crate) introduction_ms: u64,
-    /// What may wait to be written to one.
+    /// The limits of each connection's send queue.
     pub(crate) queue: QueueLimits,
-    /// The longest message a stranger may send.
+    /// The maximum message length before a client has identified itself.
     pub(crate) message_bytes: usize,
 }
 
-/// A connection that arrived.
+/// An incoming connection.
 #[derive(Debug)]
 pub(crate) struct Arrived<W> {
     pub(crate) channel: Box<Channel>,
     pub(crate) from: SocketAddr,
-    /// Who it is, once it said so.
+    /// The client's identity, once it has sent its first message.
     pub(crate) who: Option<W>,
     deadline: Nanos,
 }
 
-/// A listening socket and every connection that arrived at it.
+/// A listening socket and its incoming connections.
 #[derive(Debug)]
 pub(crate) struct Arrivals<W> {
-    /// Who comes here, for the log.
+    /// The kind of client, for log messages.
     kind: &'static str,
     limits: ArrivalLimits,
     registry: Registry,
@@ -55,10 +56,11 @@ pub(crate) struct Arrivals<W> {
 }
 
 impl<W: Copy + Eq> Arrivals<W> {
-    /// Listens on `address` under `token`; connections get the tokens from `tokens_from` on.
+    /// Listens on `address` with the poll token `token`. Connections get the tokens from
+    /// `tokens_from` on.
     ///
     /// # Errors
-    /// When the address cannot be listened on.
+    /// Fails if the address cannot be bound or the handshake thread cannot be started.
     pub(crate) fn bind(
         kind: &'static str,
         address: SocketAddr,
@@ -81,15 +83,15 @@ impl<W: Copy + Eq> Arrivals<W> {
         })
     }
 
-    /// The address that is listened on.
+    /// Returns the listening address.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the error of `getsockname`.
     pub(crate) fn local_address(&self) -> io::Result<SocketAddr> {
         self.handshakes.local_address()
     }
 
-    /// Who comes from now on is shown these and judged by them.
+    /// Uses `credentials` for all new connections.
     pub(crate) fn renew(&mut self, credentials: Credentials) {
         self.handshakes.renew(credentials.server());
     }
@@ -111,14 +113,16 @@ impl<W: Copy + Eq> Arrivals<W> {
         };
         let token = Token(self.next_token);
         self.next_token = self.next_token.checked_add(1).unwrap_or(self.tokens_from);
-        // The socket is writable, so an event follows even if the channel already holds all that was sent.
+        // The socket is writable, so an event follows even if the channel already holds all that
+        // was sent.
         let interest = Interest::READABLE | Interest::WRITABLE;
         if let Err(error) = self.registry.register(channel.stream_mut(), token, interest) {
             tracing::warn!(kind = self.kind, %from, %error, "cannot register an incoming TLS connection with the \
                 event loop");
             return true;
         }
-        // The time starts again, because the connection may have waited for a controller that was still starting.
+        // The time starts again, because the connection may have waited for a controller that was
+        // still starting.
         let deadline = now.plus_ms(self.limits.introduction_ms);
         self.connections.insert(token, Arrived { channel, from, who: None, deadline });
         let sources = self.strangers().map(|(token, arrived)| (*token, arrived.from.ip()));
@@ -141,19 +145,20 @@ impl<W: Copy + Eq> Arrivals<W> {
         self.connections.get_mut(&token)
     }
 
-    /// Everybody who has said who it is, with the certificate that proved it.
+    /// Returns each identified client with its certificate.
     pub(crate) fn certificates(&self) -> impl Iterator<Item = (W, &CertificateDer<'static>)> {
         let known = self.connections.values();
         known.filter_map(|arrived| Some((arrived.who?, arrived.channel.certificate()?)))
     }
 
-    /// The connection of `who`, if it is here.
+    /// Returns the connection of `who`, if there is one.
     pub(crate) fn find_mut(&mut self, who: W) -> Option<(Token, &mut Arrived<W>)> {
         let found = self.connections.iter_mut().find(|(_, arrived)| arrived.who == Some(who));
         found.map(|(token, arrived)| (*token, arrived))
     }
 
-    /// Reads what has come and writes what is due; messages wait in the channel then.
+    /// Reads and writes pending data. Received messages are then available from
+    /// [`Self::next_message`].
     pub(crate) fn pump(&mut self, token: Token) -> Result<Drained, End> {
         self.pump_some(token, READ_BUDGET_BYTES)
     }
@@ -166,28 +171,28 @@ impl<W: Copy + Eq> Arrivals<W> {
         Ok(if written == Drained::Partly { written } else { read })
     }
 
-    /// The next whole message of a connection.
+    /// Returns the next complete message of a connection.
     pub(crate) fn next_message(&mut self, token: Token) -> Result<Option<Vec<u8>>, End> {
         let Some(arrived) = self.connections.get_mut(&token) else { return Ok(None) };
         arrived.channel.next_message()
     }
 
-    /// There is more to read, and no event will tell.
+    /// Records that a connection has unread data that no poll event will signal.
     pub(crate) fn mark_unread(&mut self, token: Token) {
         self.unread.insert(token);
     }
 
-    /// Whether something was marked as unread.
+    /// Returns whether any connection is marked as unread.
     pub(crate) fn has_unread(&self) -> bool {
         !self.unread.is_empty()
     }
 
-    /// What was marked as unread; it is no longer.
+    /// Returns the connections marked as unread, and clears the marks.
     pub(crate) fn take_unread(&mut self) -> BTreeSet<Token> {
         std::mem::take(&mut self.unread)
     }
 
-    /// The connection is that of `who`, who has given its earlier ones up by coming anew.
+    /// Identifies a connection as `who`, and closes any earlier connection of `who`.
     pub(crate) fn introduce(&mut self, token: Token, who: W) {
         self.retain(|known| known != who);
         if let Some(arrived) = self.connections.get_mut(&token) {
@@ -195,7 +200,7 @@ impl<W: Copy + Eq> Arrivals<W> {
         }
     }
 
-    /// Closes the connections of everybody known for whom `keep` does not hold.
+    /// Closes the identified connections for which `keep` returns false.
     pub(crate) fn retain(&mut self, keep: impl Fn(W) -> bool) {
         let unread = &mut self.unread;
         self.connections.retain(|token, arrived| {
@@ -207,12 +212,12 @@ impl<W: Copy + Eq> Arrivals<W> {
         });
     }
 
-    /// When the next stranger has taken too long.
+    /// Returns the earliest deadline of an unidentified connection.
     pub(crate) fn poll_timeout(&self) -> Option<Nanos> {
         self.strangers().map(|(_, arrived)| arrived.deadline).min()
     }
 
-    /// Gives up who did not say in time who it is.
+    /// Closes the connections that have not identified themselves in time.
     pub(crate) fn handle_timeout(&mut self, now: Nanos) {
         let late: Vec<Token> = self
             .strangers()
@@ -224,7 +229,7 @@ impl<W: Copy + Eq> Arrivals<W> {
         }
     }
 
-    /// Closes a connection, counts why, and says whose it was.
+    /// Closes a connection, counts a refusal, and returns the client's identity if it is known.
     pub(crate) fn end(&mut self, token: Token, end: &End) -> Option<W> {
         self.unread.remove(&token);
         let Arrived { from, who, .. } = self.connections.remove(&token)?;

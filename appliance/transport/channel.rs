@@ -1,4 +1,4 @@
-//! One TLS connection: bytes in and out of a socket that never blocks.
+//! One TLS connection over a non-blocking socket, with a bounded send queue.
 
 use super::frame::{Assembler, Frames, TooLong};
 use super::refusal::Refusal;
@@ -9,19 +9,19 @@ use rustls::pki_types::CertificateDer;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 
-/// Bytes read from one socket before others get their turn.
+/// The maximum number of bytes read from one socket at a time.
 pub(super) const READ_BUDGET_BYTES: usize = 1024 * 1024;
 
-/// Bytes written to one socket before others get their turn: a receiver that keeps up with the sealing of
-/// a snapshot would hold the controller for as long as that takes.
+/// The maximum number of bytes written to one socket at a time. Without it, sending to a fast
+/// receiver would block the controller until a whole snapshot is encrypted.
 const WRITE_BUDGET_BYTES: usize = 256 * 1024;
 
-/// Why a channel is over.
+/// The reason why a channel has ended.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// The other side closed it, or the network lost it.
+    /// The peer closed the connection, or the network failed.
     Lost(io::Error),
-    /// We refuse to go on.
+    /// The connection was refused because of a TLS or protocol error.
     Refused(Refusal),
 }
 
@@ -31,18 +31,18 @@ impl From<io::Error> for End {
     }
 }
 
-/// What a call to [`Channel::read`] left behind in the socket, or one to [`Channel::flush`] in the
-/// queue.
+/// Whether [`Channel::read`] or [`Channel::flush`] has done all the work that is currently
+/// possible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Drained {
-    /// Nothing: the next event tells of more.
+    /// No work is left. The next poll event signals more.
     Wholly,
-    /// More: call again without waiting for an event.
+    /// Work is left. Call again without waiting for an event.
     Partly,
 }
 
-/// How much may wait in a channel. When it is full, the oldest message goes: Raft repeats what is
-/// lost, and what is newer says more.
+/// The limits of a channel's send queue. A full queue drops its oldest message, because Raft
+/// retransmits and newer messages are more useful.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueueLimits {
     pub(crate) messages: usize,
@@ -55,10 +55,10 @@ pub(crate) struct Channel {
     stream: TcpStream,
     tls: Connection,
     assembler: Assembler,
-    /// Messages; the first may be on its way already.
+    /// The messages to send. The first may be partly sent.
     queue: VecDeque<MessageBytes>,
     queued_bytes: usize,
-    /// The first one as frames, as far as TLS has taken it.
+    /// The framing progress of the first message.
     frames: Frames,
     limits: QueueLimits,
     dropped: u64,
@@ -89,7 +89,7 @@ impl Channel {
         &mut self.stream
     }
 
-    /// Allows received messages of another length from now on.
+    /// Sets the maximum length of received messages.
     pub(crate) const fn allow(&mut self, message_bytes_max: usize) {
         self.assembler.allow(message_bytes_max);
     }
@@ -98,17 +98,17 @@ impl Channel {
         self.tls.is_handshaking()
     }
 
-    /// The certificate the other side proved to have the key of.
+    /// Returns the peer's authenticated certificate.
     pub(crate) fn certificate(&self) -> Option<&CertificateDer<'static>> {
         self.tls.peer_certificates().and_then(<[_]>::first)
     }
 
-    /// Messages that had to go because the queue was full, since the last call.
+    /// Returns the number of messages dropped from the full queue since the last call.
     pub(crate) const fn take_dropped(&mut self) -> u64 {
         std::mem::replace(&mut self.dropped, 0)
     }
 
-    /// Messages handed to the system as a whole, since the last call.
+    /// Returns the number of messages completely passed to TLS since the last call.
     pub(crate) const fn take_completed(&mut self) -> u64 {
         std::mem::replace(&mut self.completed, 0)
     }
@@ -119,7 +119,8 @@ impl Channel {
         self.queued_bytes = self.queued_bytes.saturating_add(message.len());
         self.queue.push_back(message);
         while self.over_full() {
-            // A message that TLS has begun to take must be finished, or the frames lose their sync.
+            // A partly sent message must be finished, or the receiver would lose the frame
+            // boundaries.
             let oldest = usize::from(self.frames.has_begun());
             let Some(dropped) = self.queue.remove(oldest) else { break };
             if oldest == 0 {
@@ -130,18 +131,18 @@ impl Channel {
         }
     }
 
-    /// Whether nothing waits to be written.
+    /// Returns whether the send queue is empty.
     pub(crate) fn is_idle(&self) -> bool {
         self.queue.is_empty()
     }
 
     fn over_full(&self) -> bool {
-        // The last message always stays, however long.
+        // The newest message is always kept, whatever its length.
         let full = self.queue.len() > self.limits.messages || self.queued_bytes > self.limits.bytes;
         full && self.queue.len() > 1 + usize::from(self.frames.has_begun())
     }
 
-    /// Writes until the socket takes no more, nothing is left, or others are to have their turn.
+    /// Writes until the socket would block, the queue is empty, or the write budget is used up.
     pub(crate) fn flush(&mut self) -> Result<Drained, End> {
         let mut budget = WRITE_BUDGET_BYTES;
         while budget > 0 {
@@ -160,7 +161,7 @@ impl Channel {
         Ok(Drained::Partly)
     }
 
-    /// Writes until the socket takes no more or nothing is left: where all messages are small.
+    /// Writes until the socket would block or the queue is empty. Use this only for small messages.
     pub(crate) fn flush_all(&mut self) -> Result<(), End> {
         while self.flush()? == Drained::Partly {}
         Ok(())
@@ -184,8 +185,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Reads what has arrived; [`Channel::next_message`] has it. What arrived before the end of the
-    /// channel is there, too.
+    /// Reads available data for [`Channel::next_message`]. Messages that arrived before an error
+    /// remain available.
     pub(crate) fn read(&mut self) -> Result<Drained, End> {
         self.read_some(READ_BUDGET_BYTES)
     }
@@ -203,7 +204,7 @@ impl Channel {
             let state = match self.tls.process_new_packets() {
                 Ok(state) => state,
                 Err(error) => {
-                    // Best effort: the other side's log should say why, too.
+                    // Send the alert if possible, so that the peer can log the reason too.
                     let _told = self.tls.write_tls(&mut self.stream);
                     return Err(End::Refused(Refusal::of(&error)));
                 }
@@ -225,13 +226,13 @@ impl Channel {
         Ok(())
     }
 
-    /// The next message that has arrived whole. One at a time, because the first one decides how
-    /// long the others may be.
+    /// Returns the next complete message. Messages are parsed one at a time, because the first
+    /// determines the length limit of the others.
     pub(crate) fn next_message(&mut self) -> Result<Option<Vec<u8>>, End> {
         self.assembler.next_message().map_err(|TooLong| End::Refused(Refusal::MessageTooLong))
     }
 
-    /// Says goodbye, as far as that is possible without waiting.
+    /// Sends a TLS `close_notify`, if that is possible without blocking.
     pub(crate) fn close(&mut self) {
         self.tls.send_close_notify();
         let _told = self.tls.write_tls(&mut self.stream);

@@ -1,4 +1,4 @@
-//! Messages as frames, so that a receiver knows how much it must be ready to hold.
+//! Splits messages into length-prefixed frames, so that a receiver knows how much to buffer.
 //!
 //! ```text
 //!   +-+-------------------------------+----------------...
@@ -9,33 +9,33 @@
 
 use holdfast_replica::MessageBytes;
 
-/// Longest payload of one frame; a longer message travels in several.
+/// The maximum payload of one frame. A longer message is split into several frames.
 const FRAME_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes in front of a payload.
+/// The length of a frame header.
 const HEADER_BYTES: usize = 4;
 
 const MORE: u32 = 1 << 31;
 
-/// The bytes are not frames of this protocol.
+/// The error for a frame or message that exceeds its length limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TooLong;
 
-/// A message as frames, of which no more than one is ever made.
+/// An encoder that splits a message into frames, and builds only one frame at a time.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
-    /// The present one, with its header.
+    /// The current frame, with its header.
     frame: Vec<u8>,
     taken_of_frame: usize,
-    /// How much of the message is in frames by now, the present one included.
+    /// The number of message bytes framed so far, including the current frame.
     framed: usize,
     ended: bool,
     begun: bool,
 }
 
 impl Frames {
-    /// What is left of the present frame of `message`, or the whole next one; `None` when all of it was
-    /// taken. The message must be the same until [`Frames::begin_anew`].
+    /// Returns the rest of the current frame of `message`, or the next frame, or `None` at the end
+    /// of the message. `message` must stay the same until [`Frames::begin_anew`].
     pub(super) fn rest(&mut self, message: &MessageBytes) -> Option<&[u8]> {
         if self.taken_of_frame == self.frame.len() {
             if self.ended {
@@ -60,24 +60,24 @@ impl Frames {
         self.taken_of_frame = 0;
     }
 
-    /// So much of what [`Frames::rest`] gave was taken.
+    /// Marks `taken` bytes of the slice from [`Frames::rest`] as consumed.
     pub(super) fn advance(&mut self, taken: usize) {
         self.taken_of_frame = self.taken_of_frame.saturating_add(taken).min(self.frame.len());
         self.begun |= taken > 0;
     }
 
-    /// Whether anything of the message was taken.
+    /// Returns whether any part of the message has been consumed.
     pub(super) fn has_begun(&self) -> bool {
         self.begun
     }
 
-    /// Another message is next.
+    /// Resets the encoder for the next message.
     pub(super) fn begin_anew(&mut self) {
         *self = Self::default();
     }
 }
 
-/// Puts messages together again.
+/// A decoder that reassembles messages from frames.
 #[derive(Debug)]
 pub(super) struct Assembler {
     received: Vec<u8>,
@@ -91,7 +91,7 @@ impl Assembler {
         Self { received: Vec::new(), message: Vec::new(), message_bytes_max }
     }
 
-    /// Allows messages of another length from now on.
+    /// Sets the maximum message length.
     pub(super) const fn allow(&mut self, message_bytes_max: usize) {
         self.message_bytes_max = message_bytes_max;
     }
@@ -100,7 +100,7 @@ impl Assembler {
         self.received.extend_from_slice(bytes);
     }
 
-    /// The next whole message, if it is here.
+    /// Returns the next complete message, if there is one.
     pub(super) fn next_message(&mut self) -> Result<Option<Vec<u8>>, TooLong> {
         loop {
             let Some((header, rest)) = self.received.split_first_chunk::<HEADER_BYTES>() else {
@@ -130,7 +130,7 @@ mod tests {
         let message = MessageBytes::from(message.to_vec());
         let (mut frames, mut bytes) = (Frames::default(), Vec::new());
         while let Some(rest) = frames.rest(&message) {
-            // As TLS does, that takes so much at a time.
+            // Consume a limited amount at a time, as TLS does.
             let taken = &rest[..rest.len().min(65_536)];
             bytes.extend_from_slice(taken);
             let taken = taken.len();
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_of_every_awkward_length_survive_any_cut() {
+    fn framed_messages_of_boundary_lengths_are_reassembled_from_any_chunk_size() {
         for length in [0, 1, FRAME_BYTES_MAX, FRAME_BYTES_MAX + 1, 3 * FRAME_BYTES_MAX] {
             let message: Vec<u8> = (0..length).map(|i| i as u8).collect();
             let bytes = encoded(&message);
@@ -164,7 +164,7 @@ mod tests {
         assembler.push(&11u32.to_be_bytes());
         assert_eq!(assembler.next_message(), Err(TooLong));
 
-        // Ten allowed bytes, and the announcement of one more.
+        // Ten allowed bytes, followed by the header of a frame with one more.
         let mut assembler = Assembler::new(10);
         assembler.push(&(MORE | 10).to_be_bytes());
         assembler.push(&[0; 10]);

@@ -1,17 +1,17 @@
-//! The first message of a connection: who speaks to whom, and for what.
+//! The first message of a connection, which names the sender, the receiver and the purpose.
 
 use holdfast_replica::Lane;
 
 const MAGIC: [u8; 4] = *b"HFT1";
-/// Magic, sender, receiver, lane.
+/// The length of a greeting: magic, sender, receiver and purpose.
 pub(super) const GREETING_BYTES: usize = 21;
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Messages of a member.
+    /// The connection carries one lane of a member's messages.
     Lane(Lane),
-    /// Its guardian says when it is dead.
+    /// The connection carries the crash reports of a member's guardian.
     Guardian,
 }
 
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_greeting_survives_and_nothing_else_is_one() {
+    fn a_greeting_round_trips_and_malformed_greetings_are_rejected() {
         let greeting = Greeting { from: 3, to: 1, purpose: Purpose::Guardian };
         assert_eq!(Greeting::decode(&greeting.encode()), Some(greeting));
         let greeting = Greeting { purpose: Purpose::Lane(Lane::Append), ..greeting };

@@ -1,8 +1,9 @@
 //! The thread that accepts the connections of one listener and does their TLS handshakes.
 //!
-//! The controller gets a connection only after the client has proved a certificate of the cluster, so unauthenticated
-//! clients cannot even wake it. The thread has normal priority. It serves the members' addresses first, and all other
-//! addresses in rotation within [`OTHERS_PERCENT`] of its time.
+//! The controller gets a connection only after the client has proved a certificate of the cluster,
+//! so unauthenticated clients cannot even wake it. The thread has normal priority. It serves the
+//! members' addresses first, and all other addresses in rotation within [`OTHERS_PERCENT`] of its
+//! time.
 
 use super::arrivals::ArrivalLimits;
 use super::channel::{Channel, Drained, End};
@@ -29,13 +30,15 @@ use std::time::Duration;
 
 const LISTENER: Token = Token(0);
 
-/// The handshakes of a member's address that do not count when the table is full: three lanes and a guardian, twice.
+/// The handshakes of a member's address that do not count when the table is full: three lanes and a
+/// guardian, twice.
 const MEMBER_HANDSHAKES: usize = 8;
 
 /// The share of the thread's time for handshakes from addresses that are not members'.
 const OTHERS_PERCENT: u64 = 50;
 
-/// The connections that the kernel keeps until they are accepted. Beyond that it drops SYNs, also those of members.
+/// The connections that the kernel keeps until they are accepted. Beyond that it drops SYNs, also
+/// those of members.
 const BACKLOG: i32 = 1_024;
 
 /// The most connections that are accepted between two steps of handshakes.
@@ -61,7 +64,8 @@ struct Shared {
     refusals: RefusalCounters,
     /// Connections whose handshake is complete, at most [`ArrivalLimits::strangers`].
     authenticated: ArrayQueue<Incoming>,
-    /// An eventfd in the controller's poll. That poll is edge-triggered, so the counter need not be read.
+    /// An eventfd in the controller's poll. That poll is edge-triggered, so the counter need not be
+    /// read.
     wake: OwnedFd,
     /// The newest value of each setting, until the thread takes it.
     tls: ArrayQueue<Arc<ServerConfig>>,
@@ -74,7 +78,8 @@ struct Shared {
 pub(super) struct Handshakes(Arc<Shared>);
 
 impl Handshakes {
-    /// Listens on `address`. `token` becomes ready in `registry` when [`Self::pop`] has a connection.
+    /// Listens on `address`. `token` becomes ready in `registry` when [`Self::pop`] has a
+    /// connection.
     pub(super) fn start(
         kind: &'static str,
         address: SocketAddr,
@@ -121,8 +126,8 @@ impl Drop for Handshakes {
     }
 }
 
-/// Returns the connection that a full table loses: the oldest one of the address that has the most. `table` lists the
-/// connections from the oldest to the newest.
+/// Returns the connection that a full table loses: the oldest one of the address that has the most.
+/// `table` lists the connections from the oldest to the newest.
 pub(super) fn victim(
     table: impl Iterator<Item = (Token, IpAddr)>,
     members: &BTreeSet<IpAddr>,
@@ -147,7 +152,8 @@ struct Acceptor {
     poll: Poll,
     tls: Arc<ServerConfig>,
     members: BTreeSet<IpAddr>,
-    /// The unfinished handshakes, at most [`ArrivalLimits::strangers`]. Tokens count up, so the oldest comes first.
+    /// The unfinished handshakes, at most [`ArrivalLimits::strangers`]. Tokens count up, so the
+    /// oldest comes first.
     table: BTreeMap<Token, Incoming>,
     last_token: usize,
     member_queue: FairQueue<IpAddr>,

@@ -1,26 +1,27 @@
-//! How members talk: length-prefixed messages over mutual TLS 1.3, three lanes to each member.
+//! The transport between members: length-prefixed messages over mutual TLS 1.3. Each member opens
+//! three connections (lanes) to every other member.
 //!
 //! ```text
-//!   member A                                             member B
-//!     heartbeat  --- TLS: greeting, messages ------------>
-//!     append     --- TLS: greeting, messages ------------>     each side dials its own three
-//!     snapshot   --- TLS: greeting, messages ------------>     connections and only writes there
-//!                <--------------------------- and B's three
+//!   member A                                          member B
+//!     heartbeat  --- TLS: greeting, messages --------->
+//!     append     --- TLS: greeting, messages --------->   each side opens its own three
+//!     snapshot   --- TLS: greeting, messages --------->   connections and writes only to those
+//!                <------------------------ and B's three
 //! ```
 //!
-//! What it is: sockets that never block, driven by the controller's `mio::Poll`. What it is not: it
-//! does not look into messages and repeats none; Raft does.
+//! The sockets are non-blocking and driven by the controller's `mio::Poll`. The transport does not
+//! parse or retransmit messages; Raft does.
 //!
-//! Contract:
-//! * `from` of a message is what the certificate of its connection proves;
-//! * each lane keeps the order of its messages and may lose any of them;
-//! * a member's guardian has a connection of its own, and says nothing but [`TransportEvent::Died`];
-//! * a heartbeat goes in its lane and beside it in the append lane, so that one held up by lost segments
-//!   does not cost the lease: its reader gets it twice;
-//! * nothing here waits: a member that does not read loses its oldest messages, a member that does not
-//!   answer is dialled again with growing pauses;
-//! * the TLS handshakes of incoming connections run on a thread of their own;
-//! * whoever is refused is counted under a [`Refusal`].
+//! Guarantees:
+//! * The `from` of a message is authenticated by its connection's certificate.
+//! * Each lane keeps its messages in order, but may lose any of them.
+//! * A member's guardian has its own connection, which produces only [`TransportEvent::Died`].
+//! * A heartbeat is also sent on the append lane, so that lost segments on one connection do not
+//!   cost the lease. The receiver may get it twice.
+//! * Nothing blocks. A member that does not read loses its oldest messages, and an unreachable
+//!   member is retried with increasing delays.
+//! * The TLS handshakes of incoming connections run on a separate thread.
+//! * Every refused connection is counted under a [`Refusal`].
 
 mod arrivals;
 mod channel;
@@ -52,10 +53,11 @@ use std::time::Duration;
 /// The lanes, in the order of their urgency.
 const LANES: [Lane; 3] = [Lane::Heartbeat, Lane::Append, Lane::Snapshot];
 
-/// Tokens of connections that are made; those that arrive get the ones behind.
+/// The number of poll tokens reserved for outgoing connections. Incoming connections get the tokens
+/// after these.
 const DIALLED_TOKENS: usize = 128;
 
-/// What arrives is only read from.
+/// The limits for incoming connections, which are only read from.
 const ARRIVALS: ArrivalLimits = ArrivalLimits {
     // Three lanes and the guardians of seven members, twice.
     strangers: 56,
@@ -64,52 +66,54 @@ const ARRIVALS: ArrivalLimits = ArrivalLimits {
     message_bytes: GREETING_BYTES,
 };
 
-/// First and longest pause before a member is dialled again.
+/// The initial and the maximum delay before reconnecting to a member.
 const REDIAL_MS: (u64, u64) = (5, 200);
 
-/// Pause before a member that was refused is dialled again: certificates do not change quickly.
+/// The delay before reconnecting after a refusal. It is longer because certificates do not change
+/// quickly.
 const REFUSED_REDIAL_MS: u64 = 1_000;
 
-/// How long a connection may take to stand. Shorter than the system's first repetition of a SYN
-/// (1 s), because dialling anew finds a member sooner that has just come back.
+/// The TCP connect timeout. It is shorter than the kernel's first SYN retransmission (1 s), because
+/// a new attempt finds a restarted member sooner.
 const CONNECT_MS: u64 = 300;
 
-/// How long a connection stays open once another one has its place: the other side is to hear of that one first, or it
-/// would take this one's end for that of the member.
+/// The time for which a replaced connection stays open. The peer must see the replacement first, or
+/// it would take the close for a failure of this member.
 const REPLACED_MS: u64 = 1_000;
 
-/// How long a connection may take from standing to its greeting.
+/// The time allowed for the TLS handshake and the greeting after the TCP connection is established.
 const GREETING_MS: u64 = 3_000;
 
-/// How long sent bytes may stay unacknowledged before the connection is given up.
+/// The time for which sent data may stay unacknowledged before the connection is closed
+/// (`TCP_USER_TIMEOUT`).
 const USER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What happened between members.
+/// An event on the connections between members.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TransportEvent {
     /// A message arrived.
     Message {
-        /// Who sent it, by its certificate.
+        /// The sender, as authenticated by its certificate.
         from: u64,
         /// The message.
         bytes: Vec<u8>,
     },
-    /// A process of a member is dead, as its guardian has proved.
+    /// A member's guardian has proved that a daemon process of that member is dead.
     Died {
-        /// Whose, by the guardian's certificate.
+        /// The member, as authenticated by the guardian's certificate.
         member: u64,
-        /// The number that the process drew.
+        /// The random number that identifies the process.
         process: u64,
     },
-    /// The connections to a member stand.
+    /// All lanes to a member are connected.
     Up(u64),
     /// A connection with a member broke; messages may be lost.
     Down(u64),
-    /// A message of the snapshot lane was handed over whole, or was lost.
+    /// A message on the snapshot lane was sent completely, or was lost.
     SnapshotSent {
-        /// To whom.
+        /// The receiving member.
         to: u64,
-        /// Whether it was handed over.
+        /// Whether the message was sent completely.
         delivered: bool,
     },
 }
@@ -125,7 +129,7 @@ pub struct Transport {
     /// Ids that were removed from the cluster.
     retired: BTreeSet<u64>,
     dialled: BTreeMap<Token, Dialled>,
-    /// Connections that would take more, and no event will tell.
+    /// The connections with unsent data that no poll event will signal.
     unsent: BTreeSet<Token>,
     /// Connections to read from, by member and lane.
     arrivals: Arrivals<(u64, Purpose)>,
@@ -133,16 +137,16 @@ pub struct Transport {
     dropped_messages: u64,
 }
 
-/// A connection we make, to write to.
+/// An outgoing connection, which is only written to.
 #[derive(Debug)]
 struct Dialled {
     member: u64,
     lane: Lane,
     state: DialState,
     pause_ms: u64,
-    /// Snapshots queued and neither handed over nor lost yet.
+    /// The number of snapshots that are queued and neither sent nor lost yet.
     snapshots: u64,
-    /// The connection whose place it takes once it stands.
+    /// The connection that this connection replaces once it is established.
     replaces: Option<Token>,
 }
 
@@ -152,7 +156,7 @@ impl Dialled {
         Self { member, lane, state, pause_ms: REDIAL_MS.0, snapshots: 0, replaces }
     }
 
-    /// Whether it is the one connection of its lane, standing or not.
+    /// Returns whether this is its lane's current connection, established or not.
     const fn serves(&self) -> bool {
         self.replaces.is_none() && !matches!(self.state, DialState::Replaced { .. })
     }
@@ -174,7 +178,7 @@ enum DialState {
     Up {
         channel: Box<Channel>,
     },
-    /// Another one has its place.
+    /// Another connection has replaced this connection.
     Replaced {
         channel: Box<Channel>,
         until: Nanos,
@@ -183,11 +187,11 @@ enum DialState {
 
 const fn queue_limits(lane: Lane) -> QueueLimits {
     match lane {
-        // A heartbeat that waited for 64 younger ones says nothing any more.
+        // A heartbeat is useless once 64 newer heartbeats are queued.
         Lane::Heartbeat => QueueLimits { messages: 64, bytes: 1024 * 1024 },
-        // Raft keeps at most some hundred appends in flight.
+        // Raft keeps at most a few hundred appends in flight.
         Lane::Append => QueueLimits { messages: 1_024, bytes: 64 * 1024 * 1024 },
-        // One under way and one newer.
+        // Room for the snapshot being sent and one newer snapshot.
         Lane::Snapshot => {
             QueueLimits { messages: 2, bytes: 2 * holdfast_replica::ENVELOPE_BYTES_MAX }
         }
@@ -203,11 +207,11 @@ const fn message_bytes_max(lane: Lane) -> usize {
 }
 
 impl Transport {
-    /// Listens on `address` for the members `members` (without `own`) and dials them. Every token
-    /// from `first_token` on belongs to the transport.
+    /// Listens on `address` and connects to `members`, which must not include `own`. The transport
+    /// uses all poll tokens from `first_token` on.
     ///
     /// # Errors
-    /// When the address cannot be listened on.
+    /// Fails if the address cannot be bound.
     pub fn new(
         own: u64,
         address: SocketAddr,
@@ -241,10 +245,10 @@ impl Transport {
         })
     }
 
-    /// Connects to `members` and to nobody else from now on; those of `retired` are refused by name.
+    /// Replaces the members to connect to. Members in `retired` are refused.
     ///
-    /// A member that is in neither may still arrive with a certificate of this cluster: it may
-    /// know of a change before this member does.
+    /// A member that is in neither set may still connect with a certificate of this cluster,
+    /// because it may learn of a membership change before this member does.
     pub fn set_members(&mut self, members: BTreeMap<u64, SocketAddr>, retired: BTreeSet<u64>) {
         let moved = |id: &u64| self.members.get(id) != members.get(id);
         let stale: BTreeSet<u64> = self.members.keys().copied().filter(moved).collect();
@@ -261,13 +265,13 @@ impl Transport {
         (self.members, self.retired) = (members, retired);
     }
 
-    /// The first token of a connection to make that is not in use.
+    /// Returns the first unused token for an outgoing connection.
     fn free_token(&self) -> Option<Token> {
         let tokens = (1..DIALLED_TOKENS).map(|at| Token(self.first_token.saturating_add(at)));
         tokens.into_iter().find(|token| !self.dialled.contains_key(token))
     }
 
-    /// Members to whom every lane stands.
+    /// Returns the members to which all lanes are connected.
     pub fn connected_members(&self) -> impl Iterator<Item = u64> {
         self.members.keys().copied().filter(|member| self.connected(*member))
     }
@@ -278,15 +282,15 @@ impl Transport {
         known.filter(|(_, purpose)| *purpose == Purpose::Guardian).map(|(member, _)| member)
     }
 
-    /// The address that is listened on.
+    /// Returns the listening address.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the error of `getsockname`.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         self.arrivals.local_address()
     }
 
-    /// Days for which the certificates of this member and of those it is connected with are valid.
+    /// Returns the days until the certificates of this member and the connected members expire.
     #[must_use]
     pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
         let own = self.credentials.own_days_left(now_unix_ms).map(|days| (self.own, days));
@@ -298,25 +302,25 @@ impl Transport {
         own.into_iter().chain(others).collect()
     }
 
-    /// Days for which every authority that is believed is valid.
+    /// Returns the days until the first of the trusted CAs expires.
     #[must_use]
     pub fn authority_days(&self, now_unix_ms: u64) -> Option<i64> {
         self.credentials.authority_days_left(now_unix_ms)
     }
 
-    /// Refused connections by reason.
+    /// Returns the numbers of refused connections, by reason.
     #[must_use]
     pub fn refusals(&self) -> &RefusalCounters {
         self.arrivals.refusals()
     }
 
-    /// Messages that were dropped because no connection stood or its queue was full.
+    /// Returns the number of messages dropped because their lane was down or its queue was full.
     #[must_use]
     pub const fn dropped_messages(&self) -> u64 {
         self.dropped_messages
     }
 
-    /// Whether every lane to `member` stands.
+    /// Returns whether all lanes to `member` are connected.
     #[must_use]
     pub fn connected(&self, member: u64) -> bool {
         let serves = |dialled: &&Dialled| dialled.member == member && dialled.serves();
@@ -324,8 +328,8 @@ impl Transport {
         lanes.peek().is_some() && lanes.all(|lane| matches!(lane.state, DialState::Up { .. }))
     }
 
-    /// Sends a message, or drops it when the lane does not stand. One of [`Lane::Heartbeat`] goes
-    /// twice, see [`Transport::send_beside`].
+    /// Sends a message, or drops it if the lane is down. A [`Lane::Heartbeat`] message is sent
+    /// twice; see [`Transport::send_beside`].
     pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
         let beside = (lane == Lane::Heartbeat).then(|| bytes.clone());
         self.send_in(now, to, lane, bytes);
@@ -334,11 +338,11 @@ impl Transport {
         }
     }
 
-    /// Sends a heartbeat in the append lane as well, where nothing waits in it.
+    /// Sends a copy of a heartbeat on the append lane, if that lane is idle.
     ///
-    /// A segment that is lost twice holds its TCP connection up for the system's shortest retransmission
-    /// timeout, 200 ms: several leases. The other connection has nothing to do with that. Raft takes
-    /// a message twice, and late, as it takes what any network does.
+    /// A segment that is lost twice stalls its TCP connection for the minimum retransmission
+    /// timeout of 200 ms, which is several leases. The other connection is not affected. Raft
+    /// tolerates duplicate and late messages.
     fn send_beside(&mut self, now: Nanos, to: u64, bytes: MessageBytes) {
         let Some((token, dialled)) = self.serving(to, Lane::Append) else { return };
         if let DialState::Up { channel } = &mut dialled.state
@@ -350,7 +354,7 @@ impl Transport {
         }
     }
 
-    /// The connection that `lane` to a member has at the moment.
+    /// Returns the current connection of `lane` to a member.
     fn serving(&mut self, to: u64, lane: Lane) -> Option<(Token, &mut Dialled)> {
         let serves = |d: &Dialled| d.member == to && d.lane == lane && d.serves();
         let found = self.dialled.iter_mut().find(|(_, dialled)| serves(dialled));
@@ -374,12 +378,13 @@ impl Transport {
         }
     }
 
-    /// What happened next, if anything.
+    /// Returns the next event, if there is one.
     pub fn poll_event(&mut self) -> Option<TransportEvent> {
         self.events.pop_front()
     }
 
-    /// The same without the copy of a message that came together with it: each would be answered in two lanes again.
+    /// Like [`Self::poll_event`], but drops a duplicate that directly follows a message, because
+    /// each copy would again be answered on two lanes.
     fn poll_event_once(&mut self) -> Option<TransportEvent> {
         let event = self.poll_event()?;
         if matches!(event, TransportEvent::Message { .. }) && self.events.front() == Some(&event) {
@@ -388,7 +393,7 @@ impl Transport {
         Some(event)
     }
 
-    /// Takes an event of the poll.
+    /// Handles a poll event.
     pub fn handle_event(&mut self, now: Nanos, token: Token) {
         if token.0 == self.first_token {
             while self.arrivals.accept_one(now) {}
@@ -399,13 +404,13 @@ impl Transport {
         }
     }
 
-    /// Whether [`Transport::handle_unfinished`] has something to do without any event.
+    /// Returns whether [`Transport::handle_unfinished`] has work that no poll event will signal.
     #[must_use]
     pub fn has_unfinished(&self) -> bool {
         self.arrivals.has_unread() || !self.unsent.is_empty()
     }
 
-    /// Goes on where a turn ended before everything was read or written.
+    /// Continues the reads and writes that used up their budget.
     pub fn handle_unfinished(&mut self, now: Nanos) {
         for token in std::mem::take(&mut self.unsent) {
             self.pump_dialled(now, token);
@@ -415,7 +420,7 @@ impl Transport {
         }
     }
 
-    /// When [`Transport::handle_timeout`] is due.
+    /// Returns the time at which [`Transport::handle_timeout`] must be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
         let dialled = self.dialled.values().filter_map(|dialled| match dialled.state {
@@ -428,7 +433,7 @@ impl Transport {
         dialled.chain(self.arrivals.poll_timeout()).min()
     }
 
-    /// Dials who is due and gives up what took too long.
+    /// Starts the connection attempts that are due, and closes connections that have timed out.
     pub fn handle_timeout(&mut self, now: Nanos) {
         let due: Vec<Token> = self.dialled.keys().copied().collect();
         for token in due {
@@ -449,7 +454,7 @@ impl Transport {
         self.arrivals.handle_timeout(now);
     }
 
-    /// Says goodbye to everybody.
+    /// Sends a TLS `close_notify` on all established outgoing connections.
     pub fn close(&mut self) {
         for dialled in self.dialled.values_mut() {
             if let DialState::Up { channel } = &mut dialled.state {
@@ -468,7 +473,7 @@ impl Transport {
             self.registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
             let tls =
                 ClientConnection::new(self.credentials.client(), name).map_err(io::Error::other)?;
-            // Nothing but TLS itself is ever expected from a connection that was dialled.
+            // No application data is expected on an outgoing connection.
             Ok(Box::new(Channel::new(stream, tls.into(), queue_limits(dialled.lane), 0)))
         };
         match connect() {
@@ -480,7 +485,7 @@ impl Transport {
         }
     }
 
-    /// A connection that was dialled may have come further, or have ended.
+    /// Advances an outgoing connection after a poll event.
     fn progress_dialled(&mut self, now: Nanos, token: Token) {
         let Some(dialled) = self.dialled.get_mut(&token) else { return };
         if let DialState::Replaced { channel, .. } = &mut dialled.state {
@@ -598,7 +603,7 @@ impl Transport {
 
     fn read_arrived(&mut self, now: Nanos, token: Token) {
         let outcome = self.arrivals.pump(token);
-        // What arrived before the end counts.
+        // Process the messages that arrived before the connection ended.
         match self.take_messages(now, token).and(outcome) {
             Ok(Drained::Wholly) => {}
             Ok(Drained::Partly) => self.arrivals.mark_unread(token),
@@ -621,7 +626,7 @@ impl Transport {
                 return Ok(());
             }
             Some((member, Purpose::Guardian)) => {
-                // What a later release says behind it is left alone.
+                // Ignore any bytes that a later release appends.
                 let process = bytes.first_chunk().map(|number| u64::from_be_bytes(*number));
                 let died = process.map(|process| TransportEvent::Died { member, process });
                 self.events.extend(died);
@@ -648,12 +653,13 @@ impl Transport {
         }
         let who = (greeting.from, greeting.purpose);
         let Purpose::Lane(lane) = greeting.purpose else {
-            // It outlives its member: nothing follows from it being here.
+            // A guardian outlives its daemon, so its connection does not show that the member is
+            // up.
             self.arrivals.introduce(token, who);
             return Ok(());
         };
         arrived.channel.allow(message_bytes_max(lane));
-        // What the connection before has brought counts.
+        // First process any messages left on the previous connection.
         if let Some((former, _)) = self.arrivals.find_mut(who) {
             self.read_arrived(now, former);
         }
@@ -665,7 +671,7 @@ impl Transport {
         Ok(())
     }
 
-    /// A member that has just dialled us is there: no need to wait with dialling it.
+    /// Reconnects without delay to a member that has just connected to us, and so must be up.
     fn dial_soon(&mut self, now: Nanos, member: u64) {
         for dialled in self.dialled.values_mut().filter(|dialled| dialled.member == member) {
             dialled.pause_ms = REDIAL_MS.0;
@@ -687,20 +693,20 @@ impl Transport {
     }
 }
 
-/// The first message of a guardian's connection. Those behind it begin with the number of a dead process, 8 octets, the
-/// highest first; each message has its length in front, likewise in 4.
+/// Returns the first message of a guardian's connection. Each later message begins with the number
+/// of a dead process, as 8 big-endian bytes. Every message has a 4-byte big-endian length prefix.
 pub(crate) fn guardians_greeting(from: u64, to: u64) -> Vec<u8> {
     Greeting { from, to, purpose: Purpose::Guardian }.encode()
 }
 
-/// Options every connection of members has.
+/// Sets the socket options that all connections between members use.
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_user_timeout(Some(USER_TIMEOUT))
 }
 
-/// Whether a connection stands; an error when it never will.
+/// Returns whether a non-blocking connect has completed, or the error if it has failed.
 pub(crate) fn is_connected(stream: &TcpStream) -> io::Result<bool> {
     if let Some(error) = stream.take_error()? {
         return Err(error);

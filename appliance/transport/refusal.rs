@@ -1,10 +1,10 @@
-//! Why a connection was refused, counted.
+//! The reasons for refusing a connection, and their counters.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 holdfast_packet::counted! {
-    /// Why a connection from or to a member was refused or given up. The other side is at fault.
+    /// The reason why a connection from or to a member or target was refused or closed.
     pub enum Refusal {
         ForeignCertificate, "foreign_certificate", "The remote certificate was not issued by this cluster's CA.";
         CertificateNotValidNow, "certificate_not_valid_now", "The local or the remote certificate has expired or is \
@@ -25,7 +25,7 @@ holdfast_packet::counted! {
 }
 
 impl Refusal {
-    /// What the operator can do about it; empty where the reason says all.
+    /// Returns the suggested fix, or an empty string if the description is enough.
     #[must_use]
     pub const fn next_action(self) -> &'static str {
         match self {
@@ -37,7 +37,7 @@ impl Refusal {
         }
     }
 
-    /// What a failure of TLS means.
+    /// Maps a TLS error to a refusal reason.
     pub(super) fn of(error: &rustls::Error) -> Self {
         use rustls::AlertDescription as Alert;
         match error {
@@ -78,8 +78,8 @@ pub struct RefusalCounters {
 }
 
 impl RefusalCounters {
-    /// Counts one. Returns how many there are now if that is worth a line of the log: the first,
-    /// the second, the fourth and so on, so that whoever tries for ever does not fill the disk.
+    /// Counts a refusal. Returns the new count if it should be logged, which is at powers of two,
+    /// so that a client that retries forever cannot fill the disk.
     pub fn add(&self, refusal: Refusal) -> Option<u64> {
         let before = self.counts.get(refusal as usize)?.fetch_add(1, Ordering::Relaxed);
         Some(before.saturating_add(1)).filter(|count| count.is_power_of_two())
@@ -93,13 +93,13 @@ impl RefusalCounters {
         }
     }
 
-    /// How often `refusal` occurred.
+    /// Returns the number of times that `refusal` occurred.
     #[must_use]
     pub fn count(&self, refusal: Refusal) -> u64 {
         self.counts.get(refusal as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
-    /// Every reason that occurred.
+    /// Returns each reason that has occurred, with its count.
     pub fn iter(&self) -> impl Iterator<Item = (Refusal, u64)> {
         let counts = Refusal::ALL.iter().map(|refusal| (*refusal, self.count(*refusal)));
         counts.filter(|(_, count)| *count > 0)
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_counts_and_ever_fewer_are_worth_a_line() {
+    fn every_refusal_is_counted_but_only_powers_of_two_are_logged() {
         let counters = RefusalCounters::default();
         let lines: Vec<u64> =
             (0..10).filter_map(|_| counters.add(Refusal::ForeignCertificate)).collect();
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_of_tls_have_names() {
+    fn tls_errors_map_to_refusal_reasons() {
         use rustls::{AlertDescription, CertificateError, Error};
         for (error, refusal) in [
             (

@@ -1,4 +1,5 @@
-//! Connections with other certificates, made before those with the former ones end.
+//! Certificate rotation for member connections: new connections are established before the old
+//! connections are closed.
 //!
 //! ```text
 //!   old lane  Up ------------------- Replaced (open for a while) -- gone
@@ -15,8 +16,8 @@ use rustls::pki_types::CertificateDer;
 use std::collections::BTreeSet;
 
 impl Transport {
-    /// Proves itself with `credentials` from now on and believes whom they name. Every connection that is made goes
-    /// on until its successor stands.
+    /// Uses `credentials` from now on. Each outgoing connection stays in use until its replacement
+    /// is established.
     pub fn renew(&mut self, credentials: Credentials) {
         self.arrivals.renew(credentials.clone());
         self.credentials = credentials;
@@ -25,22 +26,22 @@ impl Transport {
         }
     }
 
-    /// What proves this member.
+    /// Returns this member's credentials.
     #[must_use]
     pub const fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
-    /// The members whose certificate is of an authority that is to go.
+    /// Returns the members whose certificate is from the CA that is being replaced.
     pub fn of_former_authority(&self) -> impl Iterator<Item = u64> {
         let certificates = self.arrivals.certificates();
-        // A guardian shows what its member shows, a while later.
+        // Ignore guardians, which switch to their member's new certificate later.
         let of_lanes = certificates.filter(|((_, purpose), _)| *purpose != Purpose::Guardian);
         let former = of_lanes.filter(|(_, it)| self.credentials.is_of_former_authority(it));
         former.map(|((member, _), _)| member).collect::<BTreeSet<_>>().into_iter()
     }
 
-    /// Dials the lanes to `member` that stand once more, and leaves each to its successor.
+    /// Opens a replacement for each established lane to `member`.
     pub(super) fn replace_lanes(&mut self, member: u64) {
         let replaced: BTreeSet<Token> = self.dialled.values().filter_map(|d| d.replaces).collect();
         let standing = self.dialled.iter().filter(|(token, dialled)| {
@@ -55,7 +56,7 @@ impl Transport {
         }
     }
 
-    /// Another connection has the place of this one. What it could not write any more is lost.
+    /// Retires a connection whose replacement is established. Its unsent messages are lost.
     pub(super) fn end_replaced(&mut self, now: Nanos, former: Token) {
         self.unsent.remove(&former);
         let Some(dialled) = self.dialled.get_mut(&former) else { return };
@@ -72,8 +73,8 @@ impl Transport {
         }
     }
 
-    /// Whether a member that shows `certificate` showed another one when it was dialled: then it may believe others,
-    /// too, and is to see what we show it now.
+    /// Returns whether `member` presented a different certificate on our outgoing connections. If
+    /// so, its trusted CAs may have changed too, and those connections must be replaced.
     pub(super) fn knows_another_certificate(
         &self,
         member: u64,

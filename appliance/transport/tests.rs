@@ -6,7 +6,7 @@ use std::net::TcpStream as StdStream;
 use std::path::Path;
 
 const FIRST_TOKEN: usize = 100;
-/// Real sockets on a crowded machine: long enough never to matter, short enough to end.
+/// A timeout that only a failing test reaches, even on a busy machine.
 const PATIENCE_MS: u64 = 20_000;
 
 /// One member's transport with a poll of its own.
@@ -65,7 +65,7 @@ pub(super) fn credentials(folder: &Path, member: u64) -> Credentials {
     .unwrap()
 }
 
-/// An address nobody listens on at the moment.
+/// Returns an unused loopback address.
 fn free_address() -> SocketAddr {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
@@ -76,7 +76,7 @@ pub(super) fn authority(members: &[u64]) -> tempfile::TempDir {
     folder
 }
 
-/// Two members that know each other.
+/// Creates two members that have each other's address.
 fn pair(folder: &Path) -> (Member, Member) {
     let (a, b) = (free_address(), free_address());
     (Member::new(1, a, &[(2, b)], folder), Member::new(2, b, &[(1, a)], folder))
@@ -97,7 +97,7 @@ fn connect(a: &mut Member, b: &mut Member) {
 }
 
 #[test]
-fn messages_of_every_lane_arrive_in_order_from_whom_the_certificate_names() {
+fn member_messages_arrive_in_order_with_the_authenticated_sender() {
     let folder = authority(&[1, 2]);
     let (mut a, mut b) = pair(folder.path());
     connect(&mut a, &mut b);
@@ -116,11 +116,11 @@ fn messages_of_every_lane_arrive_in_order_from_whom_the_certificate_names() {
 }
 
 #[test]
-fn messages_right_behind_the_greeting_are_taken_however_long() {
+fn large_messages_directly_after_the_greeting_are_accepted() {
     let folder = authority(&[1, 2]);
     let (mut a, mut b) = pair(folder.path());
-    // In this order, so that the first side writes as soon as it may and the other one finds
-    // greeting and messages in one piece.
+    // With this order, the sender writes as soon as it can, and the receiver reads the greeting and
+    // the messages together.
     run_until(&mut [&mut b, &mut a], |ends| ends[1].transport.connected(2));
     for (number, lane) in (7..).zip(LANES) {
         a.send(2, lane, &vec![number; 100_000]);
@@ -133,7 +133,7 @@ fn messages_right_behind_the_greeting_are_taken_however_long() {
 }
 
 #[test]
-fn a_snapshot_of_many_frames_arrives_whole_and_its_delivery_is_told() {
+fn a_multi_frame_snapshot_arrives_intact_and_is_reported_as_delivered() {
     let folder = authority(&[1, 2]);
     let (mut a, mut b) = pair(folder.path());
     connect(&mut a, &mut b);
@@ -145,7 +145,7 @@ fn a_snapshot_of_many_frames_arrives_whole_and_its_delivery_is_told() {
 }
 
 #[test]
-fn a_member_that_goes_is_noticed_and_found_again_when_it_is_back() {
+fn a_stopped_member_is_reported_down_and_reconnected_after_its_restart() {
     let folder = authority(&[1, 2]);
     let (mut a, mut b) = pair(folder.path());
     connect(&mut a, &mut b);
@@ -179,8 +179,8 @@ fn a_member_with_a_foreign_certificate_is_refused_and_counted_on_both_sides() {
     let mut foreign = Member::new(2, b, &[(1, a)], theirs.path());
     run_until(&mut [&mut honest, &mut foreign], |ends| {
         let refusals = ends[0].transport.refusals();
-        // As the one that is dialled, it learns that the other dislikes our certificate; as the
-        // one that dials, that theirs is foreign.
+        // The accepting side learns that its own certificate was rejected. The connecting side
+        // finds the remote certificate foreign.
         refusals.count(Refusal::ForeignCertificate) > 0
             && ends[1].transport.refusals().count(Refusal::ForeignCertificate) > 0
     });
@@ -194,7 +194,7 @@ fn a_member_that_claims_to_be_another_is_refused() {
     let folder = authority(&[1, 2, 3]);
     let (a, b) = (free_address(), free_address());
     let mut one = Member::new(1, a, &[(2, b), (3, free_address())], folder.path());
-    // Number 3 by its certificate, at the address of number 2.
+    // Member 3 listens at the address of member 2.
     let mut three = Member::new(3, b, &[(1, a)], folder.path());
     run_until(&mut [&mut one, &mut three], |ends| {
         ends[0].transport.refusals().count(Refusal::WrongMember) > 0
@@ -203,7 +203,7 @@ fn a_member_that_claims_to_be_another_is_refused() {
 }
 
 #[test]
-fn a_stranger_without_tls_is_refused_and_harms_nobody() {
+fn a_non_tls_client_is_refused_and_members_still_connect() {
     let folder = authority(&[1, 2]);
     let (mut a, mut b) = pair(folder.path());
     let address = a.transport.local_address().unwrap();
@@ -231,14 +231,14 @@ fn an_authenticated_client_that_sends_no_greeting_is_closed_at_its_deadline() {
 }
 
 #[test]
-fn a_heartbeat_goes_in_two_connections_unless_the_other_has_work() {
+fn a_heartbeat_is_duplicated_on_the_append_lane_unless_that_lane_is_busy() {
     let folder = authority(&[1, 2]);
     let (mut a, mut b) = pair(folder.path());
     connect(&mut a, &mut b);
     a.send(2, Lane::Heartbeat, b"first");
     run_until(&mut [&mut a, &mut b], |ends| ends[1].received() == [b"first", b"first"]);
 
-    // Appends that nobody reads, until they wait in the queue.
+    // Send appends that nobody reads, until they back up in the queue.
     for _ in 0..64 {
         a.send(2, Lane::Append, &vec![0; 512 * 1024]);
     }
@@ -250,7 +250,7 @@ fn a_heartbeat_goes_in_two_connections_unless_the_other_has_work() {
 }
 
 #[test]
-fn a_copy_right_behind_its_message_is_left_out_and_nothing_else() {
+fn only_an_immediately_following_duplicate_message_is_dropped() {
     let folder = authority(&[1, 2]);
     let (mut a, _) = pair(folder.path());
     let message = |(from, text): (u64, &str)| TransportEvent::Message { from, bytes: text.into() };
@@ -265,7 +265,7 @@ fn a_full_queue_loses_its_oldest_messages() {
     let folder = authority(&[1, 2]);
     let (mut a, mut b) = pair(folder.path());
     connect(&mut a, &mut b);
-    // More than the sockets' buffers and the queue together take, while nobody reads.
+    // Send more than the socket buffers and the queue can hold, while nobody reads.
     let big = vec![0u8; 512 * 1024];
     let mut sent = 0u32;
     while a.transport.dropped_messages() == 0 {
@@ -283,14 +283,14 @@ fn a_full_queue_loses_its_oldest_messages() {
 }
 
 #[test]
-fn a_member_that_was_added_is_connected_to_and_one_that_was_removed_is_refused_by_name() {
+fn an_added_member_is_connected_and_a_removed_member_is_refused_as_retired() {
     let folder = authority(&[1, 2, 3]);
     let (mut a, mut b) = pair(folder.path());
     connect(&mut a, &mut b);
     let (at_a, at_b) = (a.transport.local_address().unwrap(), b.transport.local_address().unwrap());
     let at_c = free_address();
     let mut c = Member::new(3, at_c, &[(1, at_a), (2, at_b)], folder.path());
-    // Nobody told member 1 yet; the certificate speaks for member 3.
+    // Member 1 does not know member 3 yet, but accepts its certificate.
     run_until(&mut [&mut a, &mut b, &mut c], |ends| ends[2].transport.connected(1));
     let both = |other: u64, address| [(other, address), (3, at_c)].into_iter().collect();
     a.transport.set_members(both(2, at_b), BTreeSet::new());
@@ -307,7 +307,7 @@ fn a_member_that_was_added_is_connected_to_and_one_that_was_removed_is_refused_b
 }
 
 #[test]
-fn an_authority_is_exchanged_while_every_connection_stands() {
+fn ca_rotation_keeps_all_member_connections_up() {
     let (old, new) = (authority(&[1, 2]), tempfile::tempdir().unwrap());
     pki::init_after(new.path(), "test", &[1, 2], old.path()).unwrap();
     let (mut a, mut b) = pair(old.path());
@@ -341,7 +341,7 @@ fn an_authority_is_exchanged_while_every_connection_stands() {
         ends.iter().all(|end| settled(end) && former(end) == 0)
     });
 
-    // One after the other believes the new authority alone.
+    // The members stop trusting the old CA, one after the other.
     for (end, files) in [(0, &of_a), (1, &of_b)] {
         files.conclude().unwrap();
         let ends = &mut [&mut a, &mut b];
@@ -354,7 +354,7 @@ fn an_authority_is_exchanged_while_every_connection_stands() {
         assert!(!end.happened.iter().any(|event| matches!(event, TransportEvent::Down(_))));
         assert_eq!(end.transport.refusals().iter().count(), 0);
     }
-    // Who has nothing of the new authority stays out.
+    // A member without a certificate from the new CA is refused.
     let mut left =
         Member::new(1, free_address(), &[(2, b.transport.local_address().unwrap())], old.path());
     run_until(&mut [&mut left, &mut b], |ends| {

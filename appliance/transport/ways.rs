@@ -1,14 +1,14 @@
-//! One or two ways between members, over networks that fail apart from each other.
+//! One or two redundant links between members, over networks that fail independently.
 //!
 //! ```text
-//!   heartbeats, appends --> first way  --> whichever copy comes first counts
-//!                      '--> second way -->
-//!   snapshots ----------> the first way that stands
+//!   heartbeats, appends --> first link  --> the copy that arrives first counts
+//!                      '--> second link -->
+//!   snapshots ----------> the first link that is up
 //! ```
 //!
-//! Whatever had to notice first that a way fails would be too slow for a lease of some 25 ms. Raft takes a message
-//! twice, as it does from any network. A member without a second way, or of an earlier release, is met on the first
-//! alone.
+//! Messages are duplicated because detecting a link failure first would be too slow for a lease of
+//! about 25 ms. Raft tolerates duplicates, as it must on any network. A member without a second
+//! link, or of an earlier release, is reached over the first link only.
 
 use super::{Transport, TransportEvent};
 use crate::pki::Credentials;
@@ -19,19 +19,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
-/// The tokens of the second way begin here: the first never gets so far.
+/// The first poll token of the second link, far above any token of the first link.
 const SECOND_TOKENS_FROM: usize = 1 << 39;
 
-/// Where members listen.
+/// The members' listening addresses on one link.
 #[derive(Debug, Clone, Default)]
 pub struct Addresses {
-    /// This member.
+    /// This member's address.
     pub own: Option<SocketAddr>,
-    /// The others.
+    /// The other members' addresses, by member ID.
     pub others: BTreeMap<u64, SocketAddr>,
 }
 
-/// The connections to and from all other members, whichever way they take.
+/// The connections to and from all other members, over both links.
 #[derive(Debug)]
 pub struct Ways {
     first: Transport,
@@ -41,18 +41,20 @@ pub struct Ways {
 #[derive(Debug)]
 struct Second {
     transport: Transport,
-    /// Members that have one, whether they belong to the cluster now or not.
+    /// The configured second addresses, including those of members that are not currently in the
+    /// cluster.
     addresses: BTreeMap<u64, SocketAddr>,
-    /// Those that are reached there, as last told.
+    /// The members that were last logged as connected on this link.
     reached: BTreeSet<u64>,
 }
 
 impl Ways {
-    /// Listens and dials, as [`Transport::new`] does; on a second way if this member has one.
+    /// Listens and connects like [`Transport::new`], also on the second link if this member has
+    /// one.
     ///
     /// # Errors
-    /// When an address cannot be listened on. Its network may come later, so that of the second way is told in the
-    /// log, and the first goes alone.
+    /// Fails if the first address cannot be bound. A failure on the second link is only logged,
+    /// because its network may not be up yet, and the first link is then used alone.
     pub fn new(
         own: u64,
         first: Addresses,
@@ -92,7 +94,7 @@ impl Ways {
         std::iter::once(&mut self.first).chain(second)
     }
 
-    /// See [`Transport::set_members`]; `members` are their addresses on the first way.
+    /// See [`Transport::set_members`]. `members` holds the addresses on the first link.
     pub fn set_members(&mut self, members: BTreeMap<u64, SocketAddr>, retired: BTreeSet<u64>) {
         if let Some(Second { transport, addresses, .. }) = &mut self.second {
             let there = addresses.iter().filter(|(id, _)| members.contains_key(id));
@@ -101,7 +103,7 @@ impl Ways {
         self.first.set_members(members, retired);
     }
 
-    /// Members that are connected on any way.
+    /// Returns the members that are connected on any link.
     pub fn connected_members(&self) -> BTreeSet<u64> {
         self.all().flat_map(Transport::connected_members).collect()
     }
@@ -111,7 +113,7 @@ impl Ways {
         self.all().flat_map(Transport::guardians).collect()
     }
 
-    /// The ways that have failed, from 1, to each member that has two.
+    /// Returns the failed links, numbered from 1, to each member that has two links.
     #[must_use]
     pub fn missing(&self) -> BTreeMap<u64, Vec<u32>> {
         let mut missing: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
@@ -124,7 +126,7 @@ impl Ways {
         missing
     }
 
-    /// Days for which the certificates of this member and of those it is connected with are valid.
+    /// Returns the days until the certificates of this member and the connected members expire.
     #[must_use]
     pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
         let mut days = BTreeMap::new();
@@ -136,13 +138,13 @@ impl Ways {
         days
     }
 
-    /// Days for which every authority that is believed is valid.
+    /// Returns the days until the first of the trusted CAs expires.
     #[must_use]
     pub fn authority_days(&self, now_unix_ms: u64) -> Option<i64> {
         self.first.authority_days(now_unix_ms)
     }
 
-    /// Refused connections by reason, way by way.
+    /// Returns the numbers of refused connections by reason, separately for each link.
     pub fn refusals(&self) -> impl Iterator<Item = (super::Refusal, u64)> {
         self.all().flat_map(|way| way.refusals().iter())
     }
@@ -152,18 +154,18 @@ impl Ways {
         self.all_mut().for_each(|way| way.renew(credentials.clone()));
     }
 
-    /// What proves this member.
+    /// Returns this member's credentials.
     #[must_use]
     pub const fn credentials(&self) -> &Credentials {
         self.first.credentials()
     }
 
-    /// The members whose certificate is of an authority that is to go.
+    /// Returns the members whose certificate is from the CA that is being replaced.
     pub fn of_former_authority(&self) -> BTreeSet<u64> {
         self.all().flat_map(Transport::of_former_authority).collect()
     }
 
-    /// Sends a message on both ways at once; a snapshot on the first that stands.
+    /// Sends a message on both links. A snapshot is sent only on the first link that is up.
     pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
         let Some(Second { transport: second, .. }) = &mut self.second else {
             return self.first.send(now, to, lane, bytes);
@@ -178,7 +180,8 @@ impl Ways {
         }
     }
 
-    /// What happened next, if anything. A member is lost with its last way.
+    /// Returns the next event, if there is one. A member is reported as down only if no link to it
+    /// is left.
     pub fn poll_event(&mut self) -> Option<TransportEvent> {
         loop {
             let event = self.all_mut().find_map(Transport::poll_event_once)?;
@@ -192,7 +195,7 @@ impl Ways {
         self.second.is_some() && self.all().any(|way| way.connected(member))
     }
 
-    /// Takes an event of the poll.
+    /// Handles a poll event.
     pub fn handle_event(&mut self, now: Nanos, token: Token) {
         match &mut self.second {
             Some(second) if token.0 >= SECOND_TOKENS_FROM => {
@@ -203,7 +206,7 @@ impl Ways {
         self.tell_changes();
     }
 
-    /// Nobody notices a way that fails while the other one serves: so it is told.
+    /// Logs state changes of the second link, whose failure would otherwise go unnoticed.
     fn tell_changes(&mut self) {
         let Some(Second { transport, reached, .. }) = &mut self.second else { return };
         let now: BTreeSet<u64> = transport.connected_members().collect();
@@ -224,29 +227,29 @@ impl Ways {
         *reached = now;
     }
 
-    /// Whether [`Self::handle_unfinished`] has something to do without any event.
+    /// Returns whether [`Self::handle_unfinished`] has work that no poll event will signal.
     #[must_use]
     pub fn has_unfinished(&self) -> bool {
         self.all().any(Transport::has_unfinished)
     }
 
-    /// Goes on where a turn ended before everything was read or written.
+    /// Continues the reads and writes that used up their budget.
     pub fn handle_unfinished(&mut self, now: Nanos) {
         self.all_mut().for_each(|way| way.handle_unfinished(now));
     }
 
-    /// When [`Self::handle_timeout`] is due.
+    /// Returns the time at which [`Self::handle_timeout`] must be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
         self.all().filter_map(Transport::poll_timeout).min()
     }
 
-    /// Dials who is due and gives up what took too long.
+    /// Starts the connection attempts that are due, and closes connections that have timed out.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.all_mut().for_each(|way| way.handle_timeout(now));
     }
 
-    /// Says goodbye to everybody.
+    /// Sends a TLS `close_notify` on all outgoing connections.
     pub fn close(&mut self) {
         self.all_mut().for_each(Transport::close);
     }

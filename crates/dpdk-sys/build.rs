@@ -1,7 +1,7 @@
 //! Generates the bindings from the installed DPDK headers.
 //!
-//! What is needed: `pkg-config`, a C compiler, libclang and DPDK's development package. Each one
-//! that is missing is named with the Debian package that brings it.
+//! The build needs `pkg-config`, a C compiler, libclang and DPDK's development package. The error
+//! for a missing dependency names the Debian package that provides it.
 
 use std::env;
 use std::ffi::OsStr;
@@ -10,8 +10,8 @@ use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::process::{Command, exit};
 
-/// The oldest release whose names (`RTE_ETH_*`) and promises (`--in-memory` with external threads)
-/// are those used here.
+/// The oldest DPDK release that has the names (`RTE_ETH_*`) and the behavior (`--in-memory` with
+/// external threads) that Holdfast relies on.
 const OLDEST: &str = "21.11";
 
 /// Functions that Rust calls.
@@ -32,9 +32,9 @@ const FUNCTIONS: &[&str] = &[
     "rte_thread_(register|unregister)",
     "rte_version",
 ];
-/// Types that Rust looks into.
+/// Types whose fields Rust accesses.
 const TYPES: &[&str] = &["holdfast_.*", "rte_eth_stats", "rte_ether_addr"];
-/// Types that Rust only points at; their layout is no business of ours.
+/// Types that Rust uses only through pointers, so their layout does not matter.
 const OPAQUE: &[&str] =
     &["rte_eth_(rx|tx)conf", "rte_eth_conf", "rte_eth_dev_info", "rte_mbuf.*", "rte_mempool.*"];
 /// Constants.
@@ -89,8 +89,8 @@ fn first_line(text: &str) -> &str {
     text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default()
 }
 
-/// All compiler flags of DPDK. The `pkg-config` crate keeps only `-I` and `-D`, but the headers
-/// need `-include rte_config.h` and the instruction set their inline functions are written for.
+/// Returns all of DPDK's compiler flags. The `pkg-config` crate keeps only `-I` and `-D`, but the
+/// headers also need `-include rte_config.h` and the instruction set of their inline functions.
 fn compiler_flags() -> Vec<String> {
     let program = env::var_os("PKG_CONFIG").unwrap_or_else(|| "pkg-config".into());
     output_of(&program, &["--cflags", "libdpdk"])
@@ -105,30 +105,30 @@ fn output_of(program: &OsStr, arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Chooses the libclang that belongs to the headers bindgen will use.
+/// Selects the libclang that matches the compiler headers that bindgen will use.
 ///
-/// With several LLVM releases installed the newest libclang and the `clang` on the path can be of
-/// different releases; the one's parser then fails in the other's vector headers. A
-/// `LIBCLANG_PATH` that is set is left alone.
+/// If several LLVM releases are installed, the newest libclang and the `clang` on the path can
+/// differ, and libclang then fails to parse the other release's SIMD headers. An existing
+/// `LIBCLANG_PATH` is kept.
 fn point_bindgen_at_libclang() {
     if env::var_os("LIBCLANG_PATH").is_some() {
         return;
     }
     let Some(folder) = libclang_of_clang().or_else(newest_libclang) else {
-        return; // bindgen's own search has the last word
+        return; // Fall back to bindgen's own search.
     };
     // SAFETY: a build script has one thread at this point, so nobody reads the environment.
     unsafe { env::set_var("LIBCLANG_PATH", folder) };
 }
 
-/// `clang -print-resource-dir` is LIB/clang/VERSION.
+/// Returns the library directory of `clang`, whose `-print-resource-dir` prints LIB/clang/VERSION.
 fn libclang_of_clang() -> Option<PathBuf> {
     let resources = output_of(OsStr::new("clang"), &["-print-resource-dir"])?;
     let folder = Path::new(resources.trim()).parent()?.parent()?;
     has_libclang(folder).then(|| folder.to_owned())
 }
 
-/// The newest of Debian's /usr/lib/llvm-N/lib that has libclang.
+/// Returns the newest of Debian's /usr/lib/llvm-N/lib directories that contains libclang.
 fn newest_libclang() -> Option<PathBuf> {
     let folders = fs::read_dir("/usr/lib").ok()?.flatten();
     let versions = folders.filter_map(|entry| {
@@ -191,13 +191,13 @@ fn generate_bindings(flags: &[String], out: &Path) {
     }
 }
 
-/// Compiles the callable twins of static inline functions that bindgen wrote.
+/// Compiles the wrappers that bindgen generated for DPDK's static inline functions.
 fn compile_static_functions(flags: &[String], out: &Path) {
     let mut compiler = cc::Build::new();
     compiler
         .file(out.join("static_functions.c"))
         .include(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default())
-        .opt_level(3) // the bursts are here: fast in every profile
+        .opt_level(3) // Always optimize: this includes the burst functions.
         .warnings(false);
     for flag in flags {
         compiler.flag(flag);

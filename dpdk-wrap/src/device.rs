@@ -1,51 +1,54 @@
-//! What a configuration names: a device that brings a port.
+//! Parsing of the DPDK device names in the configuration.
 
 use crate::DpdkError;
 use std::fmt;
 use std::str::FromStr;
 
-/// A device for the environment to attach, in DPDK's own notation.
+/// A device for the EAL to attach, in DPDK's own notation.
 ///
-/// Either a virtual device, `DRIVER<number>[,key=value]...` such as `net_af_packet0,iface=eth0`, or
-/// a PCI address with optional arguments, such as `0000:01:00.0`. A PCI address without its domain
-/// (`01:00.0`) gets domain 0000, because DPDK names the port so. Of a card that brings several ports behind one
-/// address, `0000:01:00.0/1` is the second.
+/// This is either a virtual device, `DRIVER<number>[,key=value]...` such as
+/// `net_af_packet0,iface=eth0`, or a PCI address with optional arguments, such as `0000:01:00.0`. A
+/// PCI address without a domain (`01:00.0`) gets domain 0000, to match DPDK's name for the port. If
+/// a NIC has several ports at one address, `0000:01:00.0/1` selects the second.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Device {
     name: String,
-    /// Its place among the ports of the device.
+    /// The index of the port among the ports of the device.
     number: u16,
     arguments: String,
     is_virtual: bool,
 }
 
 impl Device {
-    /// The name of the port this device brings.
+    /// Returns the name of the device's port.
     pub fn port_name(&self) -> &str {
         &self.name
     }
 
-    /// Which of the ports that the device brings it is, counted from 0.
+    /// Returns the index of the port among the ports of the device, counted from 0.
     pub const fn port_number(&self) -> u16 {
         self.number
     }
 
-    /// Buffers that the driver keeps of the pool for each queue, where that has nothing to do with descriptors.
+    /// Returns the number of pool buffers that the driver holds per queue, if that number is
+    /// independent of the descriptor count.
     pub fn buffers_per_queue(&self) -> Option<u32> {
-        /// `net_af_xdp` fills the kernel's ring at the start and waits for the same number to be sent.
+        /// `net_af_xdp` fills the kernel's ring at the start and waits for the same number to be
+        /// sent.
         const OF_AF_XDP: u32 = 2 * 2_048;
         self.name.starts_with("net_af_xdp").then_some(OF_AF_XDP)
     }
 
-    /// The kernel's interface underneath, for drivers that sit on one (`iface=`).
+    /// Returns the underlying kernel interface (`iface=`), for drivers that use one.
     pub fn interface(&self) -> Option<&str> {
         self.arguments.split(',').find_map(|argument| argument.strip_prefix("iface="))
     }
 
-    /// Has the frames of a `net_af_packet` go through the queue of the kernel's interface, if its arguments do not say.
+    /// Makes a `net_af_packet` device send through the kernel interface's qdisc, unless its
+    /// arguments set `qdisc_bypass`.
     ///
-    /// `net_af_packet` goes around that queue by default. What a link without carrier refuses then
-    /// waits in its ring, and all of it leaves when the link is back: long after it was made.
+    /// By default, `net_af_packet` bypasses the qdisc. Frames that a link without carrier refuses
+    /// then stay in the transmit ring, and are all sent, long out of date, when the link returns.
     #[must_use]
     pub fn queued(mut self) -> Self {
         let says = self.arguments.contains(",qdisc_bypass=");
@@ -55,10 +58,10 @@ impl Device {
         self
     }
 
-    /// Gives a `net_af_packet` rings of 2048 frames, unless its arguments shape the rings.
+    /// Gives a `net_af_packet` device rings of 2048 frames, unless its arguments set the ring size.
     ///
-    /// The driver ignores the number of descriptors. Its default of 512 frames overflows in 5 ms of a flood of 100000
-    /// frames a second, and a worker that shares its CPU is often descheduled for longer.
+    /// The driver ignores the number of descriptors. Its default of 512 frames overflows in 5 ms at
+    /// 100000 frames per second, and a worker that shares its CPU is often descheduled for longer.
     #[must_use]
     pub fn with_long_rings(mut self) -> Self {
         let says =
@@ -69,8 +72,8 @@ impl Device {
         self
     }
 
-    /// The PCI addresses of the cards it takes: its own, or those that a virtual device sits on, such as
-    /// `net_bonding0,mode=4,slave=0000:41:00.0,slave=0000:41:00.1`.
+    /// Returns the PCI addresses of the NICs that the device uses: its own address, or the members
+    /// of a virtual device such as `net_bonding0,mode=4,slave=0000:41:00.0,slave=0000:41:00.1`.
     pub fn cards(&self) -> impl Iterator<Item = String> {
         let own = (!self.is_virtual).then(|| self.name.clone());
         let below = self.arguments.split(',').filter_map(|argument| {
@@ -80,7 +83,7 @@ impl Device {
         own.into_iter().chain(below)
     }
 
-    /// The ports that a bond is made of, by their names; none of any other device.
+    /// Returns the port names of a bond's members. Returns nothing for other devices.
     pub fn links(&self) -> impl Iterator<Item = String> {
         let below = self.arguments.split(',').filter_map(|argument| {
             let (key, value) = argument.split_once('=')?;
@@ -90,7 +93,7 @@ impl Device {
         below.filter(|_| self.name.starts_with("net_bonding"))
     }
 
-    /// True for a virtual device, false for one on the PCI bus.
+    /// Returns `true` for a virtual device and `false` for a PCI device.
     pub const fn is_virtual(&self) -> bool {
         self.is_virtual
     }
@@ -124,7 +127,8 @@ impl fmt::Display for Device {
     }
 }
 
-/// `[dddd:]bb:dd.f`, spelled as DPDK spells it; `None` for anything else.
+/// Parses `[dddd:]bb:dd.f` and returns it in DPDK's canonical form. Returns `None` for any other
+/// text.
 fn pci_address(text: &str) -> Option<String> {
     let (bus_part, function) = text.rsplit_once('.')?;
     let mut parts = bus_part.rsplit(':');
@@ -151,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_virtual_device_is_named_before_its_arguments() {
+    fn virtual_device_is_parsed_into_name_and_arguments() {
         let device = parsed("net_af_packet0,iface=out0,framesz=4096");
         assert_eq!(device.port_name(), "net_af_packet0");
         assert!(device.is_virtual());
@@ -162,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_go_through_the_kernels_queue_unless_the_arguments_say() {
+    fn qdisc_bypass_is_turned_off_unless_set_explicitly() {
         let queued = |text| parsed(text).queued().to_string();
         assert_eq!(queued("net_af_packet0,iface=a"), "net_af_packet0,iface=a,qdisc_bypass=0");
         let around = "net_af_packet0,iface=a,qdisc_bypass=1";
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bond_takes_the_cards_it_is_made_of() {
+    fn bond_lists_its_member_nics_and_ports() {
         let cards = |text| parsed(text).cards().collect::<Vec<_>>();
         let bond = "net_bonding0,mode=4,slave=41:00.0,member=0000:41:00.1,slave=net_ring0";
         assert_eq!(cards(bond), ["0000:41:00.0", "0000:41:00.1"]);
@@ -185,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pci_address_is_spelled_in_full() {
+    fn pci_address_is_normalized() {
         assert_eq!(parsed("01:00.0").port_name(), "0000:01:00.0");
         assert_eq!(parsed("0000:0A:1f.7").port_name(), "0000:0a:1f.7");
         let device = parsed("0001:01:00.1,rxq_cqe_comp_en=0");
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn malformed_device_names_are_rejected() {
         let wrong = [
             "",
             "eth0",

@@ -1,4 +1,4 @@
-//! The environment abstraction layer (EAL): memory, devices, thread identities.
+//! DPDK's environment abstraction layer (EAL): memory, devices and thread registration.
 
 use crate::Device;
 use crate::error::{DpdkError, Errno, c_string, refused};
@@ -14,50 +14,52 @@ use std::time::Duration;
 /// The file that a process locks from counting the free hugepages until it has taken its own.
 const HUGEPAGES_LOCK: &str = "/run/lock/holdfast-hugepages";
 
-/// How often a process tries to get that lock, and the pause between tries. Its holder may have been stopped.
+/// The number of attempts to take that lock, and the pause between them. The wait is bounded
+/// because the holder may have been stopped.
 const LOCK_TRIES_MAX: u32 = 500;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
-/// Where packet memory comes from.
+/// The source of packet memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Hugepages {
-    /// From hugepages when enough of them are free at the start, else from ordinary pages.
+    /// Hugepages if enough are free at startup, and ordinary pages otherwise.
     #[default]
     Auto,
-    /// From ordinary pages. Virtual devices only: a NIC cannot reach those without an IOMMU.
+    /// Ordinary pages. This is for virtual devices only, because a NIC cannot access ordinary pages
+    /// without an IOMMU.
     Off,
 }
 
-/// How the environment is started.
+/// The settings for starting the EAL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EalConfig {
-    /// Devices to attach; each brings one port. No other device is touched.
+    /// The devices to attach. Each provides one port. DPDK touches no other device.
     pub devices: Vec<Device>,
-    /// Where packet memory comes from.
+    /// The source of packet memory.
     pub hugepages: Hugepages,
-    /// Packet memory in MiB. Without hugepages all of it is touched at the start, so a large figure
-    /// costs start-up time (about 0.3 s at 64 MiB, 2.4 s at 512 MiB).
+    /// Packet memory in MiB. Without hugepages, all of it is touched at startup, so a large value
+    /// slows startup (about 0.3 s at 64 MiB, 2.4 s at 512 MiB).
     pub memory_mb: u32,
-    /// The division of `memory_mb` among NUMA nodes, as pairs of node and MiB. If this is empty, DPDK prefers the node of
-    /// the calling thread. Ordinary pages are not divided.
+    /// The division of `memory_mb` among NUMA nodes, as pairs of node and MiB. If this is empty,
+    /// DPDK prefers the node of the calling thread. Ordinary pages are not divided.
     pub node_memory_mb: Vec<(u16, u32)>,
     /// Whether drivers may use their AVX-512 code, which DPDK does not allow by default.
     pub avx512: bool,
-    /// Names the folder DPDK makes under its run directory. It stays empty, so processes may share
-    /// it.
+    /// The name of the directory that DPDK creates under its runtime directory. The directory stays
+    /// empty, so processes may share it.
     pub file_prefix: String,
-    /// Whether DPDK's own telemetry can be asked, by a socket in that folder.
+    /// Whether DPDK serves its own telemetry on a socket in that directory.
     pub telemetry: bool,
-    /// CPUs that the calling thread, and so threads it starts, may use afterwards. Empty: those it
-    /// may use now.
+    /// The CPUs that the calling thread, and the threads that it starts, may use after startup. If
+    /// this is empty, the thread keeps its current affinity.
     pub cpus: Vec<u16>,
 }
 
 impl EalConfig {
-    /// Packet memory that holds two ports' pools and rings with room to spare.
+    /// The default packet memory in MiB, which is ample for the pools and rings of two ports.
     pub const MEMORY_MB_DEFAULT: u32 = 64;
 
-    /// These devices, everything else by default.
+    /// Creates a configuration for `devices` with default settings.
     pub fn new(devices: Vec<Device>, file_prefix: impl Into<String>) -> Self {
         Self {
             devices,
@@ -71,10 +73,10 @@ impl EalConfig {
         }
     }
 
-    /// The command line DPDK expects, program name first.
+    /// Returns the command line for `rte_eal_init`, starting with the program name.
     fn arguments(&self, with_hugepages: bool, cpus: &str) -> Vec<String> {
-        // One thread of DPDK's own that is the caller, free to run on all of `cpus`: workers are
-        // the caller's threads, and DPDK would otherwise bind the caller to a single CPU.
+        // DPDK gets a single lcore, the calling thread, which may run on all of `cpus`. The caller
+        // starts the worker threads itself, and DPDK would otherwise pin it to a single CPU.
         let lcores = format!("--lcores=0@({cpus})");
         let mut arguments = vec!["holdfast".to_owned(), lcores];
         match self.node_memory_mb.iter().map(|(node, _)| *node).max() {
@@ -92,19 +94,20 @@ impl EalConfig {
         if !self.telemetry {
             arguments.push("--no-telemetry".to_owned());
         }
-        // To standard error.
+        // DPDK logs to standard error.
         arguments.push("--log-level=*:warning".to_owned());
         if with_hugepages {
-            // Anonymous hugepages: no mount needed, nothing left behind by a killed process.
+            // Anonymous hugepages need no mount, and a killed process leaves nothing behind.
             arguments.push("--in-memory".to_owned());
-            // DPDK otherwise keeps a file descriptor for each page, and gigabytes would exceed a container's limit.
+            // DPDK otherwise keeps a file descriptor for each page, and gigabytes would exceed a
+            // container's limit.
             if self.memory_mb > Self::MEMORY_MB_DEFAULT {
                 arguments.push("--single-file-segments".to_owned());
             }
         } else {
             arguments.extend(["--no-huge", "--no-shconf"].map(str::to_owned));
         }
-        // Two ports of one card name it twice; a bond names its cards among its arguments.
+        // Two ports of one NIC share a PCI address, and a bond lists its NICs in its arguments.
         let (virtual_devices, on_pci): (Vec<&Device>, Vec<&Device>) =
             self.devices.iter().partition(|device| device.is_virtual());
         let below = virtual_devices.iter().flat_map(|device| device.cards());
@@ -137,7 +140,7 @@ impl EalConfig {
     }
 }
 
-/// Proof that DPDK's environment is up. It stays up until the process ends.
+/// A token that proves that the EAL is running. The EAL runs until the process ends.
 #[derive(Debug, Clone, Copy)]
 pub struct Eal {
     has_hugepages: bool,
@@ -146,15 +149,16 @@ pub struct Eal {
 static STARTED: AtomicBool = AtomicBool::new(false);
 
 impl Eal {
-    /// Starts the environment and attaches the devices. Takes 0.1 to 0.4 s, and longer with much memory.
+    /// Starts the EAL and attaches the devices. Takes 0.1 to 0.4 s, and longer with much memory.
     ///
     /// # Errors
-    /// [`DpdkError::AlreadyStarted`] on every call but the first, [`DpdkError::ZeroByte`], or
-    /// [`DpdkError::Refused`] when memory or a device is not to be had (DPDK writes the particulars
-    /// to standard error). A process whose start failed cannot try again.
+    /// Returns [`DpdkError::AlreadyStarted`] on every call but the first, [`DpdkError::ZeroByte`],
+    /// or [`DpdkError::Refused`] if memory or a device is unavailable (DPDK writes the details to
+    /// standard error). A process cannot try again after a failed start.
     pub fn start(config: &EalConfig) -> Result<Self, DpdkError> {
         let wants_hugepages = || config.wants_hugepages(Path::new("/sys/kernel/mm/hugepages"));
-        // Processes that start together would all count the same free pages, and DPDK fails when they are gone.
+        // Processes that start together would all count the same free pages, and DPDK fails when
+        // they are gone.
         let turn = wants_hugepages().then(|| wait_for_turn(Path::new(HUGEPAGES_LOCK)));
         let with_hugepages = turn.is_some() && wants_hugepages();
         let arguments = config.arguments(with_hugepages, &config.cpu_list());
@@ -185,14 +189,16 @@ impl Eal {
         self.has_hugepages
     }
 
-    /// Runs the timers that are due. The `ena` driver detects a dead device only in such a timer. A timer belongs to
-    /// the thread that started its port, so that thread must call this regularly. Does not wait for the device.
+    /// Runs the timers that are due. The `ena` driver detects a dead device only in such a timer. A
+    /// timer belongs to the thread that started its port, so that thread must call this regularly.
+    /// Does not wait for the device.
     pub fn run_timers(self) {
-        // SAFETY: the environment is up, and the function does nothing on a thread that DPDK does not know.
+        // SAFETY: the environment is up, and the function does nothing on a thread that DPDK does
+        // not know.
         unsafe { sys::holdfast_run_timers() };
     }
 
-    /// DPDK's name and release.
+    /// Returns DPDK's name and version.
     pub fn version(self) -> String {
         // SAFETY: returns a pointer to a static string.
         let text = unsafe { sys::rte_version() };
@@ -201,12 +207,12 @@ impl Eal {
     }
 }
 
-/// The identity DPDK gives to a thread: with it, buffers come from a cache of the thread's own.
+/// A thread's registration with DPDK, which gives the thread its own cache of buffers.
 ///
-/// Belongs to the thread that made it, and ends with this value.
+/// The registration belongs to the thread that created it, and ends when this value is dropped.
 #[derive(Debug)]
 pub struct RegisteredThread {
-    /// Not `Send`: the identity is a thread-local of DPDK.
+    /// Makes the type `!Send`, because DPDK stores the registration in thread-local storage.
     _thread: PhantomData<*const ()>,
 }
 
@@ -214,7 +220,7 @@ impl RegisteredThread {
     /// Registers the calling thread.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when DPDK has no identity left (128 by default).
+    /// Returns [`DpdkError::Refused`] if DPDK has no free lcore ID (there are 128 by default).
     pub fn register(_: Eal) -> Result<Self, DpdkError> {
         // SAFETY: the environment is up; registering twice is harmless to DPDK.
         if unsafe { sys::rte_thread_register() } != 0 {
@@ -231,7 +237,8 @@ impl Drop for RegisteredThread {
     }
 }
 
-/// Returns the locked file, or `None` if the lock cannot be taken. The process then starts without waiting for others.
+/// Returns the locked file, or `None` if the lock cannot be taken. The process then starts without
+/// waiting for others.
 fn wait_for_turn(path: &Path) -> Option<fs::File> {
     let file = fs::File::open(path)
         .or_else(|_| fs::File::create_new(path))
@@ -251,7 +258,8 @@ fn wait_for_turn(path: &Path) -> Option<fs::File> {
     None
 }
 
-/// Free hugepages of every size, in MiB. `folder` holds `hugepages-<size>kB/free_hugepages`.
+/// Returns the free hugepages of all sizes, in MiB. `folder` is the directory that contains
+/// `hugepages-<size>kB/free_hugepages`.
 pub fn free_hugepages_mb(folder: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(folder) else { return 0 };
     let free_kb = entries.flatten().filter_map(|entry| {
@@ -263,15 +271,16 @@ pub fn free_hugepages_mb(folder: &Path) -> u64 {
     free_kb.fold(0, u64::saturating_add) / 1024
 }
 
-/// The CPUs that the calling thread may use and that run. DPDK refuses all of them for one that does not, and
-/// those a thread is allowed by its `status` file in /proc are often many more than the machine has.
+/// Returns the online CPUs that the calling thread may use. DPDK rejects the whole list if one CPU
+/// is offline, and the thread's `status` file in /proc often allows many more CPUs than the machine
+/// has.
 fn own_cpus() -> String {
     let cpus = sched_getaffinity(None).unwrap_or_default();
     let own: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|&cpu| cpus.is_set(cpu)).collect();
     if own.is_empty() { "0".to_owned() } else { list(own.iter()) }
 }
 
-/// Numbers as DPDK takes them.
+/// Formats numbers as a comma-separated list for DPDK.
 fn list(cpus: impl Iterator<Item = impl ToString>) -> String {
     cpus.map(|cpu| cpu.to_string()).collect::<Vec<_>>().join(",")
 }
@@ -286,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn virtual_devices_leave_the_pci_bus_alone() {
+    fn pci_bus_is_disabled_when_all_devices_are_virtual() {
         let arguments = config(&["net_null0", "net_ring0"]).arguments(false, "0-1");
         assert_eq!(
             arguments.join(" "),
@@ -310,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_named_pci_devices_are_taken() {
+    fn only_configured_pci_devices_are_allowed() {
         let arguments = config(&["01:00.0", "net_null0"]).arguments(true, "2");
         let arguments = arguments.join(" ");
         assert!(arguments.contains("--in-memory --allow=0000:01:00.0 --vdev=net_null0"));
@@ -318,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cards_of_a_bond_and_a_card_with_two_ports_are_taken_once_each() {
+    fn bonded_and_dual_port_nics_are_allowed_once_each() {
         let bond = "net_bonding0,mode=4,slave=0000:41:00.0,slave=0000:41:00.1";
         let arguments = config(&[bond, "05:00.0/0", "05:00.0/1"]).arguments(true, "0").join(" ");
         let allowed =
@@ -327,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cpus_are_those_chosen_or_those_the_thread_runs_on() {
+    fn cpu_list_defaults_to_the_thread_affinity() {
         let chosen = EalConfig { cpus: vec![1, 3], ..config(&[]) };
         assert_eq!(chosen.cpu_list(), "1,3");
         let all = sched_getaffinity(None).unwrap();
@@ -339,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn one_process_at_a_time_takes_hugepages() {
+    fn hugepages_lock_is_exclusive() {
         let path = std::env::temp_dir().join(format!("holdfast-hugepages-{}", std::process::id()));
         let turn = wait_for_turn(&path).expect("nobody else has it");
         assert!(fs::File::open(&path).unwrap().try_lock().is_err());
@@ -349,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn no_hugepages_folder_means_no_hugepages() {
+    fn hugepages_are_not_used_if_their_directory_is_missing() {
         assert_eq!(free_hugepages_mb(Path::new("/nowhere")), 0);
         assert!(!config(&[]).wants_hugepages(Path::new("/nowhere")));
     }

@@ -1,17 +1,18 @@
-//! What can fail while the environment and its ports are set up. Nothing fails on the packet path.
+//! Errors from setting up DPDK and its ports. The packet path returns no errors.
 
 use holdfast_dpdk_sys as sys;
 use std::ffi::{CStr, c_int};
 use std::fmt;
 
-/// Why DPDK could not be set up as asked.
+/// An error from setting up DPDK, a memory pool or a port.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DpdkError {
-    /// The caller's fault: the environment starts once in a process, even when it failed.
+    /// The EAL was started a second time. A process has one attempt, even if that attempt fails.
+    /// This is a bug in the caller.
     #[error("DPDK can be initialized only once per process")]
     AlreadyStarted,
-    /// The caller's fault: somebody else holds, or held, this port.
+    /// This process has already opened the port. This is a bug in the caller.
     #[error(
         "DPDK port {name} was already opened by this process; each port can be opened only once"
     )]
@@ -19,22 +20,22 @@ pub enum DpdkError {
         /// The port's name.
         name: String,
     },
-    /// The configuration's fault: neither a virtual device nor a PCI address.
+    /// A configured device is neither a virtual device nor a PCI address.
     #[error(
         "{text:?} is not a DPDK device; use a PCI address (0000:01:00.0) or a virtual device \
          (net_af_packet0,iface=eth0)"
     )]
     BadDevice {
-        /// What was given.
+        /// The rejected text.
         text: String,
     },
-    /// The configuration's fault: text with a zero byte cannot reach DPDK.
+    /// A configured string contains a NUL byte and cannot be passed to DPDK.
     #[error("{text:?} contains a NUL byte, which DPDK does not accept")]
     ZeroByte {
-        /// What was given.
+        /// The rejected text.
         text: String,
     },
-    /// The configuration's fault: no device of this name is attached.
+    /// No device with the configured name is attached.
     #[error(
         "DPDK has no port named {name}; check that the device exists and is bound to a driver that DPDK supports"
     )]
@@ -42,36 +43,36 @@ pub enum DpdkError {
         /// The port's name.
         name: String,
     },
-    /// The configuration's fault: the device has fewer queues.
+    /// The device has fewer queues than were configured.
     #[error(
         "`queues` is {asked}, but DPDK port {name} supports at most {available}; lower `queues`"
     )]
     TooFewQueues {
         /// The port's name.
         name: String,
-        /// How many were asked for.
+        /// The number of queues requested.
         asked: u16,
-        /// How many it has.
+        /// The number of queues that the device supports.
         available: u16,
     },
-    /// The system's or the driver's fault: a call into DPDK was refused.
+    /// A DPDK call failed because of the system or the driver.
     #[error("{call} failed for {subject}: {errno}")]
     Refused {
-        /// The function of DPDK.
+        /// The name of the DPDK function.
         call: &'static str,
-        /// The port or pool it was called for, or `DPDK initialization`.
+        /// The port or pool that the call was made for, or `DPDK initialization`.
         subject: String,
-        /// Its reason.
+        /// The error number that DPDK reported.
         errno: Errno,
     },
 }
 
-/// A system error number as DPDK reports it, positive.
+/// A positive system error number reported by DPDK.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Errno(pub c_int);
 
 impl Errno {
-    /// The number of the thread's last failed call (`rte_errno`).
+    /// Returns the error number of this thread's last failed call (`rte_errno`).
     pub(crate) fn last() -> Self {
         // SAFETY: reads a thread-local integer; no precondition.
         Self(unsafe { sys::holdfast_errno() })
@@ -95,7 +96,7 @@ impl fmt::Debug for Errno {
     }
 }
 
-/// Turns DPDK's "0 or a negative error number" into a result.
+/// Converts a DPDK return code, which is a negative error number on failure, into a `Result`.
 pub(crate) fn check(code: c_int, call: &'static str, subject: &str) -> Result<(), DpdkError> {
     if code >= 0 {
         return Ok(());
@@ -107,7 +108,7 @@ pub(crate) fn refused(errno: Errno, call: &'static str, subject: &str) -> DpdkEr
     DpdkError::Refused { call, subject: subject.to_owned(), errno }
 }
 
-/// A C string for DPDK.
+/// Converts `text` into a C string for DPDK.
 pub(crate) fn c_string(text: &str) -> Result<std::ffi::CString, DpdkError> {
     std::ffi::CString::new(text).map_err(|_| DpdkError::ZeroByte { text: text.to_owned() })
 }

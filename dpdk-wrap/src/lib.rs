@@ -1,8 +1,8 @@
-//! DPDK in safe, owning types.
+//! Safe, owning wrappers around DPDK.
 //!
-//! This crate is the only place that turns DPDK into Rust, and with `holdfast-dpdk-sys` the only
-//! place with `unsafe` code. It knows frames as bytes: it is *not* a network stack, knows no
-//! protocol, starts no threads and logs nothing.
+//! This crate is the only user of the raw bindings in `holdfast-dpdk-sys`, and these two crates
+//! contain all `unsafe` code that calls DPDK. It treats frames as bytes: it is *not* a network
+//! stack, implements no protocol, starts no threads and has no logger.
 //!
 //! ```text
 //!   EalConfig ──> Eal (token: the environment is up) ──> Mempool ── alloc ──> Mbuf
@@ -14,16 +14,18 @@
 //!                                               RxQueue: NIC ──> Mbuf    TxQueue: Mbuf ──> NIC
 //! ```
 //!
-//! Contract:
-//! - The environment (EAL) starts once in a process and lasts until the process ends, and so do
-//!   memory pools: an [`Mbuf`] carries no reference to its pool and may outlive every handle.
+//! # Guarantees and requirements
+//!
+//! - DPDK's environment abstraction layer (EAL) starts once per process. The EAL and all memory
+//!   pools last until the process ends, so an [`Mbuf`] needs no reference to its pool and may
+//!   outlive every handle.
 //! - An [`Mbuf`] is owned. Dropping it returns it to its pool; sending it gives it to the driver.
-//! - A [`QueuePair`] has one user at a time (`&mut self`) and may move between threads.
-//!   Its port stops when the handle and all its queue pairs are gone.
-//! - Packets are single segments. A received chain of segments is copied into one buffer
-//!   ([`PortStatistics::rx_joined`]), and refused where none holds it ([`PortStatistics::rx_too_long`]):
-//!   choose the pool's data room to fit the largest frame.
-//! - Threads that touch buffers work faster when registered ([`RegisteredThread`]).
+//! - A [`QueuePair`] has one user at a time (`&mut self`) and may move between threads. Its port
+//!   stops when the port's handle and all its queue pairs have been dropped.
+//! - Every packet has a single segment. A received chain of segments is copied into one buffer
+//!   ([`PortStatistics::rx_joined`]), or dropped if no buffer can hold it
+//!   ([`PortStatistics::rx_too_long`]). Choose the pool's data room to fit the largest frame.
+//! - A thread allocates and frees buffers faster if it is registered ([`RegisteredThread`]).
 
 mod device;
 mod eal;

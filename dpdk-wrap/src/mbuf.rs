@@ -1,4 +1,4 @@
-//! One packet buffer.
+//! An owned DPDK packet buffer (mbuf).
 
 use holdfast_dpdk_sys as sys;
 use holdfast_packet::{NoRoom, PacketBuf};
@@ -6,7 +6,7 @@ use std::fmt;
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 
-/// One packet in one buffer of a [`crate::Mempool`], owned.
+/// An owned, single-segment packet buffer from a [`crate::Mempool`].
 ///
 /// ```text
 ///   buf_addr ─┐           data_off          data_len
@@ -25,25 +25,25 @@ impl Mbuf {
     /// Takes ownership of a buffer.
     ///
     /// # Safety
-    /// `raw` is an allocated mbuf of one segment that nobody else uses or frees, whose pool lives
-    /// for ever.
+    /// `raw` must be an allocated single-segment mbuf that no other code uses or frees, and its
+    /// pool must never be freed.
     #[inline]
     pub(crate) unsafe fn from_raw(raw: NonNull<sys::rte_mbuf>) -> Self {
         Self { raw }
     }
 
-    /// Gives the buffer away without freeing it.
+    /// Gives up ownership of the buffer without freeing it.
     #[inline]
     pub(crate) fn into_raw(self) -> NonNull<sys::rte_mbuf> {
         ManuallyDrop::new(self).raw
     }
 
-    /// The buffer, still owned by this value.
+    /// Returns the raw pointer without giving up ownership.
     pub(crate) fn as_ptr(&self) -> *mut sys::rte_mbuf {
         self.raw.as_ptr()
     }
 
-    /// Where the field at one of the `HOLDFAST_MBUF_*` offsets lies.
+    /// Returns a pointer to the field at one of the `HOLDFAST_MBUF_*` offsets.
     #[inline]
     fn field<T>(&self, offset: u32) -> *mut T {
         field(self.raw, offset)
@@ -82,24 +82,25 @@ impl Mbuf {
         unsafe { self.field::<u16>(sys::HOLDFAST_MBUF_DATA_OFF).write(data_off) };
         // SAFETY: as above.
         unsafe { self.field::<u16>(sys::HOLDFAST_MBUF_DATA_LEN).write(len) };
-        // SAFETY: the field lies in the owned mbuf and is a u32; with one segment it equals data_len.
+        // SAFETY: the field lies in the owned mbuf and is a u32; with one segment it equals
+        // data_len.
         unsafe { self.field::<u32>(sys::HOLDFAST_MBUF_PKT_LEN).write(u32::from(len)) };
     }
 }
 
-/// Segments of the packet that begins with this mbuf.
+/// Returns the number of segments of the packet that starts with this mbuf.
 ///
 /// # Safety
-/// `raw` is an allocated mbuf.
+/// `raw` must be an allocated mbuf.
 pub(crate) unsafe fn segments(raw: NonNull<sys::rte_mbuf>) -> u16 {
     // SAFETY: the field lies in the mbuf and is a u16 in every release of DPDK.
     unsafe { field::<u16>(raw, sys::HOLDFAST_MBUF_NB_SEGS).read() }
 }
 
-/// Bytes of the packet that begins with this mbuf, in all its segments.
+/// Returns the length in bytes, over all segments, of the packet that starts with this mbuf.
 ///
 /// # Safety
-/// `raw` is an allocated mbuf.
+/// `raw` must be an allocated mbuf.
 pub(crate) unsafe fn packet_len(raw: NonNull<sys::rte_mbuf>) -> u32 {
     // SAFETY: the field lies in the mbuf and is a u32 in every release of DPDK.
     unsafe { field::<u32>(raw, sys::HOLDFAST_MBUF_PKT_LEN).read() }
@@ -146,9 +147,9 @@ impl PacketBuf for Mbuf {
     #[inline]
     fn approach(&self) {
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: a hint for any address, which processors that do not know it pass over.
+        // SAFETY: a prefetch is valid for any address, and CPUs without this instruction ignore it.
         unsafe {
-            // To be written: whoever asks is about to move the packet's ends.
+            // Prefetch for writing, because the caller is about to change the packet's bounds.
             std::arch::asm!(
                 "prefetchw [{0}]", in(reg) self.as_ptr(), options(nostack, readonly, preserves_flags)
             );
@@ -171,7 +172,7 @@ impl PacketBuf for Mbuf {
         if start.checked_add(len).is_none_or(|end| end > usize::from(self.buf_len())) {
             return Err(NoRoom);
         }
-        // Neither is more than `buf_len`.
+        // Both values are at most `buf_len`, so they fit a `u16`.
         self.set_extent(start as u16, len as u16);
         Ok(self.bytes_mut())
     }

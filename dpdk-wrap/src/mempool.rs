@@ -7,38 +7,40 @@ use holdfast_packet::{LONG_FRAME_MAX, TAILROOM};
 use std::ffi::c_int;
 use std::ptr::NonNull;
 
-/// How large a pool is.
+/// The size and placement of a pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MempoolOptions {
-    /// Buffers in the pool. Best one less than a power of two.
+    /// The number of buffers in the pool. One less than a power of two is optimal.
     pub buffers: u32,
-    /// Buffers each registered thread keeps for itself; at most 512 and less than two thirds of
-    /// `buffers`.
+    /// The number of buffers that each registered thread caches. It must be at most 512 and less
+    /// than two thirds of `buffers`.
     pub thread_cache: u32,
-    /// Bytes for packet data in one buffer, behind the headroom.
+    /// The bytes available for packet data in each buffer, after the headroom.
     pub data_room_bytes: u16,
     /// The NUMA node whose memory the pool must use; `None` allows any node.
     pub numa_node: Option<u16>,
 }
 
 impl MempoolOptions {
-    /// Holds an Ethernet frame of 1500 bytes MTU, and whatever a driver rounds that up to.
+    /// The default data room, which holds an Ethernet frame at an MTU of 1500 bytes, even if a
+    /// driver rounds the size up.
     pub const DATA_ROOM_BYTES_DEFAULT: u16 = 2048;
-    /// Four bursts: what a worker may hold in hand between two polls.
+    /// The default cache size: four bursts, which a worker may hold between two polls.
     pub const THREAD_CACHE_DEFAULT: u32 = 256;
-    /// Bytes a buffer costs beside headroom and data room: its mbuf and the pool's bookkeeping.
+    /// The bytes that a buffer needs in addition to headroom and data room, for its mbuf and the
+    /// pool's bookkeeping.
     const OVERHEAD_BYTES: u64 = 192;
 
-    /// Buffers for the longest frames there are ([`LONG_FRAME_MAX`]), with room behind those. Threads keep
-    /// none for themselves, so that few suffice.
+    /// Returns options for buffers that hold the longest supported frame ([`LONG_FRAME_MAX`]) plus
+    /// tailroom. There is no per-thread cache, so a few buffers are enough.
     #[must_use]
     pub const fn long(buffers: u32) -> Self {
-        // Both are small.
+        // The sum of these constants fits a `u16`.
         let data_room_bytes = (LONG_FRAME_MAX + TAILROOM) as u16;
         Self { buffers, thread_cache: 0, data_room_bytes, numa_node: None }
     }
 
-    /// Memory the pool takes, in bytes, to within a few per cent.
+    /// Returns the memory that the pool needs, in bytes, to within a few percent.
     pub fn memory_bytes(&self) -> u64 {
         let headroom = u64::from(sys::RTE_PKTMBUF_HEADROOM);
         let each = u64::from(self.data_room_bytes) + headroom + Self::OVERHEAD_BYTES;
@@ -47,7 +49,7 @@ impl MempoolOptions {
 }
 
 impl Default for MempoolOptions {
-    /// 4095 buffers: about 10 MB.
+    /// Returns options for 4095 buffers, which take about 10 MB.
     fn default() -> Self {
         Self {
             buffers: 4095,
@@ -58,7 +60,8 @@ impl Default for MempoolOptions {
     }
 }
 
-/// A pool of packet buffers. A handle: copies mean the same pool, which lasts as long as the process.
+/// A handle to a pool of packet buffers. Copies refer to the same pool, which lasts as long as the
+/// process.
 #[derive(Debug, Clone, Copy)]
 pub struct Mempool {
     raw: NonNull<sys::rte_mempool>,
@@ -71,10 +74,10 @@ unsafe impl Send for Mempool {}
 unsafe impl Sync for Mempool {}
 
 impl Mempool {
-    /// Makes a pool. `name` is unique in the process and at most 25 bytes long.
+    /// Creates a pool. `name` must be unique in the process and at most 25 bytes long.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when memory is short or the name is taken.
+    /// Returns [`DpdkError::Refused`] if there is not enough memory or the name is in use.
     pub fn new(_: Eal, name: &str, options: &MempoolOptions) -> Result<Self, DpdkError> {
         /// Memory of any NUMA node; DPDK's `SOCKET_ID_ANY`.
         const ANY_NODE: c_int = -1;
@@ -91,8 +94,8 @@ impl Mempool {
             .ok_or_else(|| refused(Errno::last(), "rte_pktmbuf_pool_create", name))
     }
 
-    /// A fresh buffer with `len` bytes of unspecified content and the usual headroom. `None` when
-    /// the pool is empty or `len` exceeds a buffer.
+    /// Allocates a buffer with `len` bytes of unspecified content and the default headroom. Returns
+    /// `None` if the pool is empty or `len` exceeds the buffer size.
     pub fn alloc(&self, len: usize) -> Option<Mbuf> {
         use holdfast_packet::PacketBuf;
         // SAFETY: the pool is one of packet buffers and lives for ever.
@@ -103,13 +106,13 @@ impl Mempool {
         Some(mbuf)
     }
 
-    /// Buffers nobody holds.
+    /// Returns the number of free buffers.
     pub fn available(&self) -> u32 {
         // SAFETY: the pool lives for ever; the function only reads, and tolerates concurrent use.
         unsafe { sys::rte_mempool_avail_count(self.raw.as_ptr()) }
     }
 
-    /// Buffers in the hands of drivers and workers.
+    /// Returns the number of buffers that drivers and workers hold.
     pub fn in_use(&self) -> u32 {
         // SAFETY: as for `available`.
         unsafe { sys::rte_mempool_in_use_count(self.raw.as_ptr()) }

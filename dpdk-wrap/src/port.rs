@@ -1,4 +1,4 @@
-//! Ports: devices with queues.
+//! DPDK Ethernet ports: opening, configuration, link state and statistics.
 
 mod filters;
 mod steering;
@@ -17,50 +17,53 @@ use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// `ENOTSUP`: a driver has no such call.
+/// `-ENOTSUP`, which a driver returns for a call that it does not implement.
 const NOT_SUPPORTED: c_int = -95;
 
-/// State of a port that is not started: it can be configured.
+/// The state of a port that is stopped and can be configured.
 #[derive(Debug)]
 pub struct Stopped {
     device: Arc<OpenDevice>,
     filters: MacFilters,
 }
 
-/// State of a port whose queues move packets.
+/// The state of a port that is started and can send and receive.
 #[derive(Debug)]
 pub struct Started {
     running: Arc<Running>,
 }
 
-/// A device's port, `Port<Stopped>` or `Port<Started>`.
+/// A DPDK Ethernet port, either `Port<Stopped>` or `Port<Started>`.
 #[derive(Debug)]
 pub struct Port<State> {
     state: State,
 }
 
-/// What a port is started with.
+/// The settings for starting a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortOptions {
-    /// Queue pairs, one for each worker. Packets are spread over them by RSS where the device can.
+    /// The number of queue pairs, one per worker. RSS distributes packets over them if the device
+    /// supports it.
     pub queues: u16,
-    /// Receive descriptors of each queue; rounded to what the device takes.
+    /// The number of receive descriptors per queue, adjusted to the device's limits.
     pub rx_descriptors: u16,
-    /// Transmit descriptors of each queue; rounded to what the device takes.
+    /// The number of transmit descriptors per queue, adjusted to the device's limits.
     pub tx_descriptors: u16,
-    /// Receive every frame, whatever station it is addressed to.
+    /// Whether to receive all frames, regardless of their destination MAC address.
     pub promiscuous: bool,
-    /// The largest packet behind the Ethernet header, in bytes; `None` leaves it to the device. Buffers
-    /// must hold it.
+    /// The MTU in bytes, excluding the Ethernet header. `None` keeps the device's MTU. The buffers
+    /// must be large enough for it.
     pub mtu: Option<u16>,
     /// Whether the driver may return sent buffers to the port's pool without looking at them
-    /// (`RTE_ETH_TX_OFFLOAD_MBUF_FAST_FREE`), if it offers that. A frame in a buffer of another pool is then
-    /// copied before it is sent, so set this only if nearly all frames are in the port's own pool.
+    /// (`RTE_ETH_TX_OFFLOAD_MBUF_FAST_FREE`), if it offers that. A frame in a buffer of another
+    /// pool is then copied before it is sent, so set this only if nearly all frames are in the
+    /// port's own pool.
     pub fast_free: bool,
 }
 
 impl Default for PortOptions {
-    /// One queue pair of 512 descriptors (eight bursts) each way, promiscuous.
+    /// Returns options for one queue pair with 512 descriptors (eight bursts) in each direction, in
+    /// promiscuous mode.
     fn default() -> Self {
         let (rx_descriptors, tx_descriptors) = (512, 512);
         let (promiscuous, fast_free) = (true, false);
@@ -71,7 +74,7 @@ impl Default for PortOptions {
 /// The state of a port's link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
-    /// Frames can pass.
+    /// Whether the link is up.
     pub up: bool,
     /// Speed in Mbit/s; 0 or `u32::MAX` when unknown.
     pub speed_mbps: u32,
@@ -86,16 +89,18 @@ pub struct PortStatistics {
     pub rx_bytes: u64,
     /// Frames lost because no receive descriptor was free.
     pub rx_missed: u64,
-    /// Frames received damaged.
+    /// Frames received with errors.
     pub rx_errors: u64,
     /// Frames lost because the pool was empty.
     pub rx_no_buffer: u64,
-    /// Frames lost at each receive queue. DPDK has counters for the first 16 queues, and many drivers leave them at
-    /// zero. The losses of packet sockets come from the kernel and cover all queues.
+    /// Frames lost at each receive queue. DPDK has counters for the first 16 queues, and many
+    /// drivers leave them at zero. The losses of packet sockets come from the kernel and cover all
+    /// queues.
     pub rx_queue_lost: [u64; 32],
-    /// Frames that came in several buffers and were copied into one.
+    /// Multi-segment frames that were copied into one buffer.
     pub rx_joined: u64,
-    /// Frames refused because no buffer holds all of them, or none was free for it.
+    /// Multi-segment frames that were dropped because they did not fit one buffer, or no buffer was
+    /// free.
     pub rx_too_long: u64,
     /// Frames sent.
     pub tx_packets: u64,
@@ -105,16 +110,17 @@ pub struct PortStatistics {
     pub tx_errors: u64,
 }
 
-/// An attached device whose port is ours. Closed when dropped: by a [`Stopped`] or a [`Running`].
+/// An attached device whose port this process has opened. The port is closed when the last
+/// [`Stopped`] or [`Running`] that refers to it is dropped.
 #[derive(Debug)]
 struct OpenDevice {
     id: u16,
     name: String,
-    /// Set by the driver's thread once the device is of no more use.
+    /// A flag that the driver's thread sets when the device is reset or removed.
     lost: &'static AtomicBool,
 }
 
-/// A started device. Stopped when dropped: when the port's handle and all its queues are gone.
+/// A started device. It is stopped when the port's handle and all its queues have been dropped.
 #[derive(Debug)]
 pub(crate) struct Running {
     device: Arc<OpenDevice>,
@@ -125,11 +131,11 @@ pub(crate) struct Running {
 }
 
 impl Port<Stopped> {
-    /// Takes the port of an attached device: a virtual device's name or a PCI address, as
-    /// [`crate::Device::port_name`] tells. Each can be taken once in a process.
+    /// Opens the port of an attached device. `name` is a virtual device's name or a PCI address, as
+    /// returned by [`crate::Device::port_name`]. A process can open each port only once.
     ///
     /// # Errors
-    /// [`DpdkError::NoSuchPort`], [`DpdkError::AlreadyOpen`], [`DpdkError::ZeroByte`].
+    /// Returns [`DpdkError::NoSuchPort`], [`DpdkError::AlreadyOpen`] or [`DpdkError::ZeroByte`].
     pub fn open(eal: Eal, name: &str) -> Result<Self, DpdkError> {
         let c_name = c_string(name)?;
         let mut id = 0;
@@ -138,11 +144,11 @@ impl Port<Stopped> {
         if code == 0 { Self::take(id, name) } else { Self::open_of_device(eal, name, 0) }
     }
 
-    /// Takes the port that a device brings, whatever the driver calls it: some add the function's or the bond's
-    /// name to the PCI address. Of several it is the one at place `number`.
+    /// Opens port `number` (counted from 0) of a device, regardless of the port's name. Some
+    /// drivers append the name of the function or bond to the PCI address.
     ///
     /// # Errors
-    /// [`DpdkError::NoSuchPort`], [`DpdkError::AlreadyOpen`], [`DpdkError::ZeroByte`].
+    /// Returns [`DpdkError::NoSuchPort`], [`DpdkError::AlreadyOpen`] or [`DpdkError::ZeroByte`].
     pub fn open_of_device(_: Eal, device: &str, number: u16) -> Result<Self, DpdkError> {
         let c_name = c_string(device)?;
         let mut id = 0;
@@ -160,39 +166,41 @@ impl Port<Stopped> {
         if !OPENED.lock().unwrap_or_else(PoisonError::into_inner).insert(id) {
             return Err(DpdkError::AlreadyOpen { name: name.to_owned() });
         }
-        // A port is opened once, and the driver may call until the process ends.
+        // The flag is leaked because the driver may call back until the process ends. Each port is
+        // opened only once.
         let lost = Box::leak(Box::new(AtomicBool::new(false)));
         let device = Arc::new(OpenDevice { id, name: name.to_owned(), lost });
         Ok(Self { state: Stopped { device, filters: MacFilters::default() } })
     }
 
-    /// The station address.
+    /// Returns the port's MAC address.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when the device is gone.
+    /// Returns [`DpdkError::Refused`] if the device has been removed.
     pub fn mac(&self) -> Result<MacAddr, DpdkError> {
         self.state.device.mac()
     }
 
-    /// The largest packet behind the Ethernet header, in bytes.
+    /// Returns the MTU in bytes, excluding the Ethernet header.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when the device is gone.
+    /// Returns [`DpdkError::Refused`] if the device has been removed.
     pub fn mtu(&self) -> Result<u16, DpdkError> {
         self.state.device.mtu()
     }
 
-    /// The NUMA node the device is on; `None` when it is on no particular one.
+    /// Returns the device's NUMA node, or `None` if it belongs to no particular node.
     pub fn numa_node(&self) -> Option<u16> {
         // SAFETY: an open port.
         let node = unsafe { sys::rte_eth_dev_socket_id(self.state.device.id) };
         u16::try_from(node).ok()
     }
 
-    /// Gives the device another station address.
+    /// Sets the port's MAC address.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when the address is no unicast one or the driver cannot.
+    /// Returns [`DpdkError::Refused`] if `mac` is not a unicast address or the driver cannot change
+    /// the address.
     pub fn set_mac(&mut self, mac: MacAddr) -> Result<(), DpdkError> {
         let device = &self.state.device;
         let mut address = sys::rte_ether_addr { addr_bytes: mac.0 };
@@ -201,12 +209,13 @@ impl Port<Stopped> {
         check(code, "rte_eth_dev_default_mac_addr_set", &device.name)
     }
 
-    /// Makes the queues and starts the device. Received packets come from `pool`, and so do those
-    /// a queue pair allocates.
+    /// Creates the queues and starts the device. `pool` supplies the buffers for received packets
+    /// and for packets that a queue pair allocates.
     ///
     /// # Errors
-    /// [`DpdkError::TooFewQueues`], or [`DpdkError::Refused`] when the driver cannot, for instance
-    /// because the pool's data room is smaller than the device's frames. The device is closed then.
+    /// Returns [`DpdkError::TooFewQueues`], or [`DpdkError::Refused`] if the driver fails, for
+    /// example because the pool's data room is smaller than the device's frames. The device is
+    /// closed on error.
     pub fn start(
         self,
         options: &PortOptions,
@@ -234,24 +243,25 @@ impl Port<Stopped> {
 }
 
 impl Port<Started> {
-    /// The port's name.
+    /// Returns the port's name.
     pub fn name(&self) -> &str {
         self.state.running.name()
     }
 
-    /// Returns what the driver refused and the port can do without: promiscuous mode, all-multicast mode or one of
-    /// the [`MacFilters`]. Virtual functions are often not trusted with these.
+    /// Returns the optional settings that the driver refused: promiscuous mode, all-multicast mode
+    /// or one of the [`MacFilters`]. SR-IOV virtual functions are often not allowed to use these.
     pub fn refusals(&self) -> &[DpdkError] {
         &self.state.running.refusals
     }
 
-    /// Whether the device was reset by who lent it, or is gone: nothing moves on it until it is opened anew, by
-    /// another process. Its link may say that it is up all the same.
+    /// Returns whether the device was removed or reset, for example by the host of a virtual
+    /// function. Such a device passes no traffic until a new process opens it, although its link
+    /// may still be reported as up.
     pub fn is_lost(&self) -> bool {
         self.state.running.device.lost.load(Ordering::Acquire)
     }
 
-    /// Has the driver say that the device was reset. `false` where that cannot be pretended.
+    /// Simulates the driver's reset event. Returns `false` if the event cannot be simulated.
     #[cfg(feature = "testing")]
     pub fn pretend_reset(&self) -> bool {
         use std::ffi::c_char;
@@ -268,24 +278,27 @@ impl Port<Started> {
         if find.is_null() || tell.is_null() {
             return false;
         }
-        // SAFETY: what drivers call to find a device by its name.
+        // SAFETY: `Find` is the signature of the function that drivers call to find a device by
+        // name.
         let find = unsafe { std::mem::transmute::<*mut c_void, Find>(find) };
-        // SAFETY: what drivers call when something has happened to a device.
+        // SAFETY: `Tell` is the signature of the function that drivers call to report a device
+        // event.
         let tell = unsafe { std::mem::transmute::<*mut c_void, Tell>(tell) };
         // SAFETY: a C string.
         let device = unsafe { find(name.as_ptr()) };
         if device.is_null() {
             return false;
         }
-        // SAFETY: a device that was found, and an event without an answer.
+        // SAFETY: the device exists, and this event has no return parameter.
         let code = unsafe { tell(device, sys::RTE_ETH_EVENT_INTR_RESET, ptr::null_mut()) };
         code == 0
     }
 
-    /// Reads the link's state. Not a matter for the packet path: some drivers ask the kernel.
+    /// Reads the link state. Do not call this on the packet path, because some drivers make a
+    /// system call.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when the device is gone.
+    /// Returns [`DpdkError::Refused`] if the device has been removed.
     pub fn link(&self) -> Result<Link, DpdkError> {
         let (mut up, mut speed_mbps): (c_int, u32) = (0, 0);
         let id = self.state.running.id;
@@ -295,7 +308,8 @@ impl Port<Started> {
         Ok(Link { up: up != 0, speed_mbps })
     }
 
-    /// Whether another port has a link, by its name: one that a bond is made of. False for one that is not there.
+    /// Returns whether the link of the port `name`, such as a member of this bond, is up. Returns
+    /// `false` if there is no such port.
     pub fn link_below(&self, name: &str) -> bool {
         let Ok(name) = c_string(name) else { return false };
         let (mut id, mut up, mut speed_mbps) = (0, 0, 0);
@@ -307,10 +321,10 @@ impl Port<Started> {
             && up != 0
     }
 
-    /// Reads the counters.
+    /// Reads the port's counters.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when the device is gone.
+    /// Returns [`DpdkError::Refused`] if the device has been removed.
     pub fn statistics(&self) -> Result<PortStatistics, DpdkError> {
         let mut raw = sys::rte_eth_stats::default();
         // SAFETY: a started port, and a place for the answer.
@@ -331,10 +345,10 @@ impl Port<Started> {
         })
     }
 
-    /// Stops the device. Its queue pairs must be gone.
+    /// Stops the device. Drop all its queue pairs first.
     ///
     /// # Errors
-    /// Gives the port back when a queue pair is still in use.
+    /// Returns the started port if a queue pair still exists.
     pub fn stop(self) -> Result<Port<Stopped>, Self> {
         let running = Arc::try_unwrap(self.state.running)
             .map_err(|running| Self { state: Started { running } })?;
@@ -366,7 +380,8 @@ impl OpenDevice {
         unsafe { sys::holdfast_port_has_driver(self.id, name.as_ptr()) != 0 }
     }
 
-    /// Configures the device and its queues. Returns whether the driver frees sent buffers without looking at them.
+    /// Configures the device and its queues. Returns whether the driver frees sent buffers without
+    /// looking at them.
     fn configure(&self, options: &PortOptions, pool: Mempool) -> Result<bool, DpdkError> {
         let (mut available, mtu) = (0, options.mtu.unwrap_or(0));
         // A bond's driver sends frames from pools of its own, and shares buffers between its links.
@@ -387,11 +402,11 @@ impl OpenDevice {
             unsafe { sys::rte_eth_dev_adjust_nb_rx_tx_desc(self.id, &raw mut rx, &raw mut tx) };
         check(code, "rte_eth_dev_adjust_nb_rx_tx_desc", &self.name)?;
         if self.has_driver(c"net_ena") {
-            // The driver refuses other counts, and its limits do not say so. The pool was sized for the count that
-            // was asked for, so the count is rounded down.
+            // The driver refuses other counts, and its limits do not say so. The pool was sized for
+            // the count that was asked for, so the count is rounded down.
             [rx, tx] = [rx, tx].map(|count| 1 << count.max(1).ilog2());
         }
-        // A device on no particular NUMA node says -1, which means any.
+        // A device without a NUMA node reports -1, which means any node.
         // SAFETY: an open port.
         let node = unsafe { sys::rte_eth_dev_socket_id(self.id) }.cast_unsigned();
         for queue in 0..options.queues {
@@ -401,11 +416,12 @@ impl OpenDevice {
         Ok(fast_free != 0)
     }
 
-    /// Has the driver say when the device is of no more use.
+    /// Registers a callback that sets `lost` when the device is reset or removed.
     fn watch(&self) -> Result<(), DpdkError> {
         for event in [sys::RTE_ETH_EVENT_INTR_RESET, sys::RTE_ETH_EVENT_INTR_RMV] {
             let lost = ptr::from_ref(self.lost).cast_mut().cast();
-            // SAFETY: an open port; the function takes what is given with it, which lives for ever.
+            // SAFETY: an open port; `note_loss` expects a pointer to this flag, which is never
+            // freed.
             let code = unsafe {
                 sys::rte_eth_dev_callback_register(self.id, event, Some(note_loss), lost)
             };
@@ -414,7 +430,8 @@ impl OpenDevice {
         Ok(())
     }
 
-    /// Tells the interface underneath, where there is one; other drivers know already.
+    /// Sets the MTU of the underlying interface, if there is one. Other drivers got the MTU when
+    /// the port was configured.
     fn set_mtu(&self, mtu: u16) -> Result<(), DpdkError> {
         // SAFETY: an open port.
         let code = unsafe { sys::rte_eth_dev_set_mtu(self.id, mtu) };
@@ -460,7 +477,7 @@ impl Running {
     }
 }
 
-/// Called by a thread of DPDK's, with the flag that [`OpenDevice::watch`] gave.
+/// Sets the flag that [`OpenDevice::watch`] registered. A DPDK thread calls this function.
 unsafe extern "C" fn note_loss(
     _port: u16,
     _event: sys::rte_eth_event_type,

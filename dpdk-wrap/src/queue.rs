@@ -1,4 +1,4 @@
-//! Queues: where frames enter and leave.
+//! The receive and transmit queues of a port.
 
 use crate::Mempool;
 use crate::mbuf::{Mbuf, packet_len, segments};
@@ -11,7 +11,7 @@ use std::ptr::{self, NonNull};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Room for the pointers of one burst.
+/// Scratch space for the mbuf pointers of one burst.
 type Pointers = [*mut sys::rte_mbuf; BURST];
 
 /// A receive queue of a started port.
@@ -19,7 +19,7 @@ type Pointers = [*mut sys::rte_mbuf; BURST];
 pub struct RxQueue {
     port: Arc<Running>,
     queue: u16,
-    /// Has the buffers for frames that came in several.
+    /// The pool that supplies a buffer when a multi-segment frame must be copied into one segment.
     pool: Mempool,
     burst: Box<Pointers>,
 }
@@ -29,7 +29,8 @@ pub struct RxQueue {
 pub struct TxQueue {
     port: Arc<Running>,
     queue: u16,
-    /// The pool to which the driver returns every sent buffer without looking at it, if it does so.
+    /// The pool to which the driver returns all sent buffers unchecked, if the fast-free offload is
+    /// on.
     fast_free_pool: Option<Mempool>,
     burst: Box<Pointers>,
 }
@@ -44,9 +45,9 @@ impl RxQueue {
         Self { port, queue, pool, burst: Box::new([ptr::null_mut(); BURST]) }
     }
 
-    /// Appends received frames to `into` until it is full or nothing waits; returns how many.
-    /// Never waits. Frames that came in several buffers are copied into one, or freed and counted when
-    /// none holds them.
+    /// Appends received frames to `into` until it is full or the queue is empty, and returns their
+    /// number. Never blocks. A multi-segment frame is copied into one buffer, or is dropped and
+    /// counted if no buffer can hold it.
     pub fn receive(&mut self, into: &mut ArrayVec<Mbuf, BURST>) -> usize {
         let room = into.remaining_capacity();
         let asked = u16::try_from(room).unwrap_or(u16::MAX);
@@ -69,7 +70,7 @@ impl RxQueue {
         into.len() - before
     }
 
-    /// The frame in one buffer.
+    /// Copies a multi-segment frame into one buffer and frees the segments.
     #[cold]
     fn join(&self, raw: NonNull<sys::rte_mbuf>) -> Option<Mbuf> {
         // SAFETY: a received mbuf.
@@ -77,8 +78,8 @@ impl RxQueue {
         let mut whole = self.pool.alloc(len);
         if let Some(whole) = &mut whole {
             let to = whole.bytes_mut().as_mut_ptr();
-            // SAFETY: the segments' lengths add up to `len`, for which there is room; both buffers are
-            // ours alone.
+            // SAFETY: the segments' lengths add up to `len`, for which there is room; both buffers
+            // are ours alone.
             unsafe { sys::holdfast_mbuf_copy(raw.as_ptr(), to) };
         }
         let counter = if whole.is_some() { &self.port.joined } else { &self.port.too_long };
@@ -94,8 +95,8 @@ impl TxQueue {
         Self { port, queue, fast_free_pool, burst: Box::new([ptr::null_mut(); BURST]) }
     }
 
-    /// Sends from the front of `from`, removes what the driver took, leaves the rest in order;
-    /// returns how many were taken. Never waits.
+    /// Sends frames from the front of `from` and returns how many the driver accepted. Accepted
+    /// frames are removed, and the others stay in order. Never blocks.
     pub fn send(&mut self, from: &mut ArrayVec<Mbuf, BURST>) -> usize {
         if from.is_empty() {
             return 0;
@@ -116,8 +117,9 @@ impl TxQueue {
         }
         let pointers = self.burst.as_mut_ptr();
         // SAFETY: a started port's queue, used by no other thread as self is borrowed exclusively;
-        // the first `asked` pointers are mbufs that we own. The driver owns `sent` of them from here
-        // on: all leave `from` below without being freed or looked at, and those it left come back.
+        // the first `asked` pointers are mbufs that we own. The driver owns `sent` of them from
+        // here on: all leave `from` below without being freed or looked at, and those it left come
+        // back.
         let sent = unsafe { sys::rte_eth_tx_burst(self.port.id, self.queue, pointers, asked) };
         let sent = usize::from(sent).min(from.len());
         for mbuf in from.drain(..) {
@@ -129,9 +131,10 @@ impl TxQueue {
         sent
     }
 
-    /// Copies the frames that lie in other buffers into buffers of `pool`. A reassembled packet, for example, keeps
-    /// its long buffer when it becomes short by decryption. Returns the number of frames at the front that can be
-    /// sent; the first one that gets no buffer waits, like a frame that the driver has no room for.
+    /// Copies frames that are in buffers of other pools into buffers of `pool`. A reassembled
+    /// packet, for example, keeps its long buffer when decryption makes it short. Returns the
+    /// number of frames at the front that can be sent. The first frame that gets no buffer stays
+    /// with the caller, as if the driver had no room for it.
     #[cold]
     fn move_into(&mut self, pool: Mempool, frames: &mut [Mbuf]) -> u16 {
         let mut ready = 0;
@@ -148,26 +151,28 @@ impl TxQueue {
         ready
     }
 
-    /// Gives the driver a burst of no frames.
+    /// Calls the driver with an empty burst.
     fn send_nothing(&mut self) {
         // SAFETY: as in `send`; no pointer is read.
         let _none =
             unsafe { sys::rte_eth_tx_burst(self.port.id, self.queue, self.burst.as_mut_ptr(), 0) };
     }
 
-    /// What the driver left. Which frames these are the pointers tell: a bond's driver sends some from the middle
-    /// and moves the others to the end.
+    /// Moves the frames that the driver did not accept into `into`. They are identified by the
+    /// pointer array, because the bonding driver sends frames from the middle of a burst and moves
+    /// the others to the end.
     #[cold]
     fn take_back(&self, left: Range<usize>, into: &mut ArrayVec<Mbuf, BURST>) {
         let left = self.burst.get(left).unwrap_or_default();
         for raw in left.iter().copied().filter_map(NonNull::new) {
-            // SAFETY: an mbuf of one segment that was ours before the call and that the driver did not take.
+            // SAFETY: an mbuf of one segment that was ours before the call and that the driver did
+            // not take.
             into.push(unsafe { Mbuf::from_raw(raw) });
         }
     }
 }
 
-/// One receive and one transmit queue with the same number: what a worker holds of a port.
+/// A receive queue and a transmit queue with the same index. Each worker holds one pair per port.
 #[derive(Debug)]
 pub struct QueuePair {
     rx: RxQueue,
@@ -176,7 +181,7 @@ pub struct QueuePair {
     long: Option<Mempool>,
     mac: MacAddr,
     mtu: u16,
-    /// The driver speaks for itself, as a bond's does.
+    /// Whether the port is a bond, whose driver sends frames of its own.
     is_bond: bool,
 }
 
@@ -191,14 +196,15 @@ impl QueuePair {
         Self { rx, tx, pool, long: None, mac, mtu, is_bond: false }
     }
 
-    /// Makes [`keep_up`](PacketPort::keep_up) call the driver: for one with frames of its own, as a bond's.
+    /// Makes [`keep_up`](PacketPort::keep_up) call the driver, so that the bonding driver can send
+    /// its own frames.
     #[must_use]
     pub fn of_bond(self) -> Self {
         Self { is_bond: true, ..self }
     }
 
-    /// Adds a pool of [long](crate::MempoolOptions::long) buffers, for frames that are longer than the
-    /// port's own. Any port may send them; see [`crate::PortOptions::fast_free`].
+    /// Adds a pool of [long](crate::MempoolOptions::long) buffers for frames that do not fit the
+    /// port's own buffers. Any port may send these buffers; see [`crate::PortOptions::fast_free`].
     #[must_use]
     pub fn with_long_buffers(self, pool: Mempool) -> Self {
         Self { long: Some(pool), ..self }
@@ -241,26 +247,27 @@ impl PacketPort for QueuePair {
 
 #[cfg(feature = "testing")]
 impl QueuePair {
-    /// Makes the queue behave as if its driver had agreed to [`crate::PortOptions::fast_free`], which no virtual
-    /// device offers.
+    /// Makes the queue behave as if its driver had agreed to [`crate::PortOptions::fast_free`],
+    /// which no virtual device offers.
     pub fn pretend_fast_free(&mut self) {
         self.tx.fast_free_pool = Some(self.pool);
     }
 
-    /// Sends one frame that lies in several buffers, as drivers hand over long ones; false when the device
-    /// does not take it.
+    /// Sends one frame as a chain of segments, the form in which drivers deliver long frames.
+    /// Returns `false` if the device does not accept it.
     pub fn send_in_pieces(&mut self, pieces: Vec<Mbuf>) -> bool {
         let mut pieces = pieces.into_iter().map(Mbuf::into_raw);
         let Some(first) = pieces.next() else { return false };
         for piece in pieces {
-            // SAFETY: two allocated mbufs that nobody else owns; the first owns the other from here on.
+            // SAFETY: two allocated mbufs that nobody else owns; the first owns the other from here
+            // on.
             let code = unsafe { sys::rte_pktmbuf_chain(first.as_ptr(), piece.as_ptr()) };
             assert_eq!(code, 0, "too many segments");
         }
         let mut pointer = first.as_ptr();
         let (id, queue) = (self.tx.port.id, self.tx.queue);
-        // SAFETY: a started port's queue that this thread alone uses, and one mbuf, which the driver owns
-        // if it takes it.
+        // SAFETY: a started port's queue that this thread alone uses, and one mbuf, which the
+        // driver owns if it takes it.
         let sent = unsafe { sys::rte_eth_tx_burst(id, queue, &raw mut pointer, 1) } == 1;
         if !sent {
             // SAFETY: still ours, with all its segments.

@@ -1,6 +1,8 @@
-//! The sockets through which `net_af_packet` receives. That driver has no interrupts and does not say which they are,
-//! but whoever waits for one of them to be readable is woken by a frame. They also count the frames that the
-//! kernel drops when a receive ring is full, which the driver does not report.
+//! Access to the packet sockets of the `net_af_packet` driver.
+//!
+//! The driver has no interrupts and does not expose its sockets, but a thread that polls them for
+//! readability wakes up when a frame arrives. The sockets also count the frames that the kernel
+//! drops when a receive ring is full, which the driver does not report.
 
 use crate::error::c_string;
 use crate::{Port, PortStatistics, Started};
@@ -11,9 +13,10 @@ use std::fs;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::path::Path;
 
-/// A descriptor of each socket of these ports, which have one queue each. To be waited for, never read.
+/// Returns a duplicate descriptor for the socket of each port. Each port must have one queue. Poll
+/// the descriptors for readability, but never read from them.
 ///
-/// `None` unless all are of `net_af_packet` and theirs are the only packet sockets of this process.
+/// Returns `None` unless all ports use `net_af_packet` and the process has no other packet sockets.
 pub fn packet_sockets(ports: &[&Port<Started>]) -> Option<Vec<OwnedFd>> {
     if !ports.iter().all(|port| port.name().starts_with("net_af_packet")) {
         return None;
@@ -22,12 +25,14 @@ pub fn packet_sockets(ports: &[&Port<Started>]) -> Option<Vec<OwnedFd>> {
     if numbers.len() != ports.len() {
         return None;
     }
-    // SAFETY: each port has a socket, so these are theirs, and the driver closes none while its port is started.
+    // SAFETY: each port has a socket, so these are theirs, and the driver closes none while its
+    // port is started.
     let own = |number| unsafe { BorrowedFd::borrow_raw(number) }.try_clone_to_owned().ok();
     numbers.into_iter().map(own).collect()
 }
 
-/// The frames that the kernel has dropped in front of a `net_af_packet` port, or of a bond of such ports.
+/// Counters of the frames that the kernel dropped before they reached a `net_af_packet` port, or a
+/// bond of such ports.
 #[derive(Debug)]
 pub struct SocketDrops(Vec<Socket>);
 
@@ -35,13 +40,14 @@ pub struct SocketDrops(Vec<Socket>);
 struct Socket {
     descriptor: RawFd,
     queue: usize,
-    /// The kernel resets its counter on every read.
+    /// The running total, kept here because the kernel resets its counter on every read.
     dropped: Cell<u64>,
 }
 
 impl SocketDrops {
-    /// Starts counting for a port and for the `links` that it bonds. Counts nothing for other drivers.
-    /// Call this before [`packet_sockets`], whose duplicates would look like further queues.
+    /// Starts counting for a port and for the `links` that it bonds. Counts nothing for other
+    /// drivers. Call this before [`packet_sockets`], whose duplicates would look like further
+    /// queues.
     pub fn of(port: &Port<Started>, links: &[String]) -> Self {
         let names = links.iter().map(String::as_str).chain([port.name()]);
         // SAFETY: a C string; a port is started, so the environment is up.
@@ -80,7 +86,8 @@ fn take_drops(descriptor: RawFd) -> u64 {
     unsafe { sys::holdfast_packet_socket_drops(descriptor) }.into()
 }
 
-/// Returns the packet sockets of this process in ascending order, in which the driver opens those of its queues.
+/// Returns the packet sockets of this process in ascending order, which is the order in which the
+/// driver opens the sockets of its queues.
 fn all_packet_sockets() -> Vec<RawFd> {
     let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let mut numbers: Vec<RawFd> = entries
@@ -91,7 +98,8 @@ fn all_packet_sockets() -> Vec<RawFd> {
     numbers
 }
 
-/// By the name of its protocol, which every socket has as an attribute.
+/// Recognizes a packet socket by its protocol name, which every socket has as an extended
+/// attribute.
 fn is_packet_socket(descriptor: &Path) -> bool {
     let mut name = [0; 16];
     let len = rustix::fs::getxattr(descriptor, "system.sockprotoname", &mut name[..]);

@@ -1,13 +1,15 @@
-//! What the stranger has recorded, sent again while the ownership moves.
+//! Replays recorded packets during and after a failover.
 
 use super::{Kind, PATIENCE, Siege, wait_until};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 impl Siege {
-    /// The owner dies; its successor knows what its predecessor may have accepted.
+    /// Kills the owner and checks that the new owner refuses packets that its predecessor may have
+    /// accepted. Returns the killed member.
     pub(super) fn replays_after_a_takeover(&mut self) -> u8 {
-        // Nobody but the stranger is to speak to the new owner first.
+        // The prober is stopped again, so that the replayed packets are the first to reach the new
+        // owner.
         drop(self.probing());
         let all = self.overheard(Kind::Esp);
         let newest: Vec<Vec<u8>> =
@@ -22,14 +24,15 @@ impl Siege {
         fallen
     }
 
-    /// The owner dies while the stranger repeats these packets without end: the new one renews its SAs
-    /// within a tenth of a second, and is to hear them before. They are authentic, so it says no more of
-    /// them than that it cannot know.
+    /// Kills the owner while `packets` are replayed continuously. The new owner rekeys its SAs
+    /// within 100 ms and must receive the packets before that. They are authentic, so it can only
+    /// count them as `ambiguous`.
     fn taken_over_under(&mut self, packets: &[Vec<u8>]) {
         let Self { scene, stranger, owner, .. } = self;
         let over = AtomicBool::new(false);
         thread::scope(|scope| {
-            // Whatever fails below fails the test: the scope waits for the stranger before it passes that on.
+            // The guard stops the sender if the code below panics, because the scope waits for that
+            // thread before it propagates the panic.
             let _ending = Ending(&over);
             scope.spawn(|| {
                 while !over.load(Ordering::Relaxed) {
@@ -48,7 +51,7 @@ impl Siege {
     }
 }
 
-/// Says that it is over when it goes, also while a panic unwinds.
+/// A guard that sets its flag when it is dropped, even during a panic.
 struct Ending<'a>(&'a AtomicBool);
 
 impl Drop for Ending<'_> {

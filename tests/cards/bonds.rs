@@ -1,4 +1,4 @@
-//! Bonds of two cards on each side: a link of them may fail, with and without LACP.
+//! Link failures in a bond of two NICs on each side, with and without LACP.
 
 use crate::common::{Plan, expect_lawful};
 use crate::{Lab, MACHINE, PATIENCE, Tried, text};
@@ -8,7 +8,7 @@ use holdfast_bed::wait::wait_until;
 use std::fs;
 use std::path::PathBuf;
 
-/// What a bond is made of, in this order.
+/// The NICs of a bond, in order.
 const LINKS: [Card; 2] = [Card::Virtio, Card::E1000e];
 const SIDES: [Side; 2] = [Side::Outside, Side::Inside];
 
@@ -16,7 +16,7 @@ const SIDES: [Side; 2] = [Side::Outside, Side::Inside];
 fn a_member_goes_on_through_the_link_that_its_bond_has_left() {
     let mut lab = Lab::build(&LINKS, Plan { captured: true, ..Plan::default() });
     for side in SIDES {
-        // The switch does not send back through one link what came through another.
+        // The switch must not forward frames from one link of a bond to the other.
         LINKS.iter().for_each(|&link| set_port(&lab, link, side, "isolated on"));
     }
     tell(&lab, "active and backup", serve_by(&lab, "mode=1"));
@@ -36,7 +36,7 @@ fn tell(lab: &Lab, what: &str, tried: Tried) {
     }
 }
 
-/// Without either link the machine goes on owning; without both it hands over.
+/// Checks that the machine stays the owner if either link fails, and hands over if both fail.
 fn serve_by(lab: &Lab, options: &str) -> Tried {
     let (bed, cluster) = (&lab.scene.bed, &lab.scene.cluster);
     lab.insist(|| lab.machine.serve_through_bonds(bed, cluster, LINKS, options))?;
@@ -77,7 +77,8 @@ fn serve_by(lab: &Lab, options: &str) -> Tried {
     lab.wait_for("connections through the successor", || lab.expect_connections().is_ok())
 }
 
-/// Has the switch send what is for all, or for a station it does not know, through one link of a bundle only.
+/// Makes the switch flood broadcast, multicast and unknown unicast frames through only one link of
+/// a bond.
 fn bring_to(lab: &Lab, side: Side, link: Card) {
     for card in LINKS {
         let flood = if card == link { "on" } else { "off" };
@@ -97,7 +98,7 @@ fn set_port(lab: &Lab, card: Card, side: Side, setting: &str) {
     host.run(&order.split(' ').collect::<Vec<_>>()).expect("the switch obeys");
 }
 
-/// The ends of both bundles that speak LACP.
+/// The switch's LACP partners for the two bonds.
 struct Switch([(PathBuf, Process); 2]);
 
 impl Switch {

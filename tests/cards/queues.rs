@@ -1,4 +1,5 @@
-//! Two queues on the Intel 82576, the only emulated NIC on which both QEMU and DPDK's driver implement RSS.
+//! Two queues on the Intel 82576, the only emulated NIC on which both QEMU and DPDK's driver
+//! implement RSS.
 
 use crate::common::Plan;
 use crate::{Lab, Tried, text};
@@ -6,7 +7,8 @@ use holdfast_bed::machine::Card;
 use holdfast_bed::topology::COMMON;
 use serde_json::Value;
 
-/// The datagrams of one trial. They go to a closed port, so that few replies enter the counts.
+/// The number of datagrams in one trial. They go to a closed port, so that few replies enter the
+/// counts.
 const DATAGRAMS: u64 = 200;
 
 #[test]
@@ -29,7 +31,8 @@ fn serve_without_handoffs(lab: &Lab) -> Tried {
     if !refusals.trim().is_empty() {
         return Err(refusals);
     }
-    // A member with one worker chose the first SPI, so only a rekey puts the SA where its packets arrive.
+    // A member with one worker chose the first SPI, so only a rekey puts the SA where its packets
+    // arrive.
     lab.wait_for("a rekeyed SA whose packets need no hand-off", || {
         lab.machine.run(bed, "holdfast sa rekey --connection bed").is_ok()
             && trial(lab).is_some_and(|[opened, sealed, handed_off]| {
@@ -49,7 +52,8 @@ fn trial(lab: &Lab) -> Option<[u64; 3]> {
     Some([0, 1, 2].map(|at| after[at].saturating_sub(before[at])))
 }
 
-/// Returns the numbers of packets that the machine has decrypted, encrypted and handed to another worker.
+/// Returns the numbers of packets that the machine has decrypted, encrypted and handed to another
+/// worker.
 fn counters(lab: &Lab) -> Option<[u64; 3]> {
     let answer = lab.machine.run(&lab.scene.bed, "holdfast counters --all --json").ok()?;
     let answer: Value = serde_json::from_str(&answer).ok()?;

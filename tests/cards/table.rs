@@ -1,9 +1,9 @@
-//! What was found of each card, as a table.
+//! The table of test results for each NIC.
 
 use holdfast_bed::machine::Card;
 use std::fmt;
 
-/// What a member should be able to do through a card.
+/// The checks that are run with each NIC, which are also the column headings.
 pub(crate) const QUESTIONS: [&str; 8] = [
     "started",
     "both directions",
@@ -15,7 +15,7 @@ pub(crate) const QUESTIONS: [&str; 8] = [
     "handed over",
 ];
 
-/// What was found.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Finding {
     Yes,
@@ -23,7 +23,7 @@ pub(crate) enum Finding {
     NotTried(&'static str),
 }
 
-/// All that was found of a card.
+/// The results of all checks for one NIC.
 pub(crate) struct Row(pub(crate) Card, pub(crate) [Finding; QUESTIONS.len()]);
 
 impl From<Result<(), String>> for Finding {
@@ -41,7 +41,7 @@ impl Finding {
         }
     }
 
-    /// Why it is no yes.
+    /// Returns why the check failed or was skipped.
     fn reason(&self) -> Option<&str> {
         match self {
             Self::Yes => None,
@@ -52,13 +52,13 @@ impl Finding {
 }
 
 impl Row {
-    /// Whether nothing failed that was tried.
+    /// Returns whether no check failed.
     pub(crate) fn is_well(&self) -> bool {
         !self.1.iter().any(|finding| matches!(finding, Finding::No(_)))
     }
 }
 
-/// The rows under their heads, and the reasons below.
+/// The results, displayed as a table with the reasons for failed and skipped checks below it.
 pub(crate) struct Table<'a>(pub(crate) &'a [Row]);
 
 impl fmt::Display for Table<'_> {

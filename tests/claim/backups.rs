@@ -1,4 +1,5 @@
-//! Claims 2 and 3: what a further distributor can do, and what was transmitted before the failure.
+//! Claims 2 and 3: failover to a further distributor (member), and the information transmitted
+//! before a failure.
 
 use super::{REESTABLISH, c1, expect_one_record_for_each_sa, expect_whole, names, plan};
 use crate::common::{Plan, Scene, expect_lawful};
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 #[test]
 fn claim_02_a_further_distributor_restarts_what_runs_through_the_backup() {
-    // Three that can own and two that vote, so that two may be off at the same time.
+    // Three full members and two witnesses, so that two members may be down at the same time.
     let plan = Plan {
         size: Size { members: 5, targets: 2 },
         witnesses: vec![4, 5],
@@ -28,20 +29,21 @@ fn claim_02_a_further_distributor_restarts_what_runs_through_the_backup() {
         scene.swan(number).initiate().expect("the tunnel comes up");
     }
     let (d1, _) = scene.owner();
-    // Before any failure every other distributor can read it, not the next in line alone.
+    // Before any failure, every other distributor can read the records, not only the next owner.
     let given = scene.wait_until_current(d1);
     expect_one_record_for_each_sa(&scene, d1, &given);
     let before = scene.before(&[1, 2]);
     let download = c1(&scene);
 
-    // The backup dies in the middle of its takeover: what it had done and what not, the third finds.
+    // The backup dies in the middle of its takeover, and the third member continues from where it
+    // stopped.
     let first = scene.lose(d1);
     let second = scene.lose(first.to);
     let d3 = second.to;
     assert!(d3 != d1 && d3 != first.to);
     scene.wait_until_reestablished(&before);
 
-    // Back come the first two, as backups. Meanwhile an SA is rekeyed and one is new.
+    // The first two members return as backups. Then one SA is rekeyed and another is created.
     scene.power_on(d1);
     scene.power_on(first.to);
     scene.wait_until_current(d3);
@@ -53,7 +55,7 @@ fn claim_02_a_further_distributor_restarts_what_runs_through_the_backup() {
     assert_eq!(given.connections(), names(&["bed", "client2", "client3"]));
     expect_one_record_for_each_sa(&scene, d3, &given);
 
-    // What was created and rekeyed on the third is restarted by one of them.
+    // One of them restarts the SAs that were created and rekeyed on the third member.
     let before = scene.before(&[1, 2, 3]);
     let third = scene.lose(d3);
     scene.wait_until_reestablished(&before);
@@ -70,7 +72,7 @@ fn claim_02_a_further_distributor_restarts_what_runs_through_the_backup() {
     assert_eq!(owners, [d1, first.to, d3, third.to], "one owner after the other");
 }
 
-/// So much of the management traffic of a member is lost.
+/// An nftables match for 20% of packets, used to drop part of a member's management traffic.
 const LOSS: &str = "numgen random mod 100 < 20";
 
 #[test]
@@ -83,7 +85,7 @@ fn claim_03_information_is_transmitted_to_the_backups_before_the_failure() {
     let standbys: Vec<u8> = (1..=3).filter(|member| *member != d1).collect();
     let [backup, deaf] = standbys[..] else { panic!("three members") };
 
-    // The control: who is cut off from the owner has nothing of what happens meanwhile.
+    // Control: a member that is cut off from the owner learns nothing about new SAs.
     let host = scene.bed.topology.member(deaf).expect("a member");
     cut(host, "deaf", Way::In, "iifname mgmt").expect("a cut");
     cut(host, "deaf", Way::Out, "oifname mgmt").expect("a cut");
@@ -99,14 +101,14 @@ fn claim_03_information_is_transmitted_to_the_backups_before_the_failure() {
     assert!(!known_to(&scene, deaf), "nothing came to who is cut off");
     let host = scene.bed.topology.member(deaf).expect("a member");
     lift(host, "deaf").expect("lifted");
-    // Who was away is given all it missed.
+    // The member catches up when it is reconnected.
     scene.wait_until_current(d1);
     assert!(known_to(&scene, deaf));
 
     what_is_lost_is_repeated(&mut scene, d1, deaf);
     strangers_are_refused(&scene, d1);
 
-    // Cut off first, so that nothing can be transmitted any more; then off.
+    // Cut the owner off first, so that it can transmit nothing more, and then power it off.
     let before = scene.before(&[1, 2]);
     let host = scene.bed.topology.member(d1).expect("a member");
     cut(host, "last", Way::Out, "oifname mgmt").expect("a cut");
@@ -123,7 +125,8 @@ fn claim_03_information_is_transmitted_to_the_backups_before_the_failure() {
     nobody_on_the_way_can_read(&links, d1);
 }
 
-/// A fifth of what goes to and from a standby is lost while SAs come, change and go.
+/// Checks that a standby stays current when a fifth of its management traffic is lost while SAs are
+/// created, rekeyed and deleted.
 fn what_is_lost_is_repeated(scene: &mut Scene, owner: u8, lossy: u8) {
     let host = scene.bed.topology.member(lossy).expect("a member");
     cut(host, "lossy", Way::In, &format!("iifname mgmt {LOSS}")).expect("a cut");
@@ -140,7 +143,8 @@ fn what_is_lost_is_repeated(scene: &mut Scene, owner: u8, lossy: u8) {
     assert_eq!(scene.owner().0, owner, "no false takeover");
 }
 
-/// Whoever has no certificate of the cluster is refused by name, from wherever it comes.
+/// Asserts that a client without a cluster certificate is refused, and that the refusal is counted
+/// with its reason.
 fn strangers_are_refused(scene: &Scene, owner: u8) {
     let to = SocketAddrV4::new(management_address(owner), RAFT_PORT);
     let target = scene.bed.topology.target(1).expect("a target");
@@ -149,7 +153,7 @@ fn strangers_are_refused(scene: &Scene, owner: u8) {
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;
         stream.write_all(b"give me the records\r\n\r\n")?;
         let mut answer = Vec::new();
-        // A reset is an answer as well.
+        // A TCP reset also counts as a refusal.
         let _ = stream.read_to_end(&mut answer);
         Ok::<_, std::io::Error>(answer)
     });
@@ -161,7 +165,7 @@ fn strangers_are_refused(scene: &Scene, owner: u8) {
     });
 }
 
-/// The largest frame from one member to another in a while.
+/// Returns the size of the largest frame from one member to another in a time range.
 fn largest(links: &Links, (from, to): (u8, u8), (begin, end): (Wall, Wall)) -> usize {
     let to = management_address(to);
     let frames = links.frames_between(Wire::Management, Sender::Member(from), to).expect("frames");
@@ -180,7 +184,7 @@ fn the_words_are_larger_when_an_sa_is_made(
     assert!(making > quiet, "the record of an SA is more than a heartbeat");
 }
 
-/// TLS records, and no name nor secret that the records of SAs contain.
+/// Asserts that the management traffic is TLS and reveals no name or secret from the SA records.
 fn nobody_on_the_way_can_read(links: &Links, owner: u8) {
     let bytes = links.bytes_of(Wire::Management, Sender::Member(owner)).expect("a capture");
     let has = |words: &[u8]| bytes.windows(words.len()).any(|window| window == words);

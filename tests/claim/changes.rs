@@ -1,4 +1,4 @@
-//! What is changed for others does not touch a connection.
+//! Tests that configuration changes to other connections do not disturb a running download.
 
 use super::expect_whole;
 use crate::common::{PATIENCE, Plan, Scene, programs};
@@ -11,17 +11,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// How many changes are made: a thousand in the long run.
+/// Returns the number of changes to make, which is 1000 in the long test run.
 fn changes() -> u32 {
     if std::env::var_os("HOLDFAST_LONG").is_some() { 1_000 } else { 200 }
 }
 
-/// Connections that are changed again and again.
+/// The number of other connections that are changed repeatedly.
 const OTHERS: u32 = 100;
 /// The member that cannot use a target with GUE delivery, because it does not listen for agents.
 const REFUSING: u8 = 3;
 
-/// The change with this number; every tenth is one that a member refuses.
+/// Returns the command for change `number`. Every tenth is a change that one member refuses.
 fn change(number: u32, key: &Path) -> Vec<String> {
     if number % 10 == 9 {
         let words = ["target", "add", "odd", "192.0.2.200", "--set", "delivery=marked"];
@@ -37,8 +37,8 @@ fn network(number: u32) -> String {
     format!("10.{}.{}.0/24", 100 + number % OTHERS, number / OTHERS)
 }
 
-/// Has `member` make a change, again until it is made: who asks while nobody owns is refused, and that an owner died
-/// with it leaves open whether it was made.
+/// Makes a change through `member` and retries until it has a definite result. A request is refused
+/// while there is no owner, and its outcome is unknown if the owner dies during it.
 fn make(scene: &Scene, member: u8, number: u32, key: &Path) {
     let words = change(number, key);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -57,7 +57,8 @@ fn make(scene: &Scene, member: u8, number: u32, key: &Path) {
     done.inspect_err(|_| scene.explain()).expect("in time");
 }
 
-/// Kills the owner while somebody makes the changes from `first` on.
+/// Kills the owner while another thread makes the changes that start at `first`. Returns the killed
+/// member.
 fn kill_the_owner_meanwhile(scene: &mut Scene, asked: u8, first: u32, key: &Path) -> u8 {
     let (owner, socket) = (scene.owner().0, scene.cluster.socket(asked));
     let made = AtomicU32::new(0);
@@ -85,7 +86,7 @@ fn shown(scene: &Scene, member: u8) -> Option<Value> {
     scene.cluster.ask(member, &["config", "show"]).ok()
 }
 
-/// Whether every member uses the revision in force, and all have the same settings.
+/// Returns whether every member uses the current revision and all have the same settings.
 fn agree(scene: &Scene) -> bool {
     let all: Vec<Value> = (1..=3).filter_map(|member| shown(scene, member)).collect();
     let same = |field: &str| all.iter().all(|it| it[field] == all[0][field]);
@@ -95,7 +96,8 @@ fn agree(scene: &Scene) -> bool {
         && all.iter().all(|it| it["used_revision"] == it["revision"])
 }
 
-/// A new download when the one before has ended well.
+/// Returns `download` if it is still running. Otherwise checks its result and starts a new
+/// download.
 fn renewed(scene: &Scene, download: Download) -> Download {
     if !download.is_done() {
         return download;
@@ -110,13 +112,13 @@ fn key(scene: &Scene) -> PathBuf {
     file
 }
 
-/// A member other than the owner and the one that refuses.
+/// Returns a member that is neither the owner nor `REFUSING`.
 fn standby(scene: &mut Scene) -> u8 {
     let owner = scene.owner().0;
     [1, 2].into_iter().find(|member| *member != owner).expect("two members")
 }
 
-/// Three members, of which one has nobody who listens to targets.
+/// Builds a scene with three members, one of which does not listen for target agents.
 fn scene() -> Scene {
     let plan = Plan {
         size: Size { members: 3, targets: 2 },
@@ -145,7 +147,7 @@ fn a_download_goes_on_while_others_are_changed_again_and_again() {
     let mut scene = scene();
     let key = key(&scene);
     let mut download = scene.bed.start_download().expect("a download");
-    // For a while another member is off, and the owner is killed amid changes.
+    // One standby is down for a while, and later the owner is killed during changes.
     let changes = changes();
     let (one_off, with_a_kill) = (changes * 3 / 10..changes * 4 / 10, changes * 6 / 10);
     let mut off = None;

@@ -1,4 +1,4 @@
-//! The claims, and what their tests share.
+//! The tests of the numbered claims (see `tests/claims.rs`), and their shared helpers.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -18,10 +18,11 @@ use holdfast_bed::fetch::{Download, DownloadLog};
 use holdfast_bed::topology::Size;
 use std::collections::BTreeSet;
 
-/// The new owner negotiates anew from the records; nothing else stirs an SA.
+/// Settings with which a new owner renegotiates from the stored records. DPD is off, so nothing
+/// else causes IKE traffic.
 const REESTABLISH: &str = "policy = \"reestablish\"\nliveness_s = 0\n";
 
-/// Three members, two targets, one client, every link captured.
+/// Returns a plan with three members, two targets, one client and captures on every link.
 fn plan() -> Plan {
     Plan {
         size: Size { members: 3, targets: 2 },
@@ -33,20 +34,21 @@ fn plan() -> Plan {
     }
 }
 
-/// "c1": the first client downloads from the first target, and is under way.
+/// Starts flow "c1", a download by the first client from the first target, and waits until it is
+/// running.
 fn c1(scene: &Scene) -> Download {
     let download = scene.bed.start_download_from("target1").expect("a download");
     scene.wait_for("the download to run", |_| download.bytes() > 256 << 10);
     download
 }
 
-/// Waits until it goes on.
+/// Waits until the download makes progress.
 fn expect_progress(scene: &Scene, download: &Download) {
     let goal = download.bytes() + (256 << 10);
     scene.wait_for("the download to go on", |_| download.bytes() > goal);
 }
 
-/// Waits for its end: whole, and right.
+/// Waits for the download to end, and asserts that it is complete and correct.
 fn expect_whole(scene: &Scene, download: Download) -> DownloadLog {
     let log = download.finish().expect("the download ends");
     if log.failure.is_some() {
@@ -57,7 +59,8 @@ fn expect_whole(scene: &Scene, download: Download) -> DownloadLog {
     log
 }
 
-/// Fails unless the store names exactly the Child SAs that `owner` runs, each with its relation.
+/// Asserts that the store has exactly the active Child SAs of `owner`, each with its relation and
+/// its IKE SA.
 fn expect_one_record_for_each_sa(scene: &Scene, owner: u8, store: &Store) {
     let running = scene.running_sas(owner);
     for kind in ["child_sa", "relation"] {

@@ -1,4 +1,4 @@
-//! Claim 9: the communications are IPsec, with peers that know nothing of Holdfast.
+//! Claim 9: the communications are IPsec, with unmodified peers.
 
 use super::{c1, expect_whole, plan};
 use crate::common::{Plan, Scene, expect_lawful};
@@ -13,10 +13,11 @@ const TCP: u8 = 6;
 
 #[test]
 fn claim_09_the_communications_are_ipsec_with_unmodified_peers() {
-    // Tunnel mode; transport mode is not offered.
+    // This uses tunnel mode. Transport mode is not offered.
     let plan = Plan { clients: 2, ..plan() };
     let mut scene = plan.build().expect("the bed comes up");
-    // strongSwan's own proposals for one, a stronger suite wanted by the other.
+    // The first client uses strongSwan's default proposals, and the second asks for a stronger
+    // suite.
     scene.swan(1).initiate().expect("the tunnel comes up");
     let suite = Connection {
         connection_settings: "proposals = aes256gcm16-prfsha384-ecp384".to_owned(),
@@ -35,14 +36,14 @@ fn claim_09_the_communications_are_ipsec_with_unmodified_peers() {
 
     let takeover = scene.lose(d1);
     let d2 = takeover.to;
-    // By the peers' own tools: the SA with the common address is up, the old one is gone, and nobody
-    // did anything.
+    // The peers' own tools show that the new SA with the common address is up and the old SA is
+    // gone, without any operator action.
     scene.wait_until_reestablished(&before);
     scene.wait_for_words(scene.swan(1), "received DELETE for IKE_SA home[1]", 1);
     let list = scene.swan(2).list().expect("swanctl lists");
     assert!(list.contains("ESP:AES_GCM_16-256") && list.contains("TUNNEL"), "{list}");
     expect_whole(&scene, download);
-    // The peers do with it what they do with any.
+    // The peers can rekey the new SAs like any others.
     for number in [1, 2] {
         let old = scene.running_sas(d2);
         scene.swan(number).rekey_child().expect("a rekey starts");
@@ -62,11 +63,11 @@ fn claim_09_the_communications_are_ipsec_with_unmodified_peers() {
         let sent = outside.esp_of_member.get(&member).map_or(0, Vec::len);
         assert!(sent > 100, "{sent} ESP packets of member {member}");
     }
-    // Everything of the tunnels is ESP or IKE, in both directions, before and after.
+    // All tunnel traffic is ESP or IKE, in both directions, before and after the failover.
     expect_lawful(&outside);
 }
 
-/// The second client begins anew with other settings.
+/// Restarts the second client with other settings.
 fn reconfigure(scene: &mut Scene, connection: &Connection) {
     let folder = scene.bed.folder("client2");
     let peer = scene.peers.first_mut().expect("a second client");
@@ -91,7 +92,8 @@ fn who_has_not_the_key_does_not_get_in(scene: &mut Scene) {
     assert!(!connections.contains("client2"), "{connections:?}");
 }
 
-/// Packets of a protected flow in clear, as from the client's own host and from its inner address.
+/// Asserts that cleartext packets of a protected flow are dropped, whether they come from the
+/// client's outer or inner address.
 fn what_is_not_protected_does_not_get_in(scene: &Scene, owner: u8) {
     let before = scene.dropped(owner, "protocol_unsupported");
     let stranger = Stranger::join(&scene.bed.topology).expect("a host");

@@ -17,14 +17,14 @@ use holdfast_bed::wire::Sender;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-/// A further host of the inside network, which no policy covers.
+/// An additional host on the inside network, which no IPsec policy covers.
 const NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 const NEIGHBOUR_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x04, 0x01, 0x02];
-/// A host that says it is client 3, started anew.
+/// A host that poses as a restarted client 3.
 const DOUBLE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 60);
 const DOUBLE_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x04, 0x01, 0x01];
 
-/// The first client looks after its gateway: by itself it would find out within some seconds.
+/// Enables DPD on the first client, so that it detects a dead gateway within a few seconds.
 fn watchful(plan: Plan) -> Plan {
     let connection = Connection {
         connection_settings: "dpd_delay = 4s".to_owned(),
@@ -40,7 +40,7 @@ fn watchful(plan: Plan) -> Plan {
 fn claim_01_the_backup_restarts_the_communications_from_what_it_was_given() {
     let mut scene = watchful(Plan { clients: 3, ..plan() }).connected().expect("the bed comes up");
     let (d1, _) = scene.owner();
-    // (a) Every standby has one record for each SA that runs.
+    // (a) Every standby has one record for each active SA.
     let given = scene.wait_until_current(d1);
     expect_one_record_for_each_sa(&scene, d1, &given);
     assert_eq!(given.connections(), names(&["bed", "client2", "client3"]));
@@ -50,7 +50,7 @@ fn claim_01_the_backup_restarts_the_communications_from_what_it_was_given() {
 
     let before = scene.before(&[1, 2]);
     let download = c1(&scene);
-    // Killed and without any cable: nothing more is heard of it.
+    // The owner is killed and its links are down, so it sends nothing more.
     let takeover = scene.lose(d1);
     // (b)
     let told = scene.told_failure(takeover.to, d1);
@@ -60,7 +60,8 @@ fn claim_01_the_backup_restarts_the_communications_from_what_it_was_given() {
     let numbers = sequence_numbers(&scene, takeover.to);
     assert!(download.bytes() < scene.bed.content.bytes, "the failure met it in its middle");
     expect_whole(&scene, download);
-    // (e) At the backup the numbers of both directions rise; at the target there is no SA at all.
+    // (e) The sequence numbers of both directions rise on the backup, and the target has no SA at
+    // all.
     let later = sequence_numbers(&scene, takeover.to);
     assert!(later.0 > numbers.0 && later.1 > numbers.1, "{numbers:?}, then {later:?}");
     let target = scene.bed.topology.target(1).expect("a target");
@@ -82,9 +83,9 @@ fn claim_01_the_backup_restarts_the_communications_from_what_it_was_given() {
     nothing_is_restarted_from_an_empty_store(&mut scene);
 }
 
-/// The control of (a): somebody with the identity and key of client 3 connects and says that it is the
-/// only one (INITIAL_CONTACT), then leaves. That removes the old record, and client 3 is
-/// told that its IKE SA is gone.
+/// Sets up the negative control for (a). A host with the identity and key of client 3 connects with
+/// INITIAL_CONTACT and then disconnects. This removes the old record, and client 3 is told that its
+/// IKE SA is gone.
 fn the_record_of_client_3_is_removed(scene: &mut Scene, owner: u8) {
     let host = scene.bed.topology.join_outside("double", DOUBLE, DOUBLE_MAC).expect("a host");
     host.links(&format!("addr add {}/32 dev lo\n", inner(3))).expect("its inner address");
@@ -100,7 +101,8 @@ fn the_record_of_client_3_is_removed(scene: &mut Scene, owner: u8) {
     });
 }
 
-/// The highest numbers granted for sending and admitted for receiving, of all Child SAs together.
+/// Returns the highest sequence numbers granted for sending and allowed for receiving, over all
+/// Child SAs.
 fn sequence_numbers(scene: &Scene, owner: u8) -> (u64, u64) {
     let list = scene.cluster.ask(owner, &["sa", "list"]).expect("SAs");
     let children = list["child_sas"].as_array().cloned().unwrap_or_default();
@@ -111,8 +113,8 @@ fn sequence_numbers(scene: &Scene, owner: u8) -> (u64, u64) {
     )
 }
 
-/// One octet of an ESP packet is changed on its way, and its number, so that it is not refused for that: far
-/// above those that are still under way.
+/// Asserts that an ESP packet with one changed byte is dropped for its ICV. Its sequence number is
+/// raised far above the packets in flight, so that it is not dropped as a replay.
 fn a_changed_octet_is_dropped_at(scene: &Scene, owner: u8) {
     let mut overheard = Overheard::start(&scene.bed).expect("a capture");
     scene.expect_traffic_of(1);
@@ -131,8 +133,8 @@ fn a_changed_octet_is_dropped_at(scene: &Scene, owner: u8) {
     overheard.stop();
 }
 
-/// "c0": a host of the inside network uses the first target's service. Its answers are nobody's
-/// business: the target sends them straight back.
+/// Checks flow "c0": a host on the inside network uses the first target's service. No policy covers
+/// the replies, so the target sends them directly.
 fn what_no_policy_covers_goes_its_own_way(scene: &Scene, owner: u8) {
     let host: Namespace = scene
         .bed
@@ -153,8 +155,9 @@ fn no_answer_was_taken_by(links: &Links, owner: u8) {
     assert_eq!(by(Sender::Member(owner)), 0);
 }
 
-/// The control of (c): the same members, but nothing in their store. One of them owns the address, and
-/// begins nothing; the client with a liveness check finds out by itself, the other does not.
+/// Runs the negative control for (c): the same members with an empty store. One member owns the
+/// address but initiates nothing. The client with DPD reconnects by itself, and the other client
+/// does not.
 fn nothing_is_restarted_from_an_empty_store(scene: &mut Scene) {
     for member in scene.cluster.running() {
         scene.cluster.kill(member).expect("it runs");
@@ -199,7 +202,7 @@ fn claim_20_a_system_has_the_five_means_and_survives_a_hang_and_half_a_network()
     expect_one_record_for_each_sa(&scene, d1, &given);
     let download = c1(&scene);
 
-    // A member that hangs, and goes on later as if nothing had been.
+    // The owner hangs, and later resumes as if nothing had happened.
     let before = scene.before(&[1]);
     let at = scene.cluster.freeze(d1, true).expect("it stops");
     let hang = Takeover { at, from: d1, to: scene.wait_for_another(d1) };
@@ -211,7 +214,8 @@ fn claim_20_a_system_has_the_five_means_and_survives_a_hang_and_half_a_network()
     scene.wait_until_current(d2);
     expect_progress(&scene, &download);
 
-    // A member whose words do not reach the others, while it hears them: half a partition.
+    // A one-way partition: the owner receives from the other members, but its own messages are
+    // lost.
     let before = scene.before(&[1]);
     let host = scene.bed.topology.member(d2).expect("a member");
     let at = Wall::now();
@@ -227,13 +231,14 @@ fn claim_20_a_system_has_the_five_means_and_survives_a_hang_and_half_a_network()
 
     let links = scene.captured();
     let outside = links.outside().expect("captures");
-    // Means for providing: the owner's words to each other member, on the management wire.
+    // Means for providing: the owner's messages to every other member on the management network.
     for other in (1..=3).filter(|member| *member != d1) {
         let to = management_address(other);
         let words = links.frames_between(Wire::Management, Sender::Member(d1), to).expect("frames");
         assert!(words.iter().any(|(when, _)| *when < hang.at), "to member {other}");
     }
-    // For restarting, routing and processing: whoever owns; and never two, hung, mute or well.
+    // Means for restarting, routing and processing: the current owner. There are never two owners,
+    // even with a hung or partitioned member.
     for takeover in [hang, mute] {
         takeover.expect_restarted(&outside, &[1]);
         takeover.expect_esp(&outside);
@@ -244,12 +249,12 @@ fn claim_20_a_system_has_the_five_means_and_survives_a_hang_and_half_a_network()
     assert_eq!(owners, [d1, d2, mute.to], "one owner after the other");
 }
 
-/// Hides the folder that it is given and becomes the rest of its arguments.
+/// A command that hides the directory in its first argument and executes the remaining arguments.
 const WITHOUT: [&str; 3] = ["sh", "-c", "mount -t tmpfs none \"$0\" && exec \"$@\""];
 
 #[test]
 fn claim_22_the_programs_as_shipped_do_it_on_bare_hosts() {
-    // Two files on a medium, and hosts that have nothing else of it: no source, no build.
+    // The medium holds two binaries, and the hosts see no source or build tree.
     let medium = tempfile::tempdir().expect("a folder");
     let built = programs();
     let shipped = Programs::in_folder(medium.path());

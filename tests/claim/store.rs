@@ -1,4 +1,4 @@
-//! Claims 4, 6, 7 and 10: the common storage, and what of it is read, cleared and written.
+//! Claims 4, 6, 7 and 10: reading, clearing and writing the common storage (the replicated store).
 
 use super::{c1, expect_one_record_for_each_sa, expect_whole, names, plan};
 use crate::common::{Plan, Record, Scene, Store, expect_lawful, log_keys, logged_key};
@@ -19,7 +19,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The member that is a copy of the store and nothing else.
+/// The witness, which only holds a copy of the store.
 const STORE: u8 = 3;
 
 #[test]
@@ -32,7 +32,8 @@ fn claim_04_information_is_in_a_common_store_that_the_backup_reads() {
     scene.wait_until_current(d1);
     a_copy_that_is_down_is_an_alarm_and_stops_nothing(&mut scene, d1);
 
-    // Not a word goes between the two distributors any more: a new SA is in the store alone.
+    // Cut all traffic between the two distributors (full members), so that the backup can learn of
+    // a new SA only from the store.
     let separated = Wall::now();
     for (one, other) in [(d1, d2), (d2, d1)] {
         let (host, other) = (scene.bed.topology.member(one), management_address(other));
@@ -48,7 +49,7 @@ fn claim_04_information_is_in_a_common_store_that_the_backup_reads() {
         connections(scene, STORE).is_ok_and(|connections| connections == both)
     });
     assert_eq!(connections(&scene, d2).expect("a store"), names(&["bed"]), "not the backup");
-    // At rest it is sealed: neither names nor keys are in any file.
+    // The store is encrypted at rest, so no file contains identities or keys.
     let key = logged_key(scene.swan(2));
     let secrets = [CLIENT_IDENTITY.as_bytes(), PRE_SHARED_KEY.as_bytes(), &key];
     in_no_file_of_any_member(&scene, &secrets);
@@ -70,8 +71,8 @@ fn claim_04_information_is_in_a_common_store_that_the_backup_reads() {
     assert!(words.iter().all(|(at, _)| *at < separated.plus_ms(200)), "the store told it alone");
 }
 
-/// One copy of the store is off: traffic goes on, the operator is told; back again it is given what it
-/// missed, and no peer notices.
+/// Checks that traffic continues and the status is degraded while one copy of the store is down.
+/// When the copy returns, it catches up without any peer noticing.
 fn a_copy_that_is_down_is_an_alarm_and_stops_nothing(scene: &mut Scene, owner: u8) {
     scene.cluster.kill(STORE).expect("it runs");
     scene.cluster.bury(STORE).expect("it is gone");
@@ -88,12 +89,12 @@ fn a_copy_that_is_down_is_an_alarm_and_stops_nothing(scene: &mut Scene, owner: u
     assert_eq!(scene.ike_sas(1), sas, "the same IKE SA throughout");
 }
 
-/// The data folder of a member.
+/// Returns the data directory of a member.
 fn data(scene: &Scene, member: u8) -> PathBuf {
     scene.bed.folder(&format!("m{member}")).join("data")
 }
 
-/// Fails when the files of a member's data folder hold one of these anywhere.
+/// Asserts that no file in any member's data directory contains one of `secrets`.
 fn in_no_file_of_any_member(scene: &Scene, secrets: &[&[u8]]) {
     for member in scene.cluster.numbers() {
         let mut octets = 0;
@@ -105,7 +106,7 @@ fn in_no_file_of_any_member(scene: &Scene, secrets: &[&[u8]]) {
     }
 }
 
-/// How many octets the file has.
+/// Asserts that the file contains none of `secrets`, and returns its size in bytes.
 fn expect_free_of(path: &Path, secrets: &[&[u8]]) -> usize {
     let bytes = fs::read(path).unwrap_or_default();
     for secret in secrets {
@@ -134,7 +135,7 @@ fn claim_06_the_store_is_cleared_of_what_the_backup_has_obtained() {
     scene.wait_until_reestablished(&before);
     let new = scene.wait_until_current(d2);
     let later = scene.owner().1;
-    // (i) Of the old set nothing is left under its epoch, and what runs is all there.
+    // (i) No record is left under the old epoch, and every active SA has a record.
     assert!(later > epoch);
     assert_eq!(new.owners, BTreeSet::from([(u64::from(d2), later)]), "set(n+1)");
     expect_one_record_for_each_sa(&scene, d2, &new);
@@ -145,17 +146,18 @@ fn claim_06_the_store_is_cleared_of_what_the_backup_has_obtained() {
     for connection in ["bed", "client3"] {
         assert!(spis(&old, connection).is_disjoint(&spis(&new, connection)), "{connection}");
     }
-    // (iv) Who could not be reached is neither forgotten nor restarted.
+    // (iv) The unreachable peer's SAs are neither forgotten nor restarted.
     assert_eq!(spis(&old, "client2"), spis(&new, "client2"));
 
-    // (iii) PI67701: the first owner owns again, with that peer still away, and what the second had yet
-    // to clean up is not cleaned up under the first's hands.
+    // (iii) PI67701: the first owner becomes the owner again while that peer is still unreachable.
+    // The second owner's pending cleanup must not delete the records that the first now owns.
     scene.power_on(d1);
     scene.wait_until_current(d2);
     scene.ask_to_hand_over(d2, d1);
     let again = scene.wait_until_current(d1);
     assert_eq!(again.records, new.records);
-    // Longer than a renewal without outcome counts, and than the key of a deleted SA may stay.
+    // Wait longer than the timeout of an unanswered rekey, and longer than the key of a deleted SA
+    // may be kept.
     let_pass(Duration::from_secs(3)).expect("nothing interrupts");
     let kept = scene.wait_until_current(d1);
     assert_eq!(spis(&kept, "client2"), spis(&again, "client2"), "still there");
@@ -172,7 +174,7 @@ fn claim_06_the_store_is_cleared_of_what_the_backup_has_obtained() {
     in_no_file_of_any_member(&scene, &[&key]);
     a_delete_by_a_stale_owner_is_refused();
 
-    // (ii) Whoever else wanted to take over: one did.
+    // (ii) Only one member took over, however many tried.
     let outside = scene.captured().outside().expect("captures");
     let owners: Vec<u8> = outside.ownership().iter().map(|change| change.member).collect();
     assert_eq!(owners, [d1, d2, d1]);
@@ -180,8 +182,9 @@ fn claim_06_the_store_is_cleared_of_what_the_backup_has_obtained() {
     expect_lawful(&outside);
 }
 
-/// A real member does not even propose such a delete (it knows that it owns no more), so the control is
-/// made with the state machine that every member applies the log with, and its real commands.
+/// Asserts that a delete from a stale owner is refused. A real member never proposes one, because
+/// it knows that it is no longer the owner. This control therefore applies real commands directly
+/// to the replicated state machine.
 fn a_delete_by_a_stale_owner_is_refused() {
     let owner = |member, epoch| Owner {
         member: MemberId(member),
@@ -235,7 +238,7 @@ fn claim_07_what_runs_through_the_backup_is_in_the_common_store() {
     let stored = scene.wait_until_current(d2);
     expect_one_record_for_each_sa(&scene, d2, &stored);
 
-    // What changes on the backup changes in the store.
+    // Changes on the backup reach the store.
     let old = scene.running_sas(d2);
     scene.swan(1).rekey_child().expect("a rekey starts");
     scene.wait_for("the rekey", |scene| !old.is_subset(&scene.running_sas(d2)));
@@ -250,8 +253,8 @@ fn claim_07_what_runs_through_the_backup_is_in_the_common_store() {
     expect_one_record_for_each_sa(&scene, d2, &given);
     assert_eq!(given.connections(), names(&["bed", "client3"]));
 
-    // The first has been off all the while, and the second is when it comes back: what it knows of that
-    // time the store alone can have told it.
+    // The first owner has been down all this time, and the second is down when it returns. The
+    // first can therefore have learned of the changes only from the store.
     let before = scene.before(&[1, 3]);
     let at = scene.power_off(d2);
     let back = Wall::now();
@@ -277,8 +280,9 @@ fn claim_07_what_runs_through_the_backup_is_in_the_common_store() {
     assert_eq!(late, 0, "the store told it alone");
 }
 
-/// One IKE SA with three Child SAs, and another one of the same identities with one. Of another suite,
-/// or strongSwan would take them for the same.
+/// Returns a strongSwan configuration with one IKE SA that has three Child SAs, and a second IKE SA
+/// with the same identities and one Child SA. The second uses another suite, or strongSwan would
+/// treat the two as the same.
 fn kinship() -> String {
     let connection = |name: &str, suite: &str, children: &[(&str, String)]| {
         let children: String = children
@@ -321,7 +325,7 @@ fn kinship() -> String {
     )
 }
 
-/// Child SAs by the IKE SA they belong to.
+/// Returns the number of Child SAs of each IKE SA.
 fn families(store: &Store) -> BTreeMap<String, usize> {
     let mut families = BTreeMap::new();
     for relation in store.of("relation") {
@@ -364,8 +368,9 @@ fn claim_10_phase_1_phase_2_and_their_relation_are_in_the_store() {
     scene.wait_for("echoes through the second child", |_| prober.answered() > 10);
     drop(prober);
 
-    // The control: one Child SA is deleted, and its record with its relation; nothing else.
-    // One that is just being renewed is two for a moment, and the client complains of that which is gone by then.
+    // Control: deleting one Child SA removes its record and its relation, and nothing else. The
+    // command's result is ignored, because a Child SA exists twice during a rekey and the client
+    // reports an error for the one that is already gone.
     let _said = scene.client.control(&["--terminate", "--child", "ping"]);
     scene.wait_for("the record of one child to be gone", |scene| {
         scene.store(takeover.to).is_ok_and(|s| s.of("child_sa").len() == 3)

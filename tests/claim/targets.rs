@@ -1,4 +1,5 @@
-//! Claims 5 and 8: obtain, establish, notify; distributed before, local after.
+//! Claim 5 (the backup obtains the information, establishes the SAs and notifies the targets) and
+//! claim 8 (traffic that was distributed to the backup becomes local).
 
 use super::{c1, expect_whole, plan};
 use crate::common::{Plan, Scene, Takeover, expect_lawful, pinned_to};
@@ -30,7 +31,7 @@ fn claim_05_the_backup_obtains_establishes_and_notifies_the_targets() {
     let before = scene.before(&[1, 2]);
     let download = c1(&scene);
 
-    // The second target is off, and the third hears of nothing.
+    // The second target's agent is stopped, and the third receives no owner announcements.
     scene.followers_mut().stop(2).expect("it stops");
     let third = scene.bed.topology.target(3).expect("a target");
     cut(third, "unheard", Way::In, &format!("tcp sport {NOTICE_PORT}")).expect("a cut");
@@ -38,7 +39,7 @@ fn claim_05_the_backup_obtains_establishes_and_notifies_the_targets() {
     let d2 = takeover.to;
     let (owner, later) = scene.wait_until_followed_by(&[1], epoch);
     assert_eq!(owner, d2);
-    // Shown for each target: who knows, who does not, and what was given to it.
+    // The target list shows which targets have acknowledged the new owner and which have not.
     scene.wait_for("the third to be told again", |scene| {
         told(scene, d2, 3)["attempts"].as_u64() > Some(1)
     });
@@ -47,14 +48,14 @@ fn claim_05_the_backup_obtains_establishes_and_notifies_the_targets() {
     assert_ne!(second["notice"], "acknowledged");
     assert_eq!(third["notice"], "pending");
     assert_eq!(scene.followers().owner(3), Some((u64::from(d1), epoch)), "it still believes");
-    // The third hears it at last, and the second when it is back.
+    // The third target finally gets the announcement, and the second gets it after its restart.
     lift(scene.bed.topology.target(3).expect("a target"), "unheard").expect("lifted");
     let Scene { followers, bed, .. } = &mut scene;
     followers.as_mut().expect("programs").start(bed, 2).expect("it starts");
     assert_eq!(scene.wait_until_followed_after(epoch), (d2, later));
     assert_eq!(scene.stations(), [pinned_to(d2)].into());
 
-    // Established: the same peers, identities, algorithms and selectors.
+    // The new SAs have the same peers, identities, algorithms and selectors.
     scene.wait_until_reestablished(&before);
     scene.wait_until_current(d2);
     assert_eq!(scene.terms(d2), terms);
@@ -64,7 +65,7 @@ fn claim_05_the_backup_obtains_establishes_and_notifies_the_targets() {
     expect_whole(&scene, download);
     in_this_order(&scene, d2, ["owner_failed", "ownership_taken", "target_acknowledged"]);
 
-    // Somebody who believes in the epoch that has passed moves no target.
+    // An announcement with the stale epoch redirects no target.
     scene.plug(d1, true);
     scene.a_revived_owner_is_refused(d1, epoch);
     assert_eq!(scene.wait_until_followed(), (d2, later));
@@ -75,7 +76,7 @@ fn claim_05_the_backup_obtains_establishes_and_notifies_the_targets() {
     expect_lawful(&links.outside().expect("captures"));
 }
 
-/// What a member shows of a target.
+/// Returns a target's entry in a member's `target list`.
 fn told(scene: &Scene, member: u8, target: usize) -> Value {
     let list = scene.cluster.ask(member, &["target", "list"]).expect("a list");
     list["targets"][target - 1].clone()
@@ -103,14 +104,14 @@ fn marked_packets_and_notices_come_from_the_backup(links: &Links, takeover: &Tak
     }
 }
 
-/// The member that serves itself.
+/// The member whose host is also a target.
 const SERVING: u8 = 2;
-/// Marked packets, as a filter.
+/// A capture filter for marked (GUE-encapsulated) packets.
 const MARKED: &str = "udp dst port 6080";
 
 #[test]
 fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
-    // The third only votes, so that the serving one follows for certain.
+    // The third member is a witness, so `SERVING` is certain to be the next owner.
     let plan = Plan {
         clients: 2,
         witnesses: vec![3],
@@ -131,7 +132,7 @@ fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
     let local = |scene: &Scene| {
         scene.followers().status(number).expect("a status")["owner"]["local"] == true
     };
-    // "c2" is served by the member itself, "c1" by a target.
+    // Flow "c2" is served by the member's own host, and flow "c1" by a separate target.
     let host = &scene.peers.first().expect("a second client").host;
     let c1 = holdfast_bed::fetch::Download::start_from(host, Some("target1".to_owned()));
     let c1 = c1.expect("a download");
@@ -149,7 +150,8 @@ fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
     assert!(local(&scene));
     scene.expect_way(SERVING, &name, "local");
     scene.expect_way(SERVING, "target1", "distributed");
-    // Except for announcements of the inside addresses, and health probes to the lost member, which the bridge floods.
+    // Ignore announcements of the inside addresses, and health probes to the lost member, which the
+    // bridge floods.
     let traffic = "not arp and not icmp6 and not ether proto 0x88b5";
     let on_its_link = scene.frames_on("m2-target", Direction::Both, traffic, &c2);
     let to_it = format!("ip dst host {}", member_target_address(SERVING));
@@ -159,7 +161,7 @@ fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
     scene.what_was_distributed_before_is_refused(number, SERVING);
     what_comes_in_clear_is_dropped(&scene, SERVING);
 
-    // The inverse: the first is back and owns again.
+    // The reverse case: the first member returns and becomes the owner again.
     scene.power_on(1);
     scene.wait_until_current(SERVING);
     scene.hand_over(SERVING, 1);
@@ -174,7 +176,7 @@ fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
     assert_eq!(expect_whole(&scene, c1).target, "target1");
 }
 
-/// Connections of the first client to a target, by the flow list.
+/// Counts the first client's active TCP flows to `target` in the flow list.
 fn connections_of(scene: &Scene, owner: u8, target: &str) -> usize {
     let list = scene.cluster.ask(owner, &["flow", "list"]).expect("flows");
     let flows = list["flows"].as_array().cloned().unwrap_or_default();
@@ -184,11 +186,13 @@ fn connections_of(scene: &Scene, owner: u8, target: &str) -> usize {
             && flow["protocol"] == "tcp"
             && flow["source"].as_str().is_some_and(|source| source.starts_with(&from))
     };
-    // Connections given up while one to this target was looked for are no more than remembered.
+    // Skip idle entries, which are left from connections that were abandoned while searching for
+    // this target.
     flows.iter().filter(of_it).filter(|flow| flow["idle_ms"].as_u64() < Some(1_000)).count()
 }
 
-/// What would belong into the tunnel, from the outside without it.
+/// Asserts that traffic that belongs in the tunnel is dropped if it arrives on the outside in
+/// cleartext.
 fn what_comes_in_clear_is_dropped(scene: &Scene, owner: u8) {
     let before = scene.dropped(owner, "udp_port");
     let stranger = Stranger::join(&scene.bed.topology).expect("a host");

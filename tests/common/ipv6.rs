@@ -1,4 +1,4 @@
-//! IPv6 for hosts of the bed, which are without, so that their wires are quiet.
+//! IPv6 setup for testbed hosts, which have IPv6 disabled by default to keep the captures quiet.
 
 use holdfast_bed::namespace::Namespace;
 use holdfast_bed::topology::{CLIENT_INNER_V6, ECHO_PORT, INSIDE_V6, SERVICE_V6};
@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Lets a host have addresses of IPv6.
+/// Enables IPv6 on a host.
 pub(crate) fn allow_ipv6(host: &Namespace) {
     let keys = ["net.ipv6.conf.all.disable_ipv6=0", "net.ipv6.conf.default.disable_ipv6=0"];
     host.run(&["sysctl", "-q", "-w", keys[0], keys[1]]).expect("the kernel has IPv6");
 }
 
-/// Gives target `number` an address of its own, that of the service, and the way back to `peers`, as
-/// docs/targets.md says.
+/// Gives target `number` its own address, the service address and return routes to `peers`, as
+/// described in docs/targets.md.
 pub(crate) fn serve_ipv6(target: &Namespace, number: u8, service: Ipv6Addr, peers: &[&str]) {
     serve_ipv6_on("inside", target, number, service, peers);
 }
@@ -34,10 +34,11 @@ fn serve_ipv6_on(device: &str, target: &Namespace, number: u8, service: Ipv6Addr
     target.links(&commands).expect("addresses and a route");
 }
 
-/// Where the targets tell their names over IPv6.
+/// The IPv6 socket address at which each target replies with its number.
 const NAMES: SocketAddrV6 = SocketAddrV6::new(SERVICE_V6, ECHO_PORT, 0, 0);
 
-/// Has a target tell its number over IPv6 until `over`; `device` is its way to the members.
+/// Makes a target answer UDP requests over IPv6 with its number until `over` is set. `device` is
+/// its interface toward the members.
 pub(crate) fn tell_names(target: &Namespace, device: &str, number: u8, over: &Arc<AtomicBool>) {
     serve_ipv6_on(device, target, number, SERVICE_V6, &["fd77::/64"]);
     let over = Arc::clone(over);
@@ -55,7 +56,8 @@ pub(crate) fn tell_names(target: &Namespace, device: &str, number: u8, over: &Ar
     drop(target.spawn("names", serve).expect("a thread starts"));
 }
 
-/// The targets that answer the client's calls, each from a port of its own.
+/// Sends `calls` UDP requests, each from its own source port, and returns the targets that
+/// answered.
 pub(crate) fn who_answers(client: &Namespace, calls: usize) -> BTreeSet<u8> {
     let call = |_| -> io::Result<u8> {
         let socket = UdpSocket::bind(SocketAddrV6::new(CLIENT_INNER_V6, 0, 0, 0))?;

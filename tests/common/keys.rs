@@ -1,9 +1,9 @@
-//! The keys of a client's Child SAs, as charon tells them when asked to.
+//! Extracts the keys of a client's Child SAs from charon's debug log.
 
 use holdfast_bed::peer::StrongSwan;
 use std::fs;
 
-/// Has charon write the keys of Child SAs into its log.
+/// Makes charon write the keys of Child SAs to its log.
 pub(crate) fn log_keys(client: &StrongSwan) {
     let path = client.log().with_file_name("strongswan.conf");
     let text = fs::read_to_string(&path).expect("charon's configuration");
@@ -13,7 +13,7 @@ pub(crate) fn log_keys(client: &StrongSwan) {
     client.control(&["--reload-settings"]).expect("charon reads it again");
 }
 
-/// Key and salt of what the client sends: the first initiator's key in charon's log.
+/// Returns the client's outbound key and salt, which is the first initiator key in charon's log.
 pub(crate) fn logged_key(client: &StrongSwan) -> Vec<u8> {
     let log = fs::read_to_string(client.log()).expect("charon's log");
     let (_, rest) = log.split_once("encryption initiator key => ").expect("a logged key");

@@ -1,4 +1,4 @@
-//! What the tests with real processes share: the bed with a running cluster and its clients.
+//! Shared setup for end-to-end tests: a testbed with a running cluster and its clients.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -33,35 +33,35 @@ use holdfast_bed::wait::wait_until;
 use std::path::Path;
 use std::time::Duration;
 
-/// Long enough for a crowded machine; never a figure that is asserted.
+/// A timeout that is long enough for a busy machine. Tests never use it as a performance limit.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
 
-/// What a scene is made of.
+/// The options for building a [`Scene`].
 #[derive(Clone)]
 pub(crate) struct Plan {
-    /// Members and targets.
+    /// The number of members and targets.
     pub(crate) size: Size,
-    /// Members that vote and never own.
+    /// The witnesses: members that vote but never become the owner.
     pub(crate) witnesses: Vec<u8>,
-    /// Clients, the bed's own one included.
+    /// The number of clients, including the testbed's default client.
     pub(crate) clients: u8,
-    /// Length of the file the targets serve.
+    /// The size of the file that the targets serve.
     pub(crate) large_file_bytes: u64,
-    /// Pace of a download of it.
+    /// The rate limit for downloading that file.
     pub(crate) limit_bytes_per_s: u64,
-    /// Lines of every client's `[[connection]]` at the members.
+    /// Extra lines for each client's `[[connection]]` table in the members' configuration.
     pub(crate) settings: String,
-    /// How the first client connects; the others use defaults.
+    /// The connection settings of the first client. The other clients use the defaults.
     pub(crate) connection: Connection,
     /// Settings of the first client's daemon.
     pub(crate) daemon: Daemon,
-    /// Has `holdfast-target` run on every target, and packets come to it this way.
+    /// The delivery mode of the targets. If set, `holdfast-target` runs on every target.
     pub(crate) delivery: Option<Delivery>,
-    /// The member that is a target as well, and its pace.
+    /// The member whose host is also a target, and that target's rate limit in bytes per second.
     pub(crate) serving: Option<(u8, u64)>,
-    /// Has every link captured from before the first member starts.
+    /// Whether to capture every link, starting before the first member does.
     pub(crate) captured: bool,
-    /// The product.
+    /// The Holdfast binaries under test.
     pub(crate) programs: Programs,
 }
 
@@ -86,9 +86,9 @@ impl Default for Plan {
 
 /// A running cluster with its clients.
 pub(crate) struct Scene {
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Fields drop in order, so processes end before their namespaces are removed.
     pub(crate) client: StrongSwan,
-    /// The clients from number 2.
+    /// The additional clients, numbered from 2.
     pub(crate) peers: Vec<Peer>,
     pub(crate) followers: Option<Followers>,
     /// Captures of every link.
@@ -97,7 +97,8 @@ pub(crate) struct Scene {
     pub(crate) bed: Bed,
 }
 
-/// The product's programs: those the environment names, else what cargo built for this test.
+/// Returns the binaries under test: those that the environment selects, or else those that Cargo
+/// built.
 pub(crate) fn programs() -> Programs {
     let built = Path::new(env!("CARGO_BIN_EXE_holdfastd"));
     let built = built.parent().expect("a program lies in a folder");
@@ -105,19 +106,20 @@ pub(crate) fn programs() -> Programs {
     Programs::in_folder(named.as_ref().map_or(built, |folder| Path::new(folder)))
 }
 
-/// That for crowded machines, unless the environment asks for the product's own, as for figures on an idle one.
+/// Returns the relaxed timing for busy machines, or the default timing if
+/// `HOLDFAST_TIMING=default`, which is useful for measurements on an idle machine.
 fn timing() -> Profile {
     let wants_own = std::env::var_os("HOLDFAST_TIMING").is_some_and(|name| name == "default");
     if wants_own { Profile::Default } else { Profile::Relaxed }
 }
 
 impl Plan {
-    /// Builds everything; no client is connected yet.
+    /// Builds the testbed and starts the cluster, without connecting any client.
     pub(crate) fn build(&self) -> Result<Scene, BedError> {
         self.build_with(|cluster, bed| cluster.start_all(bed))
     }
 
-    /// Builds everything, the members started by `start`; no client is connected yet.
+    /// Builds the testbed and calls `start` to start the members, without connecting any client.
     pub(crate) fn build_with(
         &self,
         start: impl FnOnce(&mut Cluster, &Bed) -> Result<(), BedError>,
@@ -157,7 +159,7 @@ impl Plan {
         Ok(Scene { client, peers, followers, links, cluster, bed })
     }
 
-    /// Builds everything, with every tunnel up.
+    /// Builds the testbed, starts the cluster and connects every client.
     pub(crate) fn connected(&self) -> Result<Scene, BedError> {
         let scene = self.build()?;
         scene.connect_all()?;
@@ -166,13 +168,15 @@ impl Plan {
 }
 
 impl Scene {
-    /// Builds everything with one client; `settings` are lines of the members' `[[connection]]`.
+    /// Builds a scene with one unconnected client. `settings` are extra lines for the members'
+    /// `[[connection]]` table.
     pub(crate) fn build(connection: &Connection, settings: &str) -> Result<Self, BedError> {
         let (connection, settings) = (connection.clone(), settings.to_owned());
         Plan { connection, settings, ..Plan::default() }.build()
     }
 
-    /// Builds everything with one client and its tunnel up; `settings` are lines of the members' `[[connection]]`.
+    /// Builds a scene with one connected client. `settings` are extra lines for the members'
+    /// `[[connection]]` table.
     pub(crate) fn connected(connection: &Connection, settings: &str) -> Result<Self, BedError> {
         let scene = Self::build(connection, settings)?;
         scene.connect_all()?;
@@ -188,13 +192,13 @@ impl Scene {
         Ok(())
     }
 
-    /// Ends the captures of every link.
+    /// Stops the captures of all links and returns them.
     pub(crate) fn captured(&mut self) -> Links {
         let links = self.links.take().expect("every link is captured");
         links.finish().expect("whole captures")
     }
 
-    /// Fails unless connections through the tunnel work.
+    /// Asserts that TCP connections through the tunnel work.
     pub(crate) fn expect_traffic(&self) {
         let made = short_connections(&self.bed.topology.client, 30).expect("threads start");
         if !made.failures.is_empty() {
@@ -203,13 +207,13 @@ impl Scene {
         assert_eq!(made.failures, Vec::<String>::new());
     }
 
-    /// Looks until it is true, or fails the test with what everybody said.
+    /// Polls until `condition` is true. On timeout, prints the logs and fails the test.
     pub(crate) fn wait_for(&self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
         let met = wait_until(what, PATIENCE, || Ok(condition(self).then_some(())));
         met.inspect_err(|_| self.explain()).expect("in time");
     }
 
-    /// Prints what all ends said.
+    /// Prints the last log lines of the clients, members and targets.
     pub(crate) fn explain(&self) {
         println!("client:\n{}", self.client.last_words(25));
         for peer in &self.peers {

@@ -1,51 +1,51 @@
-//! The common store as `holdfast store list` shows it, and the SAs as `holdfast sa list` does.
+//! Parsed output of `holdfast store list` (the replicated store) and `holdfast sa list`.
 
 use super::Scene;
 use holdfast_bed::error::BedError;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// One record.
+/// One record of the replicated store.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Record {
     /// "ike_sa", "child_sa" or "relation".
     pub(crate) kind: String,
-    /// Our SPI of the IKE SA it is of or belongs to.
+    /// The cluster's SPI of the IKE SA that the record describes or belongs to.
     pub(crate) ike_spi: String,
-    /// Our SPI of the Child SA; zeros in records of IKE SAs.
+    /// The cluster's SPI of the Child SA, or zeros in the record of an IKE SA.
     pub(crate) child_spi: String,
-    /// The connection.
+    /// The name of the connection.
     pub(crate) connection: String,
 }
 
-/// What one member answers about the store.
+/// One member's view of the replicated store.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
     /// The records.
     pub(crate) records: BTreeSet<Record>,
-    /// Member and epoch under which records stand.
+    /// The owners of the records, as pairs of member and epoch.
     pub(crate) owners: BTreeSet<(u64, u64)>,
-    /// How records stand.
+    /// The distinct readiness states of the records.
     pub(crate) readiness: BTreeSet<String>,
-    /// Records under an earlier owner.
+    /// The number of records that still belong to an earlier owner.
     pub(crate) inherited: u64,
-    /// The whole answer.
+    /// The complete JSON response.
     pub(crate) answer: Value,
 }
 
 impl Store {
-    /// Records of one kind.
+    /// Returns the records of one kind.
     pub(crate) fn of(&self, kind: &str) -> BTreeSet<&Record> {
         self.records.iter().filter(|record| record.kind == kind).collect()
     }
 
-    /// Connections that have an IKE SA.
+    /// Returns the names of the connections that have an IKE SA.
     pub(crate) fn connections(&self) -> BTreeSet<String> {
         self.of("ike_sa").into_iter().map(|record| record.connection.clone()).collect()
     }
 }
 
-/// The parts of an SA that must be the same after a takeover, whoever negotiated it when.
+/// The parameters of an SA that must be the same after a failover, even if the SA was renegotiated.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Terms {
     connection: String,
@@ -55,7 +55,7 @@ pub(crate) struct Terms {
 }
 
 impl Scene {
-    /// The store as `member` has it.
+    /// Returns `member`'s view of the store.
     pub(crate) fn store(&self, member: u8) -> Result<Store, BedError> {
         let answer = self.cluster.ask(member, &["store", "list"])?;
         let text = |record: &Value, field: &str| record[field].as_str().unwrap_or("").to_owned();
@@ -76,7 +76,8 @@ impl Scene {
         })
     }
 
-    /// The SAs that `member` runs, as records would name them: an IKE SA by the SPI that is ours.
+    /// Returns the active Child SAs of `member` as pairs of IKE SPI and inbound SPI, as in the
+    /// records.
     pub(crate) fn running_sas(&self, member: u8) -> BTreeSet<(String, String)> {
         let list = self.cluster.ask(member, &["sa", "list"]).expect("SAs");
         let children = list["child_sas"].as_array().cloned().unwrap_or_default();
@@ -84,7 +85,8 @@ impl Scene {
         children.iter().map(|c| (spi(c, "ike_spi"), spi(c, "inbound_spi"))).collect()
     }
 
-    /// Peers, algorithms and selectors of the Child SAs of `member`, with the proven identities.
+    /// Returns the peers, algorithms and selectors of `member`'s Child SAs, and the authenticated
+    /// identities.
     pub(crate) fn terms(&self, member: u8) -> (BTreeSet<Terms>, BTreeSet<(String, String)>) {
         let list = self.cluster.ask(member, &["sa", "list"]).expect("SAs");
         let text = |of: &Value, field: &str| of[field].as_str().unwrap_or("").to_owned();
@@ -100,8 +102,8 @@ impl Scene {
         (children.iter().map(terms).collect(), ike_sas.iter().map(identities).collect())
     }
 
-    /// Waits until every running member has the same records, all under `owner`: only then is the
-    /// owner's next failure a fair test.
+    /// Waits until all running members have the same records and all records belong to `owner`.
+    /// Call this before making the owner fail again.
     pub(crate) fn wait_until_current(&mut self, owner: u8) -> Store {
         self.cluster.expect_running().expect("nobody has ended by itself");
         self.wait_for("the store to be current", |scene| {

@@ -1,4 +1,4 @@
-//! Takeovers: how an owner is lost, who follows, and what the captures tell about it.
+//! Helpers that cause a failover, wait for the new owner and check the packet captures.
 
 use super::{PATIENCE, Scene};
 use holdfast_bed::fetch::short_connections;
@@ -14,22 +14,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 
-/// How long an exchange after a takeover may take to be looked for in the captures, in milliseconds.
+/// The time after a failover in which the captures are searched for IKE messages, in milliseconds.
 const AFTER_MS: u64 = 600_000;
 
-/// One change of the owner.
+/// One failover.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Takeover {
-    /// When the former owner was lost.
+    /// The time at which the previous owner failed.
     pub(crate) at: Wall,
-    /// Who that was.
+    /// The previous owner.
     pub(crate) from: u8,
-    /// Who follows.
+    /// The new owner.
     pub(crate) to: u8,
 }
 
 impl Scene {
-    /// The owner as the running members agree on it, with its epoch.
+    /// Returns the owner that the running members agree on, and its epoch.
     pub(crate) fn owner(&mut self) -> (u8, u64) {
         let owner = self.cluster.wait_for_owner(PATIENCE).expect("an owner");
         let status = self.cluster.status(owner).expect("a status");
@@ -37,7 +37,7 @@ impl Scene {
         (owner, epoch.expect("an epoch"))
     }
 
-    /// Kills a member and pulls its three cables: a host without power.
+    /// Simulates a power failure: kills a member and takes its three links down.
     pub(crate) fn power_off(&mut self, member: u8) -> Wall {
         let at = self.cluster.kill(member).expect("it runs");
         self.plug(member, false);
@@ -45,13 +45,13 @@ impl Scene {
         at
     }
 
-    /// Brings a host that was powered off back, with the disk it had.
+    /// Restarts a powered-off member with its existing data directory.
     pub(crate) fn power_on(&mut self, member: u8) {
         self.plug(member, true);
         self.cluster.start(&self.bed, member).expect("it starts");
     }
 
-    /// Plugs the three cables of a member in or out.
+    /// Sets the three links of a member up or down.
     pub(crate) fn plug(&self, member: u8, plugged: bool) {
         let state = if plugged { "up" } else { "down" };
         let links =
@@ -60,7 +60,7 @@ impl Scene {
         host.links(&links).expect("its links obey");
     }
 
-    /// Waits until another member than `before` owns, by the word of those that run.
+    /// Waits until the other running members agree on an owner other than `before`, and returns it.
     pub(crate) fn wait_for_another(&self, before: u8) -> u8 {
         let next = wait_until("another owner", PATIENCE, || {
             let others = self.cluster.running().into_iter().filter(|member| *member != before);
@@ -73,7 +73,7 @@ impl Scene {
         next.inspect_err(|_| self.explain()).expect("another member owns")
     }
 
-    /// Powers the owner off and tells who follows.
+    /// Powers the owner off and waits for the new owner.
     pub(crate) fn lose(&mut self, owner: u8) -> Takeover {
         let at = self.power_off(owner);
         let to = self.wait_for_another(owner);
@@ -81,12 +81,12 @@ impl Scene {
         Takeover { at, from: owner, to }
     }
 
-    /// What member `number` has logged.
+    /// Returns the log of `member`.
     pub(crate) fn log_of(&self, member: u8) -> String {
         fs::read_to_string(self.cluster.log(member)).unwrap_or_default()
     }
 
-    /// The line in which `member` tells that the owner `failed`, as told last.
+    /// Returns the last line in which `member` logged the failure of the owner `failed`.
     pub(crate) fn told_failure(&self, member: u8, failed: u8) -> String {
         let log = self.log_of(member);
         let of_it = format!(" member={failed} ");
@@ -101,7 +101,7 @@ impl Scene {
         line
     }
 
-    /// Waits until charon has logged `words` at least `times`.
+    /// Waits until charon has logged `words` at least `times` times.
     pub(crate) fn wait_for_words(&self, swan: &StrongSwan, words: &str, times: usize) {
         self.wait_for(words, |_| {
             let log = fs::read_to_string(swan.log()).unwrap_or_default();
@@ -109,13 +109,13 @@ impl Scene {
         });
     }
 
-    /// Client `number`'s daemon.
+    /// Returns the strongSwan daemon of client `number`.
     pub(crate) fn swan(&self, number: u8) -> &StrongSwan {
         let peer = self.peers.iter().find(|peer| peer.number == number);
         peer.map_or(&self.client, |peer| &peer.swan)
     }
 
-    /// The IKE SAs of a client by the names `swanctl` has for them, each with its line.
+    /// Returns the `swanctl` output line of each IKE SA of a client, keyed by the SA's name.
     pub(crate) fn ike_sas(&self, number: u8) -> BTreeMap<String, String> {
         let list = self.swan(number).list().expect("swanctl lists");
         let named = |line: &str| {
@@ -125,8 +125,8 @@ impl Scene {
         list.lines().filter_map(named).collect()
     }
 
-    /// Which IKE SAs these clients have now that are in the store as well. Of a negotiation that an
-    /// owner died in a client may have one that nobody else knows.
+    /// Returns the current IKE SAs of these clients that are also in the replicated store. If an
+    /// owner died during a negotiation, a client may have an SA that no member knows.
     pub(crate) fn before(&self, clients: &[u8]) -> Before {
         let member = self.cluster.running().first().copied();
         let store = member.map(|member| self.store(member).expect("a store"));
@@ -144,8 +144,8 @@ impl Scene {
         clients.iter().map(named).collect()
     }
 
-    /// Waits until each of these clients has an IKE SA that the members' side began, and none of those
-    /// it had `before`: by `swanctl`, `reestablish` is done.
+    /// Waits until each client has an IKE SA that the cluster initiated and none of the SAs in
+    /// `before`. This is how a completed `reestablish` looks in `swanctl`.
     pub(crate) fn wait_until_reestablished(&self, before: &Before) {
         for (number, old) in before {
             self.wait_for("a new IKE SA in place of the old one", |scene| {
@@ -156,7 +156,7 @@ impl Scene {
         }
     }
 
-    /// Packets that `member` dropped for the reason of that name.
+    /// Returns the number of packets that `member` dropped with the drop reason `name`.
     pub(crate) fn dropped(&self, member: u8, name: &str) -> u64 {
         let reasons = self.cluster.ask(member, &["drop-reasons"]).expect("reasons");
         let reasons = reasons["reasons"].as_array().cloned().unwrap_or_default();
@@ -164,7 +164,7 @@ impl Scene {
         of_it.and_then(|reason| reason["packets"].as_u64()).unwrap_or(0)
     }
 
-    /// Fails unless new connections of client `number` through its tunnel work.
+    /// Asserts that client `number` can open new TCP connections through its tunnel.
     pub(crate) fn expect_traffic_of(&self, number: u8) {
         let peer = self.peers.iter().find(|peer| peer.number == number);
         let host = peer.map_or(&self.bed.topology.client, |peer| &peer.host);
@@ -176,12 +176,12 @@ impl Scene {
     }
 }
 
-/// IKE SAs of clients by name.
+/// The names of IKE SAs, by client number.
 pub(crate) type Before = BTreeMap<u8, BTreeSet<String>>;
 
 impl Takeover {
-    /// Claim 1 (c): the first IKE message about each of these clients behind the failure is the new
-    /// owner's own, and begins a negotiation.
+    /// Checks claim 1 (c): for each client, the first IKE message after the failure is an
+    /// `IKE_SA_INIT` request from the new owner.
     pub(crate) fn expect_restarted(&self, outside: &OutsideWire, clients: &[u8]) {
         for number in clients {
             let first = self.first_ike(outside, outer(*number)).expect("IKE after the failure");
@@ -197,7 +197,7 @@ impl Takeover {
         }
     }
 
-    /// The first IKE message to or from a client behind the failure.
+    /// Returns the first IKE message to or from a client after the failure.
     pub(crate) fn first_ike<'a>(
         &self,
         outside: &'a OutsideWire,
@@ -207,14 +207,14 @@ impl Takeover {
         behind.find(|message| message.peer == client)
     }
 
-    /// Claim 1 (e), on the wire: the new owner sends ESP.
+    /// Checks claim 1 (e) in the capture: the new owner sends ESP.
     pub(crate) fn expect_esp(&self, outside: &OutsideWire) {
         let first = outside.first_esp_after(self.to, self.at).expect("ESP of the new owner");
         println!("ESP {:.0} ms after the failure", first.ms_since(self.at));
     }
 
-    /// Claim 1 (d): behind the takeover everything between client `number` and its services goes
-    /// through the new owner, both ways, and nothing of it is on another wire.
+    /// Checks claim 1 (d): after the failover, all traffic between client `number` and its services
+    /// passes through the new owner in both directions, and none appears on another network.
     pub(crate) fn expect_routed(&self, links: &Links, number: u8, members: u8) {
         let of_client = |packet: &InnerPacket| packet.client == inner(number);
         let inside = links.inner_packets(Wire::Inside).expect("captures");
@@ -227,7 +227,8 @@ impl Takeover {
         let inbound: BTreeSet<Sender> =
             behind().filter(|packet| packet.from_client).map(|packet| packet.sender).collect();
         assert_eq!(inbound, BTreeSet::from([Sender::Member(self.to)]), "inbound through it only");
-        // What a target sent before it heard of the new owner went to the old one, and was lost.
+        // Replies that a target sent before it learned of the new owner went to the old owner and
+        // were lost.
         let outbound: Vec<Option<u8>> = behind()
             .filter(|packet| !packet.from_client)
             .map(|packet| packet.to_member(members))
@@ -243,7 +244,8 @@ impl Takeover {
     }
 }
 
-/// What must hold of every capture of the outside wire, whatever happened.
+/// Asserts the invariants of every outside capture: no reused sequence number or IV, no cleartext,
+/// no packet that bypasses the members, and no ESP or IKE from a non-owner.
 pub(crate) fn expect_lawful(outside: &OutsideWire) {
     let repeats = &outside.repeats;
     let told = repeats.told(Wall::default());

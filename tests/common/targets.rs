@@ -1,4 +1,5 @@
-//! Targets that run `holdfast-target`: whom they follow, which way connections go.
+//! Helpers for targets that run `holdfast-target`: checks of the owner that they follow and of the
+//! path that flows take.
 
 use super::{PATIENCE, Scene};
 use holdfast::notice::NoticeListener;
@@ -22,34 +23,36 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// What marked packets go to.
+/// The UDP port for marked (GUE-encapsulated and authenticated) packets.
 pub(crate) const MARK_PORT: u16 = 6080;
-/// How much of a download a capture lasts.
+/// The number of downloaded bytes for which a capture runs.
 const WINDOW_BYTES: u64 = 1 << 20;
 
 impl Scene {
-    /// The programs on the targets.
+    /// Returns the `holdfast-target` agents.
     pub(crate) fn followers(&self) -> &Followers {
         self.followers.as_ref().expect("targets that run the program")
     }
 
-    /// The programs on the targets, to start and stop them.
+    /// Returns the `holdfast-target` agents, for starting and stopping them.
     pub(crate) fn followers_mut(&mut self) -> &mut Followers {
         self.followers.as_mut().expect("targets that run the program")
     }
 
-    /// Waits until every target follows the owner that the members know, and tells it.
+    /// Waits until every target follows the current owner. Returns the owner and its epoch.
     pub(crate) fn wait_until_followed(&mut self) -> (u8, u64) {
         self.wait_until_followed_after(0)
     }
 
-    /// Waits until every target follows an owner of a later epoch than `before`; tells the owner and its epoch.
+    /// Waits until every target follows an owner with an epoch after `before`. Returns the owner
+    /// and its epoch.
     pub(crate) fn wait_until_followed_after(&mut self, before: u64) -> (u8, u64) {
         let numbers = self.followers().numbers();
         self.wait_until_followed_by(&numbers, before)
     }
 
-    /// Waits until `targets` follow an owner of a later epoch than `before`; tells the owner and its epoch.
+    /// Waits until `targets` follow an owner with an epoch after `before`. Returns the owner and
+    /// its epoch.
     pub(crate) fn wait_until_followed_by(&mut self, targets: &[u8], before: u64) -> (u8, u64) {
         let agreed = wait_until("every target to follow the owner", PATIENCE, || {
             self.followers_mut().expect_running()?;
@@ -65,27 +68,28 @@ impl Scene {
         agreed.inspect_err(|_| self.explain()).expect("every target follows")
     }
 
-    /// Asks until it is done: a member that has just taken over may not be ready to give back.
+    /// Requests a switchover until it succeeds. A member that has just become the owner may not be
+    /// ready to hand over yet.
     pub(crate) fn ask_to_hand_over(&self, from: u8, to: u8) {
         self.wait_for("a handover", |scene| {
             let moved = scene.cluster.status(to).is_ok_and(|status| status.owner() == Some(to));
             if !moved {
-                // A refusal names its reason in the member's log; it is asked again.
+                // The member logs the reason for a refusal, and the request is retried.
                 let _ = scene.cluster.ask(from, &["handover", "--to", &to.to_string()]);
             }
             moved
         });
     }
 
-    /// Asks for the handover until it is done, and waits until every target follows the new owner.
+    /// Requests a switchover until it succeeds, and waits until every target follows the new owner.
     pub(crate) fn hand_over(&mut self, from: u8, to: u8) {
         self.ask_to_hand_over(from, to);
         let (owner, _) = self.wait_until_followed();
         assert_eq!(owner, to);
     }
 
-    /// Waits until every connection to `target` goes that way by the flow list of `owner`, which
-    /// fills again with the first packets after a takeover.
+    /// Waits until the flow list of `owner` shows the path `way` for every TCP flow to `target`.
+    /// After a failover, the first packets refill the list.
     pub(crate) fn expect_way(&self, owner: u8, target: &str, way: &str) {
         self.wait_for("the connection in the flow list", |scene| {
             let Ok(list) = scene.cluster.ask(owner, &["flow", "list"]) else { return false };
@@ -96,7 +100,7 @@ impl Scene {
         });
     }
 
-    /// Frames of one link that match `filter` while the download makes progress.
+    /// Counts the frames on one link that match `filter` while the download makes progress.
     pub(crate) fn frames_on(
         &self,
         link: &str,
@@ -117,7 +121,7 @@ impl Scene {
         frames
     }
 
-    /// Where each target's kernel sends replies.
+    /// Returns the targets' neighbor entries for the inside address, which decide where replies go.
     pub(crate) fn stations(&self) -> BTreeSet<String> {
         let targets = self.bed.topology.targets.iter();
         let neighbour = |target: &holdfast_bed::namespace::Namespace| {
@@ -126,8 +130,9 @@ impl Scene {
         targets.map(neighbour).map(|line| line.trim().to_owned()).collect()
     }
 
-    /// Marks as they were right a moment ago, from a revived owner or a stranger, to the target
-    /// `number` on the host of `member`, which owns now.
+    /// Asserts that target `number`, on the host of the current owner `member`, refuses marked
+    /// packets from the network. A revived owner or an unauthenticated host could send such
+    /// packets.
     pub(crate) fn what_was_distributed_before_is_refused(&self, number: u8, member: u8) {
         let stranger = InsideStranger::join(&self.bed.topology).expect("a stranger");
         let own = member_target_address(member);
@@ -139,8 +144,8 @@ impl Scene {
         self.wait_for("both to be refused", |scene| refused(scene) == before + 2);
     }
 
-    /// In the place of a dead owner, with its certificate, speaks somebody who still believes in its
-    /// epoch. Every target refuses and counts that.
+    /// Asserts that every target refuses and counts an announcement that has a dead owner's
+    /// certificate and its stale epoch.
     pub(crate) fn a_revived_owner_is_refused(&self, member: u8, epoch: u64) {
         let folder = self.bed.folder("cluster");
         let names = self.bed.target_names();
@@ -161,13 +166,13 @@ impl Scene {
     }
 }
 
-/// How a target's neighbour table shows that it follows that member.
+/// Returns the neighbor table entry of a target that follows `member`.
 pub(crate) fn pinned_to(member: u8) -> String {
     let mac = MacAddr(member_inside_mac(member));
     format!("{INSIDE} dev inside lladdr {mac} PERMANENT")
 }
 
-/// A mark without a right tag, as from the inside address.
+/// Builds a marked packet from the inside address with an invalid authentication tag.
 pub(crate) fn marked_by_nobody(epoch: u64, target: Ipv4Addr) -> Vec<u8> {
     let from = SocketAddrV4::new(CLIENT_INNER, 5555);
     let inner = udp_between(from, SocketAddrV4::new(COMMON, ECHO_PORT), b"marked by nobody");
@@ -177,7 +182,8 @@ pub(crate) fn marked_by_nobody(epoch: u64, target: Ipv4Addr) -> Vec<u8> {
     udp_between(from, SocketAddrV4::new(target, MARK_PORT), &payload)
 }
 
-/// Tells every target that comes of an ownership that has passed; what epoch each knows instead.
+/// Announces a stale ownership to every target that connects. Returns the epoch that each target
+/// reports in its refusal.
 fn tell_stale(
     folder: &Path,
     member: u8,

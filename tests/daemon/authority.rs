@@ -1,10 +1,10 @@
-//! The authority of the members' certificates, exchanged while everything runs.
+//! Rotation of the cluster's CA while the members run.
 
 use super::{Cluster, others};
 use std::fs;
 
 impl Cluster {
-    /// Gives each member the certificates in a folder of its own, as on machines of their own.
+    /// Gives each member its own certificate directory, as it would have on its own machine.
     fn part_certificates(&self) {
         for member in 1..=3 {
             let own = format!("pki-{member}");
@@ -22,7 +22,8 @@ impl Cluster {
         self.tool(member, &["cluster", "renew", how, "--config", &config])
     }
 
-    /// Waits until a member sees certificates of the former authority at `left` others.
+    /// Waits until `member` reports that `left` other members still use certificates of the
+    /// previous CA.
     fn wait_for_former(&self, member: u8, left: usize) {
         self.wait("certificates of the new authority", || {
             let status = self.cluster_status(member)?;
@@ -32,7 +33,7 @@ impl Cluster {
 }
 
 #[test]
-fn an_authority_is_exchanged_without_a_restart_and_no_connection_is_missed() {
+fn cluster_ca_is_rotated_without_a_restart_or_a_lost_connection() {
     let mut cluster = Cluster::new(99);
     cluster.part_certificates();
     (1..=3).for_each(|member| cluster.start(member));
@@ -71,7 +72,7 @@ fn an_authority_is_exchanged_without_a_restart_and_no_connection_is_missed() {
             "{log}"
         );
     }
-    // What is in the files now is what the next process goes by; the former certificates let nobody in.
+    // A restarted member uses the updated files, and certificates of the previous CA are refused.
     cluster.stop(third);
     cluster.start(third);
     cluster.wait_for_owner(&[1, 2, 3]);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_member_without_free_file_descriptors_answers_status_again_and_again() {
+fn member_without_free_file_descriptors_keeps_answering_status_requests() {
     let mut cluster = Cluster::new(91);
     cluster.start(1);
     // This client stays connected, so that its descriptor does not become free later.

@@ -1,4 +1,4 @@
-//! The hook runner as a process of its own, beside a daemon that comes and goes.
+//! The hook runner as a separate process, while the daemon starts and stops.
 
 use super::{Cluster, TOOL};
 use std::fs;

@@ -1,20 +1,20 @@
-//! The report of all members, which anybody may be sent: no key that was configured is in it.
+//! The support report, which must be safe to share and so must contain no configured secret.
 
 use super::*;
 
-/// Every form in which an octet string may stand in a text.
+/// Returns the encodings in which a secret could appear in text.
 fn forms(secret: &[u8]) -> Vec<String> {
     let hex: String = secret.iter().map(|octet| format!("{octet:02x}")).collect();
     let list = secret.iter().map(u8::to_string).collect::<Vec<_>>().join(",");
     let text = std::str::from_utf8(secret).map(str::to_owned);
     let base64 = openssl::base64::encode_block(secret).trim_end_matches('=').to_owned();
-    // The last character also depends on what would follow.
+    // Drop the last character, which also depends on the bytes that follow.
     let base64 = base64[..base64.len() - 1].to_owned();
     text.into_iter().chain([hex.to_uppercase(), hex, list, base64]).collect()
 }
 
 #[test]
-fn a_report_has_all_members_and_no_key() {
+fn support_report_covers_several_members_and_contains_no_secret() {
     let mut cluster = Cluster::new(78);
     let (password, shared) = ("hush hush, alice", "between us and the directory");
     for member in 1..=3 {

@@ -1,10 +1,10 @@
-//! Orders about security associations, and lists as scripts and people at a terminal read them.
+//! The `sa close` command, and list output in pipes.
 
 use super::{Cluster, TOOL, others};
 use std::process::{Command, Stdio};
 
 #[test]
-fn who_closes_sas_is_told_whom_to_ask_and_what_there_is() {
+fn sa_close_names_the_owner_and_reports_that_no_sa_matches() {
     let cluster = Cluster::started(87);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let words = ["sa", "close", "--connection", "road"];
@@ -12,7 +12,7 @@ fn who_closes_sas_is_told_whom_to_ask_and_what_there_is() {
     assert_eq!(code, Some(4), "{said}");
     assert!(said.contains(&format!("run the command on member {owner}")), "{said}");
     let (code, said) = cluster.wait("an answer of the owner", || {
-        // 3: it has just taken the address.
+        // Exit code 3 means that the member has only just become the owner.
         Some(cluster.tool(owner, &words)).filter(|(code, _)| *code != Some(3))
     });
     assert_eq!(code, Some(1), "{said}");
@@ -21,7 +21,7 @@ fn who_closes_sas_is_told_whom_to_ask_and_what_there_is() {
 }
 
 #[test]
-fn a_list_in_a_pipe_has_every_column_and_is_watched_until_nobody_reads_it() {
+fn piped_list_has_all_columns_and_watch_exits_when_the_pipe_closes() {
     let cluster = Cluster::started(88);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let (_, said) = cluster.tool(owner, &["target", "list"]);

@@ -1,4 +1,4 @@
-//! The configuration that all members share, changed by commands and by their files.
+//! Changes to the cluster-wide configuration, through commands and through the members' files.
 
 use super::{Cluster, KEY, others};
 use rustix::process::Signal;
@@ -6,14 +6,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 impl Cluster {
-    /// What a member answers in JSON.
+    /// Runs a command with `--json` against a member and returns the parsed output.
     pub(super) fn told(&self, member: u8, words: &[&str]) -> Option<serde_json::Value> {
         let (_, said) = self.tool(member, &[words, &["--json"]].concat());
-        // Behind it are remarks for people.
+        // Human-readable notes may follow the JSON value.
         serde_json::Deserializer::from_str(&said).into_iter().next()?.ok()
     }
 
-    /// The revision that a member uses, and the one in force.
+    /// Returns the revision that a member uses and the cluster's current revision.
     fn revisions(&self, member: u8) -> Option<(u64, u64)> {
         let shown = self.told(member, &["config", "show"])?;
         Some((shown["used_revision"].as_u64()?, shown["revision"].as_u64()?))
@@ -30,7 +30,7 @@ impl Cluster {
         self.told(member, &["target", "list"])?["targets"][0]["weight"].as_u64()
     }
 
-    /// A file with what `config show` says at a member, without its remarks for people.
+    /// Writes a member's `config show` output, without the human-readable notes, to a file.
     pub(super) fn write_shown(&self, member: u8) -> PathBuf {
         let (_, shown) = self.tool(member, &["config", "show"]);
         let lines = shown.lines().filter(|line| !line.starts_with("holdfast: "));
@@ -39,7 +39,7 @@ impl Cluster {
         file
     }
 
-    /// All of the configuration with its keys.
+    /// Returns the whole configuration, including secrets.
     fn export(&self, member: u8, name: &str) -> String {
         let file = self.path(name);
         let (code, said) = self.tool(member, &["config", "export", file.to_str().unwrap()]);
@@ -47,13 +47,13 @@ impl Cluster {
         fs::read_to_string(file).unwrap()
     }
 
-    /// Puts what was written for a member of the new cluster in `lab` where this one looks for it.
+    /// Installs the files that `cluster new` wrote for `member` in `lab` into this test cluster.
     fn move_in(&self, lab: &Path, member: u8) {
         for entry in fs::read_dir(lab.join(format!("m{member}"))).unwrap() {
             let from = entry.unwrap().path();
             fs::copy(&from, self.path(from.file_name().unwrap().to_str().unwrap())).unwrap();
         }
-        // Only what three members on one machine cannot share is changed.
+        // Change only the settings that three members on one machine cannot share.
         let own = format!("data_dir = \"data-{member}\"\nsocket = \"socket-{member}\"");
         let text = fs::read_to_string(self.path("holdfast.toml")).unwrap();
         let text = text.replacen("data_dir = \"/var/lib/holdfast\"", &own, 1);
@@ -69,7 +69,7 @@ impl Cluster {
 }
 
 #[test]
-fn one_configuration_is_changed_for_all_by_commands_and_by_any_members_file() {
+fn commands_and_file_reloads_change_the_configuration_on_all_members() {
     let mut cluster = Cluster::started(95);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let [other, third] = others(owner)[..] else { panic!("three members") };
@@ -80,7 +80,7 @@ fn one_configuration_is_changed_for_all_by_commands_and_by_any_members_file() {
     cluster.wait_for_revision(2);
     assert_eq!([1, 2, 3].map(|member| cluster.weight(member)), [Some(3); 3]);
 
-    // The file still says 1: that was not edited, so nothing of it comes back.
+    // The file still has weight 1. That line was not edited, so a reload must not restore it.
     let file = cluster.config(third).display().to_string();
     let (code, said) = cluster.tool(third, &["config", "diff", &file]);
     assert_eq!(code, Some(5), "{said}");
@@ -95,7 +95,7 @@ fn one_configuration_is_changed_for_all_by_commands_and_by_any_members_file() {
     assert!(shown.contains("new \"office\"") && shown.contains("psk_digest"), "{shown}");
     assert!(!shown.contains("hush-hush"), "{shown}");
 
-    // What `show` writes is the present configuration, and can be edited.
+    // The output of `config show` is the current configuration, and can be edited and applied.
     let file = cluster.write_shown(owner);
     let words = ["config", "apply", file.to_str().unwrap()];
     assert_eq!(cluster.told(other, &words).unwrap()["changed"], false);
@@ -114,7 +114,8 @@ fn one_configuration_is_changed_for_all_by_commands_and_by_any_members_file() {
     edits_of_own_sections_wait_for_a_restart(&cluster, third);
 }
 
-/// Continues with a member whose file has `lease`, the second connection.
+/// Checks that a broken file is reported, and that a section deleted from the file is removed by a
+/// reload but not by a restart. The member's file must contain `lease`, the second connection.
 fn a_damaged_file_is_reported_and_only_a_reload_removes(
     cluster: &mut Cluster,
     member: u8,
@@ -163,13 +164,14 @@ fn edits_of_own_sections_wait_for_a_restart(cluster: &Cluster, member: u8) {
 }
 
 #[test]
-fn a_change_that_nobody_confirms_goes_back_by_itself() {
+fn unconfirmed_configuration_change_is_rolled_back() {
     let cluster = Cluster::started(96);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     cluster.wait_for_revision(1);
     let file = cluster.path("other.toml");
     let text = fs::read_to_string(cluster.config(owner)).unwrap();
-    // The peers' network is the inside network, which is a fault and not an error.
+    // The peers' network equals the inside network, which `status` reports as a problem but `apply`
+    // accepts.
     fs::write(&file, text.replace("10.77.0.0/16", "192.0.2.0/24")).unwrap();
     let has_fault =
         || cluster.tool(owner, &["status", "--json"]).1.contains("remote_ts 192.0.2.0/24");
@@ -191,7 +193,7 @@ fn a_change_that_nobody_confirms_goes_back_by_itself() {
 }
 
 #[test]
-fn what_only_one_file_has_is_served_by_all_until_a_person_decides() {
+fn connection_in_only_one_file_is_replicated_and_flagged_until_confirmed() {
     let mut cluster = Cluster::new(97);
     let office = "[[connection]]\nname = \"office\"\npsk = \"hush-hush-hush\"\n\
                   remote_ts = [\"10.78.0.0/16\"]\n[[target]]";
@@ -223,7 +225,7 @@ fn what_only_one_file_has_is_served_by_all_until_a_person_decides() {
 }
 
 #[test]
-fn a_new_key_is_valid_beside_the_one_before_until_that_is_forgotten() {
+fn psk_rotation_keeps_the_previous_key_until_it_is_forgotten() {
     let cluster = Cluster::started(89);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let other = others(owner)[0];
@@ -236,7 +238,8 @@ fn a_new_key_is_valid_beside_the_one_before_until_that_is_forgotten() {
     cluster.wait_for_revision(2);
     let both = cluster.export(owner, "both");
     assert!(both.contains(&format!("\nformer_psk = \"{KEY}\"\n")), "{both}");
-    // Scripts and older releases read the released names, and people ask for the new ones.
+    // Scripts and older releases need the released option names, so the new names appear only on
+    // request.
     let (_, piped) = cluster.tool(owner, &["config", "show"]);
     assert!(piped.contains("\nformer_psk_digest = "), "{piped}");
     let (_, renamed) = cluster.tool(owner, &["config", "show", "--new-names"]);
@@ -245,7 +248,7 @@ fn a_new_key_is_valid_beside_the_one_before_until_that_is_forgotten() {
         "{renamed}"
     );
 
-    // Who asks again loses nothing, and neither does who asks for a third key.
+    // Repeating the command changes nothing, and a third key is refused, so no key is lost.
     assert_eq!(cluster.told(other, &change).unwrap()["changed"], false);
     fs::write(&file, "a third one").unwrap();
     let (code, said) = cluster.tool(other, &change);
@@ -253,7 +256,7 @@ fn a_new_key_is_valid_beside_the_one_before_until_that_is_forgotten() {
     let (_, list) = cluster.tool(owner, &["connection", "list"]);
     assert!(list.contains("previous pre-shared key is still valid for: road"), "{list}");
 
-    // What `show` writes has neither key, and means both.
+    // The output of `config show` contains neither key, but applying it keeps both.
     let shown = cluster.told(owner, &["config", "show"]).unwrap().to_string();
     let hex: String = "marlin".bytes().map(|octet| format!("{octet:02x}")).collect();
     assert!(shown.contains("former_psk_digest"), "{shown}");
@@ -270,7 +273,7 @@ fn a_new_key_is_valid_beside_the_one_before_until_that_is_forgotten() {
 }
 
 #[test]
-fn a_cluster_that_lost_every_member_begins_anew_from_its_export() {
+fn cluster_is_rebuilt_from_its_export_after_losing_every_member() {
     let mut cluster = Cluster::started(90);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     cluster.wait_for_revision(1);

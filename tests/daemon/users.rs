@@ -1,9 +1,9 @@
-//! Users of the shared configuration: added, changed and removed by commands.
+//! Commands that add, change and remove users in the cluster-wide configuration.
 
 use super::*;
 
 #[test]
-fn users_come_and_go_for_all_members_and_no_password_is_shown() {
+fn user_commands_apply_to_all_members_and_never_show_passwords() {
     let cluster = Cluster::started(98);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     cluster.wait_for_revision(1);

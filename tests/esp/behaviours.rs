@@ -1,23 +1,24 @@
-//! What a serious ESP data plane is tested for, and the test of each behaviour: an index over the crates,
-//! kept true by looking each name up. Only what ESP itself does; IKE, targets and takeovers have their own tests.
+//! An index of the behaviors that ESP data planes are commonly tested for, with the test for each.
+//! A test checks that every listed name exists. The index covers only ESP; IKE, targets and
+//! failover have their own tests.
 //!
-//! What others are tested for and Holdfast does not have:
+//! Other implementations are also tested for these features, which Holdfast does not have:
 //!
-//! - AH (RFC 4302): ESP with AES-GMAC authenticates without encrypting.
-//! - 3DES, MD5, SHA-1, and ESP without authentication: no connection can name them.
-//! - SAs without a replay window: the smallest has 64 packets.
-//! - Lost packets that count once the window was full: they count from the first on.
-//! - Packets in several buffers: what no buffer holds is dropped and counted.
-//! - Another engine under SAs in use, or ciphers on other threads: the level of the processor is chosen at the
-//!   start, and an SA stays on its worker.
-//! - Another address or port for an SA in use: a peer that moved gets new SAs.
-//! - Policies that bypass IPsec or discard: what no policy protects is dropped.
-//! - GRE, MPLS or Ethernet in a tunnel: it carries IPv4 and IPv6.
-//! - Interfaces, tables of routes and policers of tunnels: selectors lead to SAs.
+//! - AH (RFC 4302). ESP with AES-GMAC authenticates without encrypting.
+//! - 3DES, MD5, and ESP without authentication. No connection can be configured with them.
+//! - SAs without a replay window. The smallest window has 64 packets.
+//! - Counting lost packets only after the window has filled. Holdfast counts from the first packet.
+//! - Multi-segment packets. A packet that fits no single buffer is dropped and counted.
+//! - Switching the crypto engine of active SAs, or running ciphers on other threads. The
+//!   CPU-specific implementation is chosen at startup, and an SA stays on its worker.
+//! - Changing the address or port of an active SA. A peer that has moved gets new SAs.
+//! - Bypass and discard policies. A packet that no policy protects is dropped.
+//! - GRE, MPLS or Ethernet in a tunnel. Tunnels carry IPv4 and IPv6.
+//! - Tunnel interfaces, routing tables and policers. Traffic selectors choose the SA.
 
 use std::path::Path;
 
-/// File, behaviour, test.
+/// The file or directory of a test, the behavior, and the test's name.
 type Row = (&'static str, &'static str, &'static str);
 
 const ESP: &str = "tests/esp/main.rs";
@@ -68,7 +69,7 @@ const BEHAVIOURS: &[Row] = &[
         "bursts of 257 packets, both ways, at every level of the processor",
         "bursts_of_every_algorithm_pass_both_ways_at_every_level_of_the_processor",
     ),
-    // Replays and numbers.
+    // Replay protection and sequence numbers.
     (WINDOWS, "windows of 64 to 131072, exact", "every_window_says_what_a_set_of_numbers_says"),
     (WINDOWS, "the same with every algorithm", "every_window_says_so_of_every_algorithm"),
     (
@@ -204,7 +205,7 @@ const BEHAVIOURS: &[Row] = &[
     (SPD, "what no policy takes stays inside", "a_packet_no_policy_takes_stays_inside"),
 ];
 
-/// The text of a file, or of all files in a folder.
+/// Returns the text of a file, or of all files in a directory.
 fn text(path: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     let Ok(folder) = std::fs::read_dir(&path) else {

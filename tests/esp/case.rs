@@ -1,4 +1,5 @@
-//! One way to protect a packet, and both implementations' hands on it.
+//! One combination of ESP parameters, with methods that encrypt and decrypt in both Holdfast and
+//! scapy.
 
 use crate::scapy::{Scapy, hex, unhex};
 use holdfast_crypto::{AeadAlgorithm, IntegrityAlgorithm};
@@ -15,7 +16,7 @@ const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 const PEER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 const PEER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x10);
 
-/// What is inside, and how.
+/// The IPsec mode and the IP version of the inner packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     TransportV4,
@@ -37,10 +38,10 @@ impl Shape {
     }
 }
 
-/// The smallest window, a usual one and the largest.
+/// The replay window sizes under test: the smallest, a typical size and the largest.
 pub(crate) const WINDOWS: [u32; 3] = [64, 1_024, 131_072];
 
-/// A row of the table.
+/// One combination in the test matrix.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Case {
     pub(crate) algorithm: AeadAlgorithm,
@@ -50,12 +51,13 @@ pub(crate) struct Case {
 }
 
 impl Case {
-    /// The whole table: every algorithm in every shape, with numbers of either width, behind every window.
+    /// Returns the whole matrix: every algorithm, mode and IP version, with and without ESN, with
+    /// every window size.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::senders().flat_map(Self::behind_every_window)
     }
 
-    /// The rows that differ for a sender, who knows nothing of windows.
+    /// Returns the combinations that differ for a sender, which has no replay window.
     pub(crate) fn senders() -> impl Iterator<Item = Self> {
         let shapes = || Shape::ALL.into_iter().flat_map(|shape| [(shape, false), (shape, true)]);
         AeadAlgorithm::every().flat_map(move |algorithm| {
@@ -64,7 +66,7 @@ impl Case {
         })
     }
 
-    /// This row for receivers, once with each of the [`WINDOWS`].
+    /// Returns this combination once for each of the [`WINDOWS`].
     pub(crate) fn behind_every_window(self) -> [Self; 3] {
         WINDOWS.map(|window_packets| Self { window_packets, ..self })
     }
@@ -100,7 +102,7 @@ impl Case {
         }
     }
 
-    /// A UDP packet of `len` octets, at least 48, from the peer or to it.
+    /// Builds a UDP packet of `len` bytes (at least 48) from or to the peer.
     pub(crate) fn inner(&self, len: usize, from_peer: bool) -> Vec<u8> {
         if self.shape.is_v6() {
             let (src, dst) = (PEER_V6, Ipv6Addr::LOCALHOST);
@@ -111,7 +113,7 @@ impl Case {
         frame::udp_packet(src, 4_000, dst, 5_000, &vec![0xa5; len - 28])
     }
 
-    /// The ESP packet we make of `inner`.
+    /// Encrypts `inner` into an ESP packet with Holdfast.
     pub(crate) fn seal(&self, sequence: u64, inner: &[u8]) -> Vec<u8> {
         let range = SequenceRange::new(sequence, sequence + 1);
         let mut sa = OutboundSa::new(&self.parameters(), range);
@@ -126,8 +128,8 @@ impl Case {
         buf.bytes().to_vec()
     }
 
-    /// What we find in an ESP packet: its number and the packet inside. `inner` is what was sealed, whose
-    /// header an ESP packet in transport mode has in front of it.
+    /// Decrypts an ESP packet with Holdfast and returns its sequence number and inner packet.
+    /// `inner` is the original packet, which supplies the IP header in transport mode.
     pub(crate) fn open(
         &self,
         sa: &mut InboundSa,
@@ -167,14 +169,15 @@ impl Case {
         })
     }
 
-    /// The ESP packet scapy makes of `inner`.
+    /// Encrypts `inner` into an ESP packet with scapy.
     pub(crate) fn sealed_by(&self, scapy: &mut Scapy, sequence: u64, inner: &[u8]) -> Vec<u8> {
         let mut question = self.question("seal", sequence);
         question["inner"] = hex(inner).into();
         unhex(scapy.ask(&question)["esp"].as_str().expect("scapy answers with a packet"))
     }
 
-    /// What scapy finds in an ESP packet; `None` when it refuses it. `inner` as for [`open`](Self::open).
+    /// Decrypts an ESP packet with scapy, or returns `None` if scapy rejects it. `inner` is the
+    /// same as for [`open`](Self::open).
     pub(crate) fn opened_by(
         &self,
         scapy: &mut Scapy,

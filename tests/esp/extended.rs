@@ -1,8 +1,10 @@
-//! Extended numbers (RFC 4303, appendix A2): the half on the wire, and which whole number our SA takes it for.
+//! Extended sequence numbers (RFC 4303, appendix A2): how an SA infers the high 32 bits from the
+//! low 32 bits on the wire.
 //!
-//! Appendix A2.2 infers the other half with the window's own size; we take the number nearest to the right edge.
-//! Both agree on all that may be accepted. A packet left behind is too old for us and a forgery by the RFC's
-//! letter; a jump of more than 2^31 is the other way round, which no horizon allows.
+//! Appendix A2.2 uses the window size for this, whereas Holdfast picks the number nearest to the
+//! right edge of the window. Both agree on every packet that may be accepted. Holdfast counts a
+//! packet left of the window as too old, where the RFC's method sees a forgery. They also differ
+//! for a jump of more than 2^31, which no inbound horizon (the limit on accepted numbers) allows.
 
 use crate::case::{Case, Shape};
 use crate::scapy::Scapy;
@@ -10,11 +12,11 @@ use holdfast_crypto::{AeadBurst, Engine};
 use holdfast_ipsec::{ComposedShape, DropReason, InboundSa, Opening, Shape as _};
 use holdfast_packet::FlowKey;
 
-/// Numbers that share their upper half.
+/// The size of a subspace: the sequence numbers that share their high 32 bits.
 const WRAP: u64 = 1 << 32;
 /// The smallest window.
 const W: u64 = 64;
-/// The furthest jump that is understood.
+/// The largest forward jump that is inferred correctly.
 const JUMP_MAX: u64 = 1 << 31;
 
 const FINE: Result<(), DropReason> = Ok(());
@@ -22,7 +24,7 @@ const REPLAYED: Result<(), DropReason> = Err(DropReason::Replayed);
 const TOO_OLD: Result<(), DropReason> = Err(DropReason::TooOld);
 const FORGED: Result<(), DropReason> = Err(DropReason::IcvMismatch);
 
-/// The highest number accepted, the one that comes then, and what becomes of it.
+/// The highest accepted sequence number, the number that arrives next, and the expected result.
 type Row = (u64, u64, Result<(), DropReason>);
 
 /// The window lies within one subspace, T = 1000.
@@ -43,7 +45,7 @@ const ROWS: &[Row] = &[
     (CASE_A, CASE_A + JUMP_MAX, FINE),
     (CASE_A, CASE_A + JUMP_MAX + 1, TOO_OLD),
     (CASE_A, 6 * WRAP - 1, TOO_OLD),
-    // The same lower halves a subspace earlier.
+    // The same low halves, one subspace earlier.
     (CASE_A, CASE_A - WRAP, REPLAYED),
     (CASE_A, CASE_A - WRAP - 1, FORGED),
     (CASE_A, CASE_A - WRAP + 1, FORGED),
@@ -63,17 +65,17 @@ const ROWS: &[Row] = &[
     (CASE_B, 6 * WRAP - 1, FORGED),
     (BOUNDARY, 5 * WRAP, FINE),
     (BOUNDARY, 5 * WRAP - 1, TOO_OLD),
-    // Below the first subspace there is none.
+    // There is no subspace below the first.
     (10, WRAP - 1, FINE),
 ];
 
-/// Every algorithm in the smallest window.
+/// Returns a case with ESN and the smallest window for every algorithm.
 fn cases() -> impl Iterator<Item = Case> {
     let case = |case: &Case| case.esn && case.shape == Shape::TunnelV4;
     Case::senders().filter(case)
 }
 
-/// An SA whose last packet had this number, and that has not seen those just before it.
+/// Returns an SA that has accepted the number `edge` and has not seen the numbers just before it.
 fn arrived_at(scapy: &mut Scapy, case: &Case, edge: u64) -> InboundSa {
     let mut sa = InboundSa::new(&case.parameters(), edge.saturating_sub(1_000), u64::MAX);
     let inner = case.inner(61, true);
@@ -83,7 +85,7 @@ fn arrived_at(scapy: &mut Scapy, case: &Case, edge: u64) -> InboundSa {
 }
 
 #[test]
-fn numbers_around_every_window_of_appendix_a2_are_judged_as_what_they_are() {
+fn esn_high_half_is_inferred_around_every_window_of_appendix_a2() {
     let mut scapy = Scapy::start();
     for case in cases() {
         for (edge, number, expected) in ROWS {
@@ -98,7 +100,7 @@ fn numbers_around_every_window_of_appendix_a2_are_judged_as_what_they_are() {
     }
 }
 
-/// Opens packets as a worker does a burst: looks at each before the first is accepted.
+/// Decrypts a burst as a worker does: every packet is prepared before the first is accepted.
 fn open_together(sa: &mut InboundSa, burst: &mut [Vec<u8>]) -> Vec<Result<(), DropReason>> {
     let prepare = |esp: &mut Vec<u8>| {
         if sa.has_separate_integrity() {
@@ -124,7 +126,7 @@ fn open_together(sa: &mut InboundSa, burst: &mut [Vec<u8>]) -> Vec<Result<(), Dr
 }
 
 #[test]
-fn a_burst_that_moves_the_window_over_a_wrap_is_judged_by_where_the_window_is() {
+fn burst_across_an_esn_wrap_is_checked_against_the_current_window() {
     let arrivals = [
         (5 * WRAP - 149, FINE),
         // From here on the window begins at 5 * WRAP - 50.
@@ -135,7 +137,8 @@ fn a_burst_that_moves_the_window_over_a_wrap_is_judged_by_where_the_window_is() 
         (5 * WRAP - 50, REPLAYED),
         (5 * WRAP, FINE),
         (5 * WRAP + 14, FINE),
-        // So far that the lower halves before are ahead by the old edge and behind by the new one.
+        // After this jump, the following low halves are ahead of the old edge but behind the new
+        // one.
         (5 * WRAP + JUMP_MAX - 151, FINE),
         (5 * WRAP + 15, TOO_OLD),
         (5 * WRAP - 1, TOO_OLD),

@@ -1,17 +1,17 @@
-//! ESP as scapy makes and reads it, an implementation that shares nothing with ours: one table of algorithm,
-//! width of numbers, window, mode and family, and what is asked of each row.
+//! Cross-checks ESP against scapy, an independent implementation, over a matrix of algorithm, ESN,
+//! replay window, mode and IP version.
 //!
 //! ```text
 //!   Case { algorithm x esn x window x shape }
-//!      seal --> scapy opens                        here
-//!      scapy seals --> open                        here
-//!      sealed out of order, twice, forged --> what the window says    windows.rs
-//!      numbers of 64 bits, half of which is on the wire    extended.rs
+//!      Holdfast encrypts, scapy decrypts            this file
+//!      scapy encrypts, Holdfast decrypts            this file
+//!      reordered, replayed and forged packets       windows.rs
+//!      extended (64-bit) sequence numbers           extended.rs
 //! ```
 //!
-//! `behaviours.rs` says for each behaviour of ESP which test shows it, wherever that is.
+//! `behaviours.rs` lists the test for each ESP behavior, across all crates.
 //!
-//! `scripts/test` installs Debian's `python3-scapy`. Linux's own ESP is the peer in `tests/kernel.rs`.
+//! `scripts/test` installs Debian's `python3-scapy`. `tests/kernel.rs` tests against Linux's ESP.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
@@ -27,24 +27,24 @@ use holdfast_crypto::AeadAlgorithm;
 use holdfast_ipsec::{DropReason, InboundSa};
 use scapy::Scapy;
 
-/// Lengths 48 to 63 meet every padding; the others are a usual packet, a largest one, and some that only links
-/// with longer frames carry.
+/// Returns the packet lengths under test. 48 to 63 cover every padding length. The others are a
+/// typical packet, a full-size packet, and packets that need jumbo frames.
 fn lengths() -> impl Iterator<Item = usize> {
     (48..64).chain([576, 1_400, 1_970, 2_004, 4_010, 4_020])
 }
 
-/// Numbers at the beginning and at the end of 32 bits, or beyond them.
+/// Returns a low sequence number and one near the end of 32 bits, or beyond 32 bits with ESN.
 fn numbers(case: &Case) -> [u64; 2] {
     if case.esn { [7, (5 << 32) + 7] } else { [7, 0xffff_fff0] }
 }
 
-/// An SA whose window stands just below a number, so that its high half is known.
+/// Returns an SA whose window ends just below `sequence`, so that it infers the right high half.
 fn inbound(case: &Case, sequence: u64) -> InboundSa {
     InboundSa::new(&case.parameters(), sequence - 1, sequence + 1_000)
 }
 
 #[test]
-fn scapy_opens_what_we_seal() {
+fn scapy_decrypts_our_esp_packets() {
     let mut scapy = Scapy::start();
     for case in Case::senders() {
         for (sequence, len) in
@@ -59,7 +59,7 @@ fn scapy_opens_what_we_seal() {
 }
 
 #[test]
-fn we_open_what_scapy_seals_and_pad_no_more_than_it_does() {
+fn esp_packets_from_scapy_decrypt_and_are_as_long_as_ours() {
     let mut scapy = Scapy::start();
     for sender in Case::senders() {
         for (sequence, len) in
@@ -83,7 +83,7 @@ fn we_open_what_scapy_seals_and_pad_no_more_than_it_does() {
 
 #[test]
 fn padding_is_as_short_as_the_algorithm_allows_and_counts_up() {
-    // A cipher that leaves everything readable shows it.
+    // GMAC does not encrypt, so the padding is visible.
     let case = Case {
         algorithm: AeadAlgorithm::Aes128Gmac,
         esn: true,

@@ -1,5 +1,5 @@
-//! Replays, late packets, jumps and forgeries (RFC 4303 section 3.4.3 and appendix A2), packet by packet
-//! against what a set of numbers says.
+//! Tests of the anti-replay window (RFC 4303 section 3.4.3 and appendix A2) with replays, late
+//! packets, jumps and forgeries. Each result is compared with a simple set-based model.
 
 use crate::case::{Case, WINDOWS};
 use crate::scapy::Scapy;
@@ -7,11 +7,11 @@ use holdfast_crypto::AeadAlgorithm;
 use holdfast_ipsec::{DropReason, InboundSa};
 use std::collections::BTreeSet;
 
-/// Makes the ESP packet of this number out of an inner one.
+/// A function that encrypts an inner packet into an ESP packet with the given sequence number.
 type Seal<'a> = &'a mut dyn FnMut(&Case, u64, &[u8]) -> Vec<u8>;
 
-/// Whether scapy seals for this algorithm: one of each kind, as what comes before and after the cipher is the
-/// same for the others.
+/// Returns whether scapy encrypts the packets for this case. One algorithm of each family is
+/// enough, because the processing around the cipher is the same for the others.
 fn is_scapys(case: &Case) -> bool {
     let first = |ctr| {
         let is_such = move |algorithm: &AeadAlgorithm| matches!(algorithm, AeadAlgorithm::Composed(composition) if composition.mode.is_ctr() == ctr);
@@ -21,10 +21,10 @@ fn is_scapys(case: &Case) -> bool {
     whole.into_iter().chain([first(false), first(true)]).any(|one| one == case.algorithm)
 }
 
-/// The window as RFC 4303 describes it: which numbers were accepted, and no cleverness.
+/// A straightforward model of the window in RFC 4303, which stores every accepted sequence number.
 struct Model {
     window: u64,
-    /// The number before the SA's first.
+    /// The sequence number before the SA's first.
     begun_at: u64,
     top: u64,
     accepted: BTreeSet<u64>,
@@ -46,21 +46,24 @@ impl Model {
         Ok(number)
     }
 
-    /// Packets accepted, and those sent before the last of them that were not.
+    /// Returns the number of accepted packets, and the number of missing packets below the highest
+    /// accepted one.
     fn counts(&self) -> (u64, u64) {
         let accepted = self.accepted.len() as u64;
         (accepted, self.top - self.begun_at - accepted)
     }
 }
 
-/// Numbers in the order they arrive, from the first of the SA on, and whether the packet is forged.
+/// Returns sequence numbers in order of arrival, relative to the start of the SA, each with a flag
+/// for a forged packet.
 fn arrivals(window: u64) -> Vec<(u64, bool)> {
     let honest = [
         1,
         1,
         4,
         2,
-        // A jump beyond the window: what it leaves behind is too old, the oldest within is not.
+        // Jump beyond the window. Numbers left of it are too old, but the oldest number inside it
+        // is accepted.
         window + 100,
         101,
         100,
@@ -69,13 +72,13 @@ fn arrivals(window: u64) -> Vec<(u64, bool)> {
     ];
     let forged = [window + 500, 103];
     let after = [
-        // The forgery moved nothing, nor used its number up.
+        // The forgeries neither moved the window nor used up their numbers.
         102,
         103,
         window + 500,
         501,
         500,
-        // So far that no block of the window stays.
+        // Jump so far that no block of the window's bitmap is kept.
         4 * window + 1_000,
         3 * window + 1_001,
         window + 500,
@@ -115,14 +118,14 @@ fn follow(seal: Seal<'_>, case: &Case, first: u64) {
 fn follow_everywhere(seal: Seal<'_>, case: &Case) {
     follow(seal, case, 1);
     if case.esn {
-        // Number 151 begins the lower half anew. The jump goes past it by less than the window, which then
-        // lies on both sides: case B of appendix A2.
+        // The low half wraps at packet 151. The jump passes that point by less than the window
+        // size, so the window then spans two subspaces: case B of appendix A2.
         follow(seal, case, (5 << 32) - 150);
     }
 }
 
 #[test]
-fn every_window_says_what_a_set_of_numbers_says() {
+fn replay_window_matches_the_model_for_packets_from_scapy() {
     let mut scapy = Scapy::start();
     for case in Case::all().filter(is_scapys) {
         let seal =
@@ -131,30 +134,31 @@ fn every_window_says_what_a_set_of_numbers_says() {
     }
 }
 
-/// scapy reads what we seal, as `main.rs` shows, and is much slower.
+/// Holdfast encrypts the packets here, because scapy is much slower and `main.rs` shows that the
+/// two agree.
 #[test]
-fn every_window_says_so_of_every_algorithm() {
+fn replay_window_matches_the_model_for_every_algorithm() {
     for case in Case::all() {
         follow_everywhere(&mut |case, sequence, inner| case.seal(sequence, inner), &case);
     }
 }
 
-/// The verdict on a packet of this number, which is honest.
+/// Delivers an authentic packet with this sequence number and returns the result.
 fn arrive(sa: &mut InboundSa, case: &Case, sequence: u64) -> Result<(), DropReason> {
     let inner = case.inner(61, true);
     case.open(sa, &case.seal(sequence, &inner), &inner).map(|_| ())
 }
 
-/// One algorithm: the counts are the SA's.
+/// Returns the cases of one algorithm, because the SA's counters do not depend on the algorithm.
 fn counted() -> impl Iterator<Item = Case> {
     let of_it = |case: &Case| case.algorithm == AeadAlgorithm::Aes256Gcm16;
     Case::all().filter(of_it)
 }
 
 #[test]
-fn lost_packets_are_counted_until_they_come() {
-    // What arrives, and how many are missing then: nothing, a hole of 1, one of 50, a jump of 100. Of a late
-    // packet the count hears while the window still holds its number.
+fn missing_packets_are_counted_until_they_arrive() {
+    // Pairs of the arriving number and the missing count after it: no gap, a gap of 1, a gap of 50
+    // and a jump of 100. A late packet lowers the count if its number is still in the window.
     let arrivals = [(1, 0), (2, 0), (4, 1), (55, 51), (56, 51), (3, 50), (156, 149), (155, 148)];
     for case in counted() {
         let mut sa = InboundSa::new(&case.parameters(), 0, 100_000);
@@ -170,7 +174,7 @@ fn lost_packets_are_counted_until_they_come() {
 }
 
 #[test]
-fn what_comes_again_before_the_window_is_full_is_a_replay_each_time() {
+fn replays_are_detected_before_the_window_is_full() {
     for case in counted() {
         let mut sa = InboundSa::new(&case.parameters(), 0, 100_000);
         let mut all = || (1..=34).map(|number| arrive(&mut sa, &case, number)).collect::<Vec<_>>();

@@ -1,11 +1,13 @@
-//! Ordinary members beside an appliance that `holdfast cluster upgrade` reaches and upgrades like one.
+//! Ordinary member processes that `holdfast cluster upgrade` can reach and upgrade as if they were
+//! appliances.
 //!
 //! ```text
 //!   visit.sh --member 3--> ssh --> the appliance
 //!            --others----> folder N: holdfast.sh, release/, tmp/ <-- keeper.sh --> holdfastd
 //! ```
 //!
-//! Their release is the programs in the appliance's file, and their restart that of a process.
+//! For these members, a release is the binaries in the appliance's release file, and a reboot is a
+//! process restart.
 
 use holdfast_bed::bed::Bed;
 use holdfast_bed::error::BedError;
@@ -15,10 +17,10 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-/// Where their folders are.
+/// The directory that contains these members' directories.
 const FOLDER: &str = "neighbours";
 
-/// Starts member `number` as such a neighbour.
+/// Starts member `number` as a simulated appliance.
 pub(crate) fn start(
     cluster: &mut Cluster,
     bed: &Bed,
@@ -42,7 +44,8 @@ fn furnish(own: &Path, socket: &Path, programs: &Programs) -> std::io::Result<()
     fs::copy(source("holdfast.sh"), own.join("holdfast")).map(drop)
 }
 
-/// What reaches them and `machine` as an SSH client would.
+/// Returns the path of a script that replaces the SSH client and reaches these members and
+/// `machine`.
 pub(crate) fn visit(bed: &Bed, machine: &Machine) -> Result<String, BedError> {
     let folder = bed.folder(FOLDER);
     let visit = folder.join("visit");

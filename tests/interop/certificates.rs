@@ -1,4 +1,4 @@
-//! strongSwan and the cluster prove themselves to each other with certificates.
+//! Mutual certificate authentication between strongSwan and the cluster.
 
 use super::{common, ike_spis};
 use common::{Plan, Scene};
@@ -15,9 +15,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// The name of the gateway's certificate with ECDSA.
+/// The DNS name in the gateway's ECDSA certificate.
 const OTHER_GATEWAY: &str = "ecdsa.holdfast.example";
-/// The number of a certificate that is revoked.
+/// The serial number of the revoked certificate.
 pub(super) const REVOKED: u64 = 7;
 
 pub(super) fn rsa() -> KeyPair {
@@ -42,7 +42,7 @@ pub(super) struct Authority<'a> {
 }
 
 impl<'a> Authority<'a> {
-    /// Writes `company.pem`, and `company.crl`, which revokes one certificate.
+    /// Creates a CA. Writes `company.pem`, and `company.crl`, which revokes one certificate.
     pub(super) fn new(folder: &'a Path) -> Self {
         let mut parameters = named("Company");
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -70,7 +70,7 @@ impl<'a> Authority<'a> {
         Self { folder, issuer }
     }
 
-    /// Writes `name.pem` and `name.key`.
+    /// Issues a certificate and writes `name.pem` and `name.key`.
     pub(super) fn issue(&self, name: &str, identity: SanType, key: &KeyPair, number: u64) {
         let mut parameters = named(name);
         parameters.subject_alt_names = vec![identity];
@@ -93,7 +93,7 @@ pub(super) fn email(name: &str) -> SanType {
     SanType::Rfc822Name(name.try_into().expect("a name"))
 }
 
-/// Makes strongSwan anew, with the certificate `own`, for a gateway of this name.
+/// Restarts strongSwan with the client certificate `own`, expecting the gateway identity `gateway`.
 fn change_client(scene: &mut Scene, certificates: &Path, own: &str, gateway: &str) {
     scene.client.stop();
     let folder = scene.bed.folder("client");
@@ -133,7 +133,7 @@ fn change_client(scene: &mut Scene, certificates: &Path, own: &str, gateway: &st
 }
 
 #[test]
-fn certificates_prove_both_sides_and_a_successor_carries_on() {
+fn certificate_authentication_survives_failover_and_refuses_bad_certificates() {
     let certificates = tempfile::tempdir().expect("a folder");
     let at = certificates.path();
     let authority = Authority::new(at);
@@ -169,7 +169,7 @@ fn certificates_prove_both_sides_and_a_successor_carries_on() {
         scene.wait_for_another(owner);
         scene.expect_traffic();
         assert_eq!(ike_spis(&scene), before, "the client has not connected anew");
-        // The successor has the certificates, too.
+        // The new owner has the certificates too, so it can accept a new connection.
         scene.client.terminate().expect("a DELETE is answered");
         scene.client.initiate().expect("the tunnel comes up again");
         scene.expect_traffic();

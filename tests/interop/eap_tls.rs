@@ -1,4 +1,4 @@
-//! Users who log in with certificates: strongSwan's EAP-TLS.
+//! User login with certificates, using strongSwan's EAP-TLS.
 
 use crate::certificates::{Authority, REVOKED, dns, ecdsa, email, rsa};
 use crate::common::{PATIENCE, Scene};
@@ -26,7 +26,8 @@ fn issue(at: &Path) {
     authority.issue("client-revoked", email(CLIENT_IDENTITY), &ecdsa(), REVOKED);
 }
 
-/// Makes strongSwan anew, with the certificate `own`. The gateway proves itself by `gateway`, or by EAP alone.
+/// Restarts strongSwan with the client certificate `own` and TLS `version`. `gateway` is the
+/// gateway's authentication method: `pubkey`, or `eap-tls` for EAP-only authentication.
 fn log_in_with(scene: &mut Scene, at: &Path, own: &str, version: &str, gateway: &str) {
     scene.client.stop();
     let folder = scene.bed.folder("client");
@@ -35,7 +36,8 @@ fn log_in_with(scene: &mut Scene, at: &Path, own: &str, version: &str, gateway: 
     let key = format!("{own}.key");
     fs::copy(at.join(&key), private.join(key)).expect("a key");
     let at = at.display();
-    // Who asks for a certificate gets a proof by one in IKE.
+    // A client that sends a certificate request makes the gateway authenticate with its certificate
+    // in IKE.
     let (asks, authority) = match gateway {
         "pubkey" => ("yes", format!("cacerts = {at}/company.pem")),
         _ => ("no", String::new()),
@@ -82,16 +84,16 @@ authorities {{
 }
 
 #[test]
-fn a_user_logs_in_with_a_certificate_that_is_not_revoked() {
+fn eap_tls_accepts_valid_certificates_and_refuses_a_revoked_one() {
     let certificates = tempfile::tempdir().expect("a folder");
     let at = certificates.path();
     issue(at);
     let mut scene = Scene::build(&Connection::default(), &settings(at)).expect("the bed stands");
-    // With TLS 1.3 the charon of Debian 12 ends itself by a fault in its libtls.
+    // Debian 12's charon crashes in its libtls with TLS 1.3.
     for (own, version, gateway) in [
         ("client", "1.2", "pubkey"),
         ("client-ecdsa", "1.2", "pubkey"),
-        // Nothing but TLS proves the gateway (RFC 5998).
+        // EAP-only authentication: only TLS authenticates the gateway (RFC 5998).
         ("client", "1.2", "eap-tls"),
     ] {
         log_in_with(&mut scene, at, own, version, gateway);
@@ -109,11 +111,12 @@ fn a_user_logs_in_with_a_certificate_that_is_not_revoked() {
     assert!(log.contains("invalid peer certificate: Revoked"), "{log}");
 }
 
-/// Responses with Message ID 4, in the middle of TLS: in UDP behind the non-ESP marker.
+/// An nftables match for IKE responses with Message ID 4 (in UDP, after the non-ESP marker), which
+/// are in the middle of the TLS handshake.
 const ANSWER_WITHIN_TLS: &str = "udp sport 4500 @th,256,32 4";
 
 #[test]
-fn a_login_that_the_owner_does_not_live_to_end_is_refused_and_the_next_one_succeeds() {
+fn eap_tls_login_interrupted_by_a_failover_fails_and_the_retry_succeeds() {
     let certificates = tempfile::tempdir().expect("a folder");
     let at = certificates.path();
     issue(at);

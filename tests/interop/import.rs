@@ -1,6 +1,8 @@
-//! Loads configurations into strongSwan itself, and compares its view of each connection with what `config import` writes.
+//! Loads configurations into strongSwan itself, and compares its view of each connection with what
+//! `config import` writes.
 //!
-//! A connection whose name begins with `refused-` must become a comment. All others must come through.
+//! A connection whose name begins with `refused-` must become a comment. All others must be
+//! imported.
 
 use holdfast::import::{Choices, Import, Outcome, import};
 use holdfast_bed::leftovers::{folder_in, unique_prefix};
@@ -22,7 +24,8 @@ const IPSEC_FILES: [&str; 3] = [
 ];
 const SWANCTL_FILE: &str = include_str!("import/all.swanctl.conf");
 const GATEWAY_ADDRESS: &str = "198.51.100.100";
-/// The name of a connection that is appended to each file, to see when `starter` has loaded all the others.
+/// The name of a connection that is appended to each file, to see when `starter` has loaded all the
+/// others.
 const LAST: &str = "end-of-file";
 
 /// A section of the output of `swanctl --pretty`.
@@ -61,7 +64,8 @@ impl Tree {
     }
 }
 
-/// `starter` with its charon. Both see the unpacked programs in place of the installed ones, and their own `/run`.
+/// strongSwan's `starter` and its charon. Both see the unpacked programs in place of the installed
+/// ones, and have their own `/run`.
 struct Charon {
     starter: Process,
     namespace: Namespace,
@@ -150,7 +154,7 @@ impl Charon {
     }
 }
 
-/// A connection as strongSwan has it, with the children that belong to it.
+/// strongSwan's view of a connection and its children.
 struct Theirs<'a> {
     name: &'a str,
     ike: &'a Tree,
@@ -267,7 +271,8 @@ fn compare(all: &[Theirs<'_>], path: &Path, pool_sizes: Vec<u32>) {
         let Theirs { name, ike, .. } = theirs;
         let found = differences(theirs, all, &informed);
         assert!(found.is_empty(), "{name}: {found:?}\n{ike:?}\n{}", *informed.text);
-        // Without the gateway's address the import may take the wrong side, but must then say that it guessed.
+        // Without the gateway's address the import may take the wrong side, but must then say that
+        // it guessed.
         let mut remarks =
             guessed.connections.iter().filter(|it| it.name == *name).flat_map(|it| &it.remarks);
         let found = differences(theirs, all, &guessed);

@@ -1,4 +1,5 @@
-//! What `holdfast client profile` writes for strongSwan is all that strongSwan needs, but for the user's password.
+//! Tests that the output of `holdfast client profile` is all that strongSwan needs, apart from the
+//! user's password.
 
 use super::certificates::{Authority, dns, rsa};
 use super::common::{Plan, Scene};
@@ -11,7 +12,7 @@ use std::fs;
 
 const PASSWORD: &str = "secrets {\n  eap-ann {\n    id = ann\n    secret = wonderland\n  }\n}\n";
 
-/// Has a member write the profile that `words` name, and starts strongSwan with it, as its user would.
+/// Generates a profile with the arguments `words`, and starts strongSwan with it as a user would.
 fn hand_out(scene: &mut Scene, words: &[&str], secrets: &str) {
     let folder = scene.bed.folder("client");
     let file = folder.join(format!("{}.conf", words.len()));
@@ -26,14 +27,15 @@ fn hand_out(scene: &mut Scene, words: &[&str], secrets: &str) {
         fs::copy(authority, place.join("gateway.pem")).expect("the authority's certificate");
     }
     let text = fs::read_to_string(&file).expect("the profile") + secrets;
-    // gcrypt has MD4 and DES, which OpenSSL gives up.
+    // gcrypt provides MD4 and DES, which OpenSSL has deprecated.
     let plugins = "eap-identity eap-mschapv2 gcrypt".to_owned();
     let daemon = Daemon { plugins, ..Daemon::default() };
     let client = StrongSwan::start_with(&scene.bed.topology.client, &folder, &text, &daemon);
     scene.client = client.expect("the client starts");
 }
 
-/// The client's host has no address of IPv6, and charon installs what it is granted whole or not at all.
+/// Starts the members without the client's IPv6 selector. The client's host has no IPv6 address,
+/// and charon installs either all granted selectors or none.
 fn start_without_ipv6(cluster: &mut Cluster, bed: &Bed) -> Result<(), BedError> {
     for number in 1..=3 {
         let path = bed.folder(&format!("m{number}")).join("holdfast.toml");
@@ -46,7 +48,7 @@ fn start_without_ipv6(cluster: &mut Cluster, bed: &Bed) -> Result<(), BedError> 
 }
 
 #[test]
-fn what_a_member_writes_for_strongswan_connects() {
+fn generated_strongswan_profile_connects() {
     let certificates = tempfile::tempdir().expect("a folder");
     let authority = Authority::new(certificates.path());
     authority.issue("gateway", dns(GATEWAY_IDENTITY), &rsa(), 1);

@@ -1,4 +1,4 @@
-//! Users who log in by name and password: strongSwan's EAP-MSCHAPv2.
+//! User login with name and password, using strongSwan's EAP-MSCHAPv2.
 
 use crate::common::{PATIENCE, Scene};
 use holdfast_bed::cuts::{Way, cut, lift};
@@ -7,7 +7,7 @@ use holdfast_bed::process::Process;
 use holdfast_bed::topology::{CLIENT_INNER, COMMON};
 use std::fs;
 
-/// The connection of the bed is for this name.
+/// The identity that the testbed's connection accepts.
 const NAME: &str = "client@holdfast.example";
 const PASSWORD: &str = "wonderland";
 
@@ -17,7 +17,8 @@ fn settings() -> String {
     )
 }
 
-/// The gateway proves itself by its key, the user by a password. Its IKE identity is an address, as Windows' is.
+/// Returns a strongSwan configuration in which the gateway authenticates with a pre-shared key and
+/// the user with a password. The client's IKE identity is an IP address, as on Windows.
 fn configuration(password: &str) -> String {
     format!(
         "connections {{
@@ -57,7 +58,7 @@ secrets {{
 fn log_in_with(scene: &mut Scene, password: &str) {
     scene.client.stop();
     let (host, folder) = (&scene.bed.topology.client, scene.bed.folder("client"));
-    // gcrypt has MD4 and DES, which OpenSSL gives up.
+    // gcrypt provides MD4 and DES, which OpenSSL has deprecated.
     let plugins = "eap-identity eap-mschapv2 gcrypt".to_owned();
     let daemon = Daemon { plugins, ..Daemon::default() };
     let client = StrongSwan::start_with(host, &folder, &configuration(password), &daemon);
@@ -65,7 +66,7 @@ fn log_in_with(scene: &mut Scene, password: &str) {
 }
 
 #[test]
-fn a_user_logs_in_with_the_right_password_only() {
+fn eap_mschapv2_accepts_only_the_right_password() {
     let mut scene = Scene::build(&Connection::default(), &settings()).expect("the bed stands");
     log_in_with(&mut scene, "looking glass");
     let refusal = scene.client.initiate().expect_err("a wrong password must not connect");
@@ -78,16 +79,17 @@ fn a_user_logs_in_with_the_right_password_only() {
     scene.expect_traffic();
 }
 
-/// Responses with Message ID 4, the one to the password among them: in UDP behind the non-ESP marker.
+/// An nftables match for IKE responses with Message ID 4 (in UDP, after the non-ESP marker), which
+/// include the response to the password.
 const ANSWER_TO_PASSWORD: &str = "udp sport 4500 @th,256,32 4";
 
 #[test]
-fn a_login_goes_on_when_the_owner_dies_in_the_middle() {
+fn eap_mschapv2_login_completes_across_a_failover() {
     let mut scene = Scene::build(&Connection::default(), &settings()).expect("the bed stands");
     let owner = scene.cluster.wait_for_owner(PATIENCE).expect("an owner");
     log_in_with(&mut scene, PASSWORD);
     cut(&scene.bed.topology.client, "answer", Way::In, ANSWER_TO_PASSWORD).expect("a cut");
-    // It goes on after that.
+    // charon keeps trying after this command times out.
     let waited = scene.client.control(&["--initiate", "--child", "home", "--timeout", "1"]);
     assert!(waited.is_err(), "it got in without the answer");
     scene.wait_for("the password on its way", |scene| {
@@ -103,15 +105,15 @@ fn a_login_goes_on_when_the_owner_dies_in_the_middle() {
     scene.expect_traffic();
 }
 
-/// The least configuration of FreeRADIUS, which lets everybody in who has the password.
+/// A minimal FreeRADIUS configuration that accepts any user who has the password.
 const RADIUS: &str = include_str!("../../crates/eap/tests/radiusd.conf");
 
 #[test]
-fn a_radius_server_lets_a_user_in_whom_the_cluster_does_not_know() {
+fn radius_authenticates_a_user_who_is_not_in_the_configuration() {
     let settings = "auth = \"radius\"\nlocal_auth = \"psk\"\n\n[[radius]]\nname = \"directory\"\n\
                     address = \"127.0.0.1\"\nsecret = \"of-the-test\"\n";
     let mut scene = Scene::build(&Connection::default(), settings).expect("the bed stands");
-    // In the network of the owner, which finds it at its loopback.
+    // The server runs in the owner's namespace, so the owner reaches it on loopback.
     let owner = scene.cluster.wait_for_owner(PATIENCE).expect("an owner");
     let folder = scene.bed.folder("radius");
     fs::create_dir_all(&folder).expect("a folder");

@@ -1,4 +1,4 @@
-//! FRR on the hosts of the bed: one set of daemons in a namespace.
+//! Runs FRR on testbed hosts, with one set of daemons per namespace.
 
 use crate::common::PATIENCE;
 use holdfast_bed::error::BedError;
@@ -13,17 +13,18 @@ use tempfile::TempDir;
 
 const PROGRAMS: &str = "/usr/lib/frr";
 
-/// A session tells nothing new for so long after its beginning (`coalesce-time`).
+/// The time for which a new BGP session holds back updates (`coalesce-time`).
 const SETTLED_AFTER_MS: u64 = 2_000;
 
-/// The daemons of one host.
+/// The FRR daemons of one host.
 pub(crate) struct Frr {
     _daemons: Vec<Process>,
     folder: TempDir,
 }
 
 impl Frr {
-    /// Starts them with this configuration, in a folder of their own: they run as a user who sees nothing of the bed's.
+    /// Starts the daemons with the configuration `bgp`. They get their own directory, because they
+    /// run as a user who cannot read the testbed's files.
     pub(crate) fn start(host: &Namespace, bgp: &str) -> Result<Self, BedError> {
         let fault = |e| BedError::file("prepare", Path::new("a folder for FRR"), e);
         let whole = tempfile::tempdir().map_err(fault)?;
@@ -52,7 +53,7 @@ impl Frr {
             }
             let log = folder.join(format!("{daemon}.log"));
             daemons.push(Process::start(host, daemon, &log, &[], &words)?);
-            // The others try again only ten seconds later where zebra does not listen yet.
+            // If zebra is not listening yet, the other daemons retry only after ten seconds.
             let zebra = folder.join("zserv.api");
             wait_until("zebra to listen", PATIENCE, || Ok(zebra.exists().then_some(())))?;
         }
@@ -71,8 +72,9 @@ impl Frr {
         ["interface brief", "bgp summary", "bfd peers brief"].map(|what| self.show(what)).concat()
     }
 
-    /// Whether its BGP sessions have stood for long enough to pass on a change at once, and BFD watches them. BFD can take
-    /// several seconds longer than BGP to come up, and until then the router would not notice that a member was killed.
+    /// Returns whether the BGP sessions have been up long enough to propagate a change immediately,
+    /// and BFD monitors them. BFD can take several seconds longer than BGP to come up, and until
+    /// then the router would not notice that a member was killed.
     pub(crate) fn is_settled(&self) -> bool {
         let json = |what| serde_json::from_str::<Value>(&self.show(what)).unwrap_or_default();
         let told = json("bgp ipv4 unicast summary json");

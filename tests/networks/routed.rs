@@ -1,4 +1,4 @@
-//! A target in another network than the members' inside one.
+//! Tests with a target that is behind a router instead of on the members' inside network.
 
 use crate::common::{PATIENCE, Plan, allow_ipv6, expect_lawful, tell_names, who_answers};
 use holdfast_bed::bed::Bed;
@@ -18,13 +18,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The way from the inside network to others.
+/// The router between the inside network and other networks.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 /// The third target's address in the other network.
 const FAR: &str = "10.20.0.13";
 const FAR_V6: &str = "fd20::13";
 
-/// Moves the third target into a network behind a router, which is the only one that knows the way to it.
+/// Moves the third target to a network that can be reached only through a router.
 fn move_behind_router(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
     let (wires, target) = (&bed.topology.wires, bed.topology.target(3)?);
     let router = bed.topology.join_inside("router", ROUTER, [2, 0x68, 0x66, 0x0c, 0, 1])?;
@@ -61,7 +61,7 @@ fn move_behind_router(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedErro
 }
 
 #[test]
-fn a_target_behind_a_router_serves_and_keeps_its_connections_through_a_takeover() {
+fn target_behind_a_router_keeps_its_flows_across_a_failover() {
     let mut router = None;
     let plan = Plan {
         delivery: Some(Delivery::Marked),
@@ -90,7 +90,8 @@ fn a_target_behind_a_router_serves_and_keeps_its_connections_through_a_takeover(
     drop(router);
 }
 
-/// Has the router and the third target speak IPv6 as well, and marks go there over it.
+/// Enables IPv6 on the router and the third target, and delivers marked packets to that target over
+/// IPv6.
 fn route_ipv6(cluster: &Cluster, bed: &Bed, router: &Namespace) -> Result<(), BedError> {
     let target = bed.topology.target(3)?;
     [router, target].into_iter().for_each(allow_ipv6);
@@ -115,7 +116,7 @@ fn route_ipv6(cluster: &Cluster, bed: &Bed, router: &Namespace) -> Result<(), Be
 }
 
 #[test]
-fn ipv6_reaches_a_target_behind_a_router_and_its_answers_follow_a_takeover() {
+fn ipv6_reaches_a_target_behind_a_router_before_and_after_a_failover() {
     let selectors = format!(
         "local_ts = {CLIENT_INNER}/32,{CLIENT_INNER_V6}/128\n\
          remote_ts = {COMMON}/32,{SERVICE_V6}/128"
@@ -134,7 +135,7 @@ fn ipv6_reaches_a_target_behind_a_router_and_its_answers_follow_a_takeover() {
     for (number, target) in (1..).zip(&scene.bed.topology.targets) {
         tell_names(target, "inside", number, &over);
         if number == 3 {
-            // It has no way into the members' network but through its router.
+            // This target must reach the members' network only through its router.
             let apart = "route del fd77::/64\naddr del fd00::3/64 dev inside\n";
             target.links(apart).expect("they are there");
         }

@@ -1,20 +1,21 @@
-//! Tests that need a process, and perhaps a network namespace, of their own.
+//! Support for tests that need their own process, and optionally their own network namespace.
 //!
-//! DPDK's environment starts once in a process. So a test of it runs twice: first as the parent that
-//! makes namespaces and starts its own binary again, then, in that child, its body.
+//! DPDK's EAL starts only once per process, so each such test runs twice. The parent creates the
+//! namespaces and starts the test binary again, and the child runs the test's body.
 
 use std::env;
 use std::process::Command;
 
-/// Set in a child process that is to run a test's body.
+/// The environment variable that marks the child process.
 const CHILD: &str = "HOLDFAST_TEST_CHILD";
 
-/// Runs the body of `test` in a process of its own.
+/// Runs `body` in a separate process. `test` must be the exact name of the calling test.
 pub(crate) fn in_own_process(test: &str, body: impl FnOnce()) {
     in_own_process_through(&[], test, body);
 }
 
-/// Runs the body of `test` in a process of its own, started through the command `prefix`.
+/// Runs `body` in a separate process that is started through the command `prefix`. `test` must be
+/// the exact name of the calling test.
 pub(crate) fn in_own_process_through(prefix: &[String], test: &str, body: impl FnOnce()) {
     if is_child() {
         return body();
@@ -27,7 +28,7 @@ pub(crate) fn in_own_process_through(prefix: &[String], test: &str, body: impl F
     assert!(status.success(), "{test} failed in its own process: {status}");
 }
 
-/// True in the process that runs a test's body.
+/// Returns whether this is the child process that runs a test's body.
 pub(crate) fn is_child() -> bool {
     env::var_os(CHILD).is_some()
 }
@@ -36,8 +37,8 @@ pub(crate) fn is_child() -> bool {
 pub(crate) struct Namespace(String);
 
 impl Namespace {
-    /// A namespace with these veth pairs up in it, silent but for what a test sends. `None`, said
-    /// aloud, where namespaces cannot be made. In a test's child process nothing is made.
+    /// Creates a namespace with these veth pairs up and no background traffic. Prints a notice and
+    /// returns `None` if namespaces cannot be created. Creates nothing in a test's child process.
     pub(crate) fn with_veths(name: &str, pairs: &[(&str, &str)]) -> Option<Self> {
         if is_child() {
             return Some(Self(String::new()));
@@ -59,12 +60,12 @@ impl Namespace {
         Some(namespace)
     }
 
-    /// Runs a command inside; true when it succeeds.
+    /// Runs a command in the namespace and returns whether it succeeded.
     pub(crate) fn run(&self, words: &[&str]) -> bool {
         succeeds(&[&["ip", "netns", "exec", &self.0], words].concat())
     }
 
-    /// What to put before a command to run it inside.
+    /// Returns the command prefix that runs a command in the namespace.
     pub(crate) fn prefix(&self) -> Vec<String> {
         ["ip", "netns", "exec", &self.0].map(str::to_owned).into()
     }
@@ -78,7 +79,7 @@ impl Drop for Namespace {
     }
 }
 
-/// Runs a command; true when it succeeds.
+/// Runs a command and returns whether it succeeded.
 pub(crate) fn succeeds(words: &[&str]) -> bool {
     let Some((program, arguments)) = words.split_first() else { return false };
     Command::new(program).args(arguments).status().is_ok_and(|status| status.success())

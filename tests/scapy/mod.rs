@@ -1,11 +1,11 @@
-//! scapy, asked by the tests: see `esp.py` beside this file for the questions.
+//! A client for the scapy helper process. `esp.py` in this directory defines the requests.
 #![allow(clippy::expect_used, clippy::panic, reason = "a test's helper fails its test")]
 
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-/// A scapy process that answers questions until it is dropped.
+/// A scapy process that answers requests until this value is dropped.
 pub(crate) struct Scapy {
     process: Child,
     questions: ChildStdin,
@@ -36,18 +36,18 @@ impl Scapy {
 
 impl Drop for Scapy {
     fn drop(&mut self) {
-        // It may have gone by itself already.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Lower-case hexadecimal.
+/// Encodes bytes as lowercase hexadecimal.
 pub(crate) fn hex(octets: &[u8]) -> String {
     octets.iter().map(|octet| format!("{octet:02x}")).collect()
 }
 
-/// The octets hexadecimal text stands for.
+/// Decodes hexadecimal text.
 pub(crate) fn unhex(text: &str) -> Vec<u8> {
     let digit_pair = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hex");
     (0..text.len()).step_by(2).map(digit_pair).collect()

@@ -1,4 +1,5 @@
-//! Tests that both spellings of every alias mean the same, and that only the released one is replicated.
+//! Tests that both spellings of every alias mean the same, and that only the released one is
+//! replicated.
 
 use super::{ALIASES, Alias};
 use crate::config::shared::{Document, release_request, render, set_options, shown_name, text_of};
@@ -50,7 +51,8 @@ fn released_file() -> String {
     .concat()
 }
 
-/// Returns a text with the new spelling of one alias. If `keeps_released`, an option is there under both names.
+/// Returns a text with the new spelling of one alias. If `keeps_released`, an option is there under
+/// both names.
 fn with_new(text: &str, alias: &Alias, keeps_released: bool) -> String {
     let mut section = "";
     let mut lines = Vec::new();

@@ -1,6 +1,7 @@
-//! Reports certificates of ours that clients will not accept.
+//! Reports gateway certificates that clients will not accept.
 //!
-//! The configuration does not say which clients connect, so a finding is a warning wherever some client could work.
+//! The configuration does not say which clients connect, so a finding is only a warning if some
+//! client could work.
 
 use crate::config::Traffic;
 use crate::config::read::Problems;
@@ -9,7 +10,7 @@ use holdfast_ike::{Connection, Identity, LocalAuth, RemoteAuth};
 use holdfast_pki::{ChainProblem, Credential, Name, Trust};
 use std::sync::Arc;
 
-/// Checks the credentials against our identities and the connections that show them.
+/// Checks the credentials against the gateway's identities and the connections that present them.
 pub(in crate::config) fn check(traffic: &Traffic, places: &Places, problems: &Problems<'_>) {
     let showing = traffic.connections.iter().zip(&places.connections);
     let showing: Vec<_> = showing.filter(|(it, _)| shows_certificate(it)).collect();
@@ -51,7 +52,8 @@ fn bears(credential: &Credential, identity: &Identity) -> bool {
     credential.names().iter().any(|name| !is_wildcard(name) && Identity::from(name) == *identity)
 }
 
-/// Returns the name that we give ourselves with a certificate that has none of our identities.
+/// Returns the identity that the gateway sends with a certificate that has none of the configured
+/// identities.
 fn first_name(credential: &Credential) -> String {
     match credential.names().first() {
         Some(Name::Dns(name)) => name.clone(),
@@ -75,7 +77,7 @@ impl Check<'_, '_> {
         self.own.iter().any(|identity| bears(credential, identity))
     }
 
-    /// Checks the names in the certificates, and returns whether one of them is ours.
+    /// Checks the names in the certificates, and returns whether any of them is a gateway identity.
     fn identities(&self, offset: usize) -> bool {
         let has_names = self.credentials().any(|it| self.has_our_name(it));
         let is_wild = |it: &&Credential| it.names().first().is_some_and(is_wildcard);

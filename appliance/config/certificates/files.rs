@@ -1,6 +1,8 @@
-//! The certificates, keys and CRLs of a `[[credential]]` or `[[authority]]`, whether given as text or in files.
+//! Reads the certificates, keys and CRLs of a `[[credential]]` or `[[ca]]`, given inline or in
+//! files.
 //!
-//! Contract: whatever form they come in, the configuration and the replicated log get plain PEM and no passphrase.
+//! Regardless of the input format, the configuration and the replicated log get plain PEM and no
+//! passphrase.
 
 use crate::config::files::{
     CERTIFICATE_BYTES_MAX, CRL_BYTES_MAX, SECRET_BYTES_MAX, read_bounded, read_secret,
@@ -13,7 +15,7 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::Zeroizing;
 
-/// An item that an entry gives with one of two options.
+/// A certificate, key or CRL, which an entry gives either inline or as a file name.
 #[derive(Clone, Copy)]
 pub(super) struct Item {
     as_text: &'static str,
@@ -44,7 +46,8 @@ pub(super) struct Content {
 
 impl Item {
     fn read_file(self, path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
-        // A key that everybody can read is only a warning, because members have started with such files.
+        // A key that everybody can read is only a warning, because members have started with such
+        // files.
         read_bounded(path, self.max_bytes).map(as_saved_elsewhere)
     }
 
@@ -132,7 +135,8 @@ fn read_passphrase(path: &Path) -> Result<Zeroizing<String>, String> {
 /// Replaces the files that `entry` names by their content as plain PEM, and removes the passphrase.
 ///
 /// # Errors
-/// A file cannot be read. Content that cannot be converted is kept, and parsing the entry reports it with its place.
+/// A file cannot be read. Content that cannot be converted is kept, and parsing the entry reports
+/// it with its place.
 pub(in crate::config) fn take_files_in(entry: &mut Table, folder: &Path) -> Result<(), String> {
     let mut take = |option: &str| match entry.remove(option) {
         Some(Value::String(text)) => Some(Zeroizing::new(text)),

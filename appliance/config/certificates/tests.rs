@@ -14,7 +14,8 @@ use std::path::Path;
 const EXAMPLE: &str = include_str!("../example.toml");
 const OUR_NAMES: &str = "local_id = [\"198.51.100.100\", \"vpn.example.org\"]";
 
-/// The example with what it has as comments on certificates, and a connection that both sides prove with them.
+/// Returns the example file with its certificate sections uncommented and with mutual certificate
+/// authentication.
 fn example() -> String {
     let mut text = String::new();
     let mut is_meant = false;
@@ -31,7 +32,7 @@ fn example() -> String {
         .replace("local_id = \"198.51.100.100\"", OUR_NAMES)
 }
 
-/// A folder with the files that the example names.
+/// Creates a directory with the files that the example names.
 fn folder() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     for (name, text) in
@@ -50,7 +51,7 @@ fn problems(text: &str, folder: &Path) -> Vec<String> {
 }
 
 #[test]
-fn certificates_prove_both_sides_where_a_connection_says_so() {
+fn auth_certificate_makes_both_sides_use_certificates_by_default() {
     let folder = folder();
     let config = Config::parse(&example(), folder.path()).unwrap();
     let connection = &config.carrying().connections[0];
@@ -60,7 +61,7 @@ fn certificates_prove_both_sides_where_a_connection_says_so() {
     assert_eq!(config.carrying().credentials.len(), 1);
     assert!(config.warnings.is_empty(), "{:?}", config.warnings);
 
-    // A key in the other direction.
+    // The peer uses a pre-shared key while the gateway uses its certificate.
     let ours =
         example().replace("auth = \"certificate\"", "auth = \"psk\"\nlocal_auth = \"certificate\"");
     let missing = problems(&ours, folder.path());
@@ -72,7 +73,7 @@ fn certificates_prove_both_sides_where_a_connection_says_so() {
 }
 
 #[test]
-fn each_mistake_has_its_place_and_a_remedy() {
+fn invalid_credentials_and_cas_are_reported_without_leaking_pem() {
     let folder = folder();
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
     let after = |from: &str, to: &str| {
@@ -109,7 +110,7 @@ fn each_mistake_has_its_place_and_a_remedy() {
 }
 
 #[test]
-fn the_files_become_part_of_what_all_members_share() {
+fn certificate_files_are_embedded_in_the_cluster_wide_configuration() {
     let folder = folder();
     let whole = Config::parse(&example(), folder.path()).unwrap();
     let document = Document::parse(&example(), folder.path()).unwrap();
@@ -125,7 +126,7 @@ fn the_files_become_part_of_what_all_members_share() {
     let text = text_of(&document.settings()["credential.gateway"]);
     assert!(text.lines().any(|line| line.starts_with("key = \"-----BEGIN")), "a line of its own");
 
-    // What `holdfast config show` writes can be given back, without the key.
+    // The output of `holdfast config show` is valid input, although it lacks the private key.
     let shown = crate::config::shared::render(document.settings());
     let mut hidden = String::new();
     for line in shown.lines() {
@@ -138,7 +139,7 @@ fn the_files_become_part_of_what_all_members_share() {
 }
 
 #[test]
-fn a_certificate_that_ends_is_named_before_and_after() {
+fn an_expiring_certificate_is_a_warning_and_an_expired_one_is_a_fault() {
     use crate::config::read::{Problems, Section};
     use crate::config::sections::Home;
     let folder = folder();
@@ -161,7 +162,7 @@ fn a_certificate_that_ends_is_named_before_and_after() {
 }
 
 #[test]
-fn certificates_and_keys_are_read_however_windows_saved_them() {
+fn certificates_and_keys_are_read_with_a_byte_order_mark_or_in_utf_16() {
     let folder = folder();
     let expected = Document::parse(&example(), folder.path()).unwrap();
     for name in ["gateway.pem", "gateway.key", "company.pem"] {
@@ -180,7 +181,7 @@ fn certificates_and_keys_are_read_however_windows_saved_them() {
 }
 
 #[test]
-fn users_with_certificates_are_those_of_the_same_authorities_everywhere() {
+fn all_eap_tls_connections_must_trust_the_same_cas() {
     let folder = folder();
     let users = example().replace("auth = \"certificate\"", "auth = \"eap-tls\"");
     let config = Config::parse(&users, folder.path()).unwrap();
@@ -209,7 +210,7 @@ fn findings(text: &str, folder: &Path) -> String {
 }
 
 #[test]
-fn a_bundle_is_shared_as_plain_pem_and_its_passphrase_is_not() {
+fn a_pkcs12_bundle_is_replicated_as_plain_pem_without_its_passphrase() {
     let folder = folder();
     let expected = Config::parse(&example(), folder.path()).unwrap();
     let mut bundle = openssl::pkcs12::Pkcs12::builder();

@@ -1,4 +1,5 @@
-//! The reference of all options, from which `docs/options.md` is generated, and the tests that tie it to the parser.
+//! The reference of all options, from which `docs/options.md` is generated, and the tests that tie
+//! it to the parser.
 //!
 //! Each program has a data file with a paragraph for each section:
 //!
@@ -7,9 +8,9 @@
 //!   option | type | default | range or values | description
 //! ```
 //!
-//! A default is a TOML value in backticks, or starts with "required", or is prose. Prose may end with `{value}`, which is
-//! not shown: the value that it amounts to in the sample file of the tests. The scope, the need for a restart and the
-//! aliases are taken from the code.
+//! A default is a TOML value in backticks, or starts with "required", or is prose. Prose may end
+//! with `{value}`, which is not shown: the value that it amounts to in the sample file of the
+//! tests. The scope, the need for a restart and the aliases are taken from the code.
 
 mod tests;
 
@@ -115,7 +116,7 @@ impl Chapter {
         if self.program == Program::Agent {
             return (false, true);
         }
-        // A document is taken apart without a look at its values.
+        // `Document::parse` splits a file without validating its values.
         let document = |value: u8| {
             let id = if row.name == "id" { "" } else { "id = 1\n" };
             let id = if self.path() == "cluster.member" { id } else { "" };

@@ -10,7 +10,8 @@ use std::fs;
 use std::path::Path;
 use toml::{Table, Value};
 
-/// A member's file with only the required options of each section. [`Chapter::parse_with`] adds the certificates.
+/// A member's file with only the required options of each section. [`Chapter::parse_with`] adds the
+/// certificates.
 const DAEMON: &str = r#"
 member = { id = 1, data_dir = "data" }
 cluster = { ca = "ca", certificate = "pem", key = "key", member = [{ id = 1, address = "10.99.0.1:7000" }] }
@@ -47,7 +48,7 @@ log = {}
 "#;
 
 impl Program {
-    /// Returns what a text means, without the checks across sections.
+    /// Returns the debug form of the parsed configuration, without the checks across sections.
     fn parse(self, text: &str) -> Result<String, Vec<Problem>> {
         let home = Home { folder: Path::new("/nowhere"), is_open: false, is_wish: false };
         let warnings = Vec::new();
@@ -87,7 +88,7 @@ impl Chapter {
         self.program.parse(&file.to_string())
     }
 
-    /// Returns what the parser says about a value itself, if it refuses the value.
+    /// Returns the parser's error message about the value itself, if the parser refuses the value.
     fn refusal(&self, name: &str, value: Value) -> Option<String> {
         let prefix = format!("{name}: ");
         let problems = self.parse_with(name, Some(value)).err()?;
@@ -228,7 +229,8 @@ fn scope_and_restart_follow_from_the_code() {
     }
 }
 
-/// Returns the TOML blocks of a Markdown page, which may be indented, with the numbers of their first lines.
+/// Returns the TOML blocks of a Markdown page, which may be indented, with the numbers of their
+/// first lines.
 fn toml_blocks(page: &str) -> Vec<(usize, String)> {
     let mut lines = (1..).zip(page.lines().map(str::trim_start));
     let mut blocks = Vec::new();
@@ -260,7 +262,8 @@ fn section_mistakes(chapters: &[Chapter], path: &str, sections: &Value) -> Vec<S
     mistakes
 }
 
-/// Returns the mistakes in an example, which may be a fragment. An option before the first header may be of any section.
+/// Returns the mistakes in an example, which may be a fragment. An option before the first header
+/// may be of any section.
 fn example_mistakes(text: &str) -> Vec<String> {
     let is_agent = text.starts_with("# holdfast-target");
     let chapters = if is_agent { Program::Agent } else { Program::Daemon }.chapters();

@@ -1,6 +1,7 @@
-//! Reads a member's own sections, which are the sections of its configuration file that the cluster does not share.
-//! Once the replicated log has the shared configuration, a member needs only these sections to start. The data
-//! directory has a copy of them, which is used if the file is truncated within them.
+//! Reads a member's own sections, which are the sections of its configuration file that the cluster
+//! does not share. Once the replicated log has the shared configuration, a member needs only these
+//! sections to start. The data directory has a copy of them, which is used if the file is truncated
+//! within them.
 
 use super::spelling::{Spelling, respell};
 use super::{Document, shared_sections, wipe};
@@ -18,20 +19,21 @@ use zeroize::Zeroizing;
 /// The file in the data directory that has the own sections of the last valid configuration file.
 const COPY: &str = "configuration-own";
 
-/// The number of lines of the own sections that are searched for `data_dir`: several times as many as the example file
-/// has.
+/// The number of lines of the own sections that are searched for `data_dir`: several times as many
+/// as the example file has.
 const DATA_DIR_LINES_MAX: usize = 1_000;
 
 /// The number of bytes that are searched, because the beginning is parsed again for each line.
 const DATA_DIR_BYTES_MAX: usize = 32 * 1_024;
 
-/// A placeholder for `[addresses]`, the only shared section that is needed to parse the own sections.
+/// A placeholder for `[addresses]`, the only shared section that is needed to parse the own
+/// sections.
 const ANY_ADDRESSES: &str = "[addresses]\ncommon = \"198.51.100.1\"\ninside = \"192.0.2.1\"\n\
                              outside_prefix = \"198.51.100.0/24\"\ninside_prefix = \"192.0.2.0/24\"\n";
 
 impl Config {
-    /// Reads a file for a caller that needs only the member's own sections. If the shared sections have a fault, the
-    /// result has placeholders for them.
+    /// Reads a file for a caller that needs only the member's own sections. If the shared sections
+    /// have a fault, the result has placeholders for them.
     ///
     /// # Errors
     /// Returns the errors of [`Self::load`] if the own sections are invalid.
@@ -43,9 +45,9 @@ impl Config {
 }
 
 impl Document {
-    /// Reads the own sections of a file, whatever state its shared sections are in. If the file has only
-    /// the beginning of the [kept](Self::keep_own) sections, those are read instead. Returns `None` if the own
-    /// sections are not valid TOML.
+    /// Reads the own sections of a file, whatever state its shared sections are in. If the file has
+    /// only the beginning of the [kept](Self::keep_own) sections, those are read instead. Returns
+    /// `None` if the own sections are not valid TOML.
     #[must_use]
     pub fn load_own(path: &Path) -> Option<Self> {
         let bytes = files::read(path, CONFIG_BYTES_MAX).ok()?;
@@ -75,7 +77,8 @@ impl Document {
         durable::replace(&copy, &copy.with_extension("new"), &lines, 0o600)
     }
 
-    /// Returns the own sections with placeholders for the shared ones. Each section is checked by itself only.
+    /// Returns the own sections with placeholders for the shared ones. Each section is checked by
+    /// itself only.
     #[must_use]
     pub fn config_with_placeholders(&self) -> Option<Config> {
         let text = [&toml::to_string(&self.own).ok()?, "\n", ANY_ADDRESSES].concat();
@@ -83,10 +86,11 @@ impl Document {
         sections::parse_with(&text, home, |_, _, _| {}).ok()
     }
 
-    /// Compares the own sections that a member started with to those in a `later` version of its file. Returns the
-    /// sections whose edits need a restart, as they are written: `[inside]`.
+    /// Compares the own sections that a member started with to those in a `later` version of its
+    /// file. Returns the sections whose edits need a restart, as they are written: `[inside]`.
     ///
-    /// Members join and leave while this member runs. That needs no restart, so the member list is copied from `later`.
+    /// Members join and leave while this member runs. That needs no restart, so the member list is
+    /// copied from `later`.
     pub fn follow(&mut self, later: &Self) -> Vec<String> {
         if let Some(Value::Table(cluster)) = self.own.get_mut("cluster")
             && let Some(Value::Table(later)) = later.own.get("cluster")
@@ -105,7 +109,8 @@ fn table(bytes: &[u8]) -> Option<Table> {
     toml::from_str(text).ok()
 }
 
-/// Returns the saved copy of the own sections if `lines` are a prefix of that copy and include `data_dir`.
+/// Returns the saved copy of the own sections if `lines` are a prefix of that copy and include
+/// `data_dir`.
 fn completed(lines: &[u8], folder: &Path) -> Option<Table> {
     let searched = lines.len().min(DATA_DIR_BYTES_MAX);
     let mut ends = (1..=searched).filter(|end| lines[end - 1] == b'\n').take(DATA_DIR_LINES_MAX);
@@ -151,8 +156,9 @@ fn own_lines(file: &[u8]) -> Zeroizing<Vec<u8>> {
     own
 }
 
-/// Returns whether a header, which may be cut short, opens a section that is not shared. A misspelled section counts as
-/// an own one, so that the member does not start without options that were meant for it.
+/// Returns whether a header, which may be cut short, opens a section that is not shared. A
+/// misspelled section counts as an own one, so that the member does not start without options that
+/// were meant for it.
 fn opens_own_section(header: &str) -> bool {
     let name = header.trim_start_matches(['[', ' ', '"', '\'']);
     let name = name.split([']', '.', ' ', '"', '\'', '\r', '\n']).next().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Converts settings between the released spelling, in which they are replicated, and the documented one.
+//! Converts settings between the released spelling, in which they are replicated, and the
+//! documented one.
 
 use super::{setting, text_of, wipe_table};
 use crate::config::aliases::{self, ALIASES, Alias};
@@ -48,8 +49,8 @@ fn conflict(alias: &Alias) -> String {
     format!("{what}; {remedy}")
 }
 
-/// Returns the text of a setting in another spelling, or `None` if it stays as it is. A text that is not TOML stays, and
-/// the parser reports it.
+/// Returns the text of a setting in another spelling, or `None` if it stays as it is. A text that
+/// is not TOML stays, and the parser reports it.
 pub(super) fn respelled(
     section: &str,
     text: &str,
@@ -68,7 +69,8 @@ pub(super) fn respelled(
     is_changed.map(|_| None)
 }
 
-/// Removes the entries of a list from a file, under either name of the list. They keep the order that they have in `text`.
+/// Removes the entries of a list from a file, under either name of the list. They keep the order
+/// that they have in `text`.
 pub(super) fn take_entries(file: &mut Table, list: &str, text: &str) -> Vec<Value> {
     let mut lists: Vec<(&str, Vec<Value>)> = Vec::new();
     for name in aliases::spellings("", list) {
@@ -105,7 +107,8 @@ fn respelled_name(name: &str, spell: for<'n> fn(&str, &'n str) -> &'n str) -> St
     }
 }
 
-/// Sets options, which a user gave in either spelling, in an entry of `list` that has the released spelling.
+/// Sets options, which a user gave in either spelling, in an entry of `list` that has the released
+/// spelling.
 ///
 /// # Errors
 /// Returns a message if `options` has both names of an option.

@@ -1,7 +1,8 @@
 //! The frames that wait to be sent by one worker.
 //!
-//! Only a few frames are in the worker's command ring at a time, so a grant never waits long behind them. The others
-//! wait here, in bounded lanes that take turns, so IKE replies delay neither ARP nor BFD.
+//! Only a few frames are in the worker's command ring at a time, so a grant never waits long behind
+//! them. The others wait here, in bounded lanes that take turns, so IKE replies delay neither ARP
+//! nor BFD.
 
 use holdfast_datapath::WorkerCommand;
 use holdfast_packet::{ethernet, ipv6, probe};

@@ -1,4 +1,4 @@
-//! The order, the bounds and the lanes of the backlog.
+//! Tests of the backlog's ordering, limits and lanes.
 
 use super::frames::IN_RING_MAX;
 use super::*;
@@ -7,7 +7,7 @@ use holdfast_packet::{MacAddr, arp};
 use std::cell::RefCell;
 use std::net::Ipv4Addr;
 
-/// Hands over until one of the workers' rings is full.
+/// Flushes the backlog into rings that have space for `room` commands in total.
 fn flush(backlog: &mut Backlog, room: usize) -> Vec<String> {
     let mut given = Vec::new();
     let mut room = room;
@@ -34,7 +34,7 @@ fn clear(backlog: &mut Backlog, worker: u32) {
 }
 
 #[test]
-fn an_order_that_is_given_back_stays_first() {
+fn a_command_rejected_by_a_full_ring_stays_first_in_the_backlog() {
     let mut backlog = Backlog::default();
     (0..3).for_each(|worker| clear(&mut backlog, worker));
     assert_eq!(flush(&mut backlog, 2), ["worker 0", "worker 1"]);
@@ -44,7 +44,7 @@ fn an_order_that_is_given_back_stays_first() {
 }
 
 #[test]
-fn a_lease_begins_behind_the_orders_before_it_and_not_at_all_once_it_ended() {
+fn a_queued_lease_starts_after_earlier_commands_unless_it_has_ended() {
     let mut backlog = Backlog::default();
     clear(&mut backlog, 0);
     backlog.begin_lease(Nanos(5));
@@ -117,7 +117,7 @@ fn frames_for_a_slow_worker_are_bounded_and_delay_neither_grants_nor_arp() {
 }
 
 #[test]
-fn a_frame_keeps_its_place_among_many_other_orders() {
+fn a_frame_keeps_its_position_among_many_queued_commands() {
     let (mut backlog, rings) = (Backlog::default(), Rings::default());
     (0..COMMAND_RING + 1_000).for_each(|_| clear(&mut backlog, 0));
     transmit(&mut backlog, &[0; IKE_LEN]);

@@ -15,7 +15,8 @@ struct Shell<'a> {
 }
 
 impl Controller {
-    /// Handles one turn's share of the workers' events, their punted frames and the kernel's frames.
+    /// Handles one turn's share of the workers' events, their punted frames and the kernel's
+    /// frames.
     pub(in crate::controller) fn take_worker_events(&mut self) -> Result<(), ControllerError> {
         let mut intake = self.intake;
         let mut shell = Shell { controller: self, retired: Vec::new() };

@@ -35,8 +35,8 @@ impl Machine {
         (self.now, self.cpu) = (self.now.plus_us(us), self.cpu.plus_us(us));
     }
 
-    /// Runs the controller's loop for one second, and returns the CPU time in milliseconds. A frame of class
-    /// `single` arrives every 20 ms.
+    /// Runs the controller's loop for one second, and returns the CPU time in milliseconds. A frame
+    /// of class `single` arrives every 20 ms.
     fn run_second(&mut self, intake: &mut Intake, single: Option<PuntClass>) -> u64 {
         let (end, cpu) = (self.now.plus_secs(1), self.cpu);
         let mut next_single = self.now;

@@ -5,7 +5,8 @@ use crate::stats::Kind;
 use holdfast_api::{ClusterStatus, Health, MemberInfo, Target};
 use prometheus_client::registry::Unit;
 
-/// The series of one family: the values of the family's labels, in their order, and the value of the metric.
+/// The series of one family: the values of the family's labels, in their order, and the value of
+/// the metric.
 pub(super) type Series = Vec<(Vec<String>, f64)>;
 
 /// The OpenMetrics type of a family.
@@ -18,12 +19,14 @@ pub(super) enum Type {
 /// A metric family.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Family {
-    /// The name without the prefix `holdfast_` and without the suffixes for the unit and for counters.
+    /// The name without the prefix `holdfast_` and without the suffixes for the unit and for
+    /// counters.
     pub(super) name: &'static str,
     pub(super) kind: Type,
     pub(super) unit: Option<&'static Unit>,
     pub(super) labels: &'static [&'static str],
-    /// The description. It is written unescaped, so it must not contain quotes, backslashes or line breaks.
+    /// The description. It is written unescaped, so it must not contain quotes, backslashes or line
+    /// breaks.
     pub(super) help: &'static str,
     pub(super) series: fn(&Sample) -> Series,
 }
@@ -361,7 +364,8 @@ pub(super) fn is_of_port(name: &str) -> bool {
     ["bytes", "packets"].iter().any(|what| at_port(name, what).is_some())
 }
 
-/// Returns the side and the direction of a counter that is named like `outside_rx_bytes` and ends with `what`.
+/// Returns the side and the direction of a counter that is named like `outside_rx_bytes` and ends
+/// with `what`.
 fn at_port(name: &str, what: &str) -> Option<Vec<String>> {
     let (side, rest) = name.split_once('_')?;
     let direction = rest.strip_suffix(what)?.strip_suffix('_')?;

@@ -1,4 +1,4 @@
-//! The bed as a whole: wires, targets and folders, with everything removed on drop.
+//! The testbed: networks, targets (backend servers) and directories, all removed on drop.
 
 use crate::capture::{Capture, Direction};
 use crate::error::BedError;
@@ -14,48 +14,49 @@ use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// Free space the memory file system must have for captures and content, else they go to the
-/// disk. There, writing them would delay the members' fsync.
+/// Free space that tmpfs needs to hold captures and served files. With less, they go to disk, where
+/// writing them can delay the members' fsync.
 const MEMORY_MIN_BYTES: u64 = 1 << 30;
-/// Packets of interest on the client's tunnel device.
+/// The capture filter for TCP resets on the client's tunnel device.
 const RESETS_ONLY: &str = "tcp[tcpflags] & tcp-rst != 0";
 
-/// What a bed consists of.
+/// Options for building a testbed.
 #[derive(Debug, Clone)]
 pub struct BedOptions {
-    /// How many members and targets.
+    /// The number of members and targets.
     pub size: Size,
-    /// Length of the file the targets serve.
+    /// The size of the large file that the targets serve.
     pub large_file_bytes: u64,
-    /// Pace of a download of it.
+    /// The rate limit for each download of the large file.
     pub limit_bytes_per_s: u64,
 }
 
-/// A target on a member's host.
+/// A target that runs on a member's host.
 #[derive(Debug)]
 struct MemberTarget {
     member: u8,
     services: Target,
 }
 
-/// Namespaces, wires, targets and folders. Members and the client are started on it.
+/// A testbed: network namespaces, links, targets and directories. The caller starts the members and
+/// the client on it.
 #[derive(Debug)]
 pub struct Bed {
     targets: Vec<Target>,
     member_target: Option<MemberTarget>,
-    /// What the targets serve.
+    /// The content that the targets serve.
     pub content: Content,
-    /// Namespaces and wires.
+    /// The network namespaces and their links.
     pub topology: Topology,
     captures: TempDir,
     state: TempDir,
 }
 
 impl Bed {
-    /// Builds it; the targets serve when this returns.
+    /// Builds the testbed and waits until the targets accept requests.
     ///
     /// # Errors
-    /// When the machine refuses or a service does not come up; nothing is left behind.
+    /// Fails if a system operation fails or a service does not start. Nothing is left behind.
     pub fn build(options: &BedOptions) -> Result<Self, BedError> {
         let topology = Topology::build(&unique_prefix(), options.size)?;
         let captures = large_folder()?;
@@ -72,10 +73,11 @@ impl Bed {
         Ok(Self { targets, member_target: None, content, topology, captures, state })
     }
 
-    /// Has the host of member `number` serve as well, pacing each download at `limit_bytes_per_s`.
+    /// Starts an additional target on the host of `member`, limiting each download to
+    /// `limit_bytes_per_s`.
     ///
     /// # Errors
-    /// When the machine refuses or a service does not come up.
+    /// Fails if a system operation fails or a service does not start.
     pub fn add_member_target(
         &mut self,
         member: u8,
@@ -91,63 +93,65 @@ impl Bed {
         Ok(())
     }
 
-    /// The member on whose host a target is, and that target's name.
+    /// Returns the number of the member whose host also runs a target, and that target's name.
     pub fn member_target(&self) -> Option<(u8, String)> {
         self.member_target.as_ref().map(|target| (target.member, target.services.name.clone()))
     }
 
-    /// Starts the download of the large file from the target `wanted`.
+    /// Starts downloading the large file from the target named `wanted`.
     ///
     /// # Errors
-    /// When it cannot start.
+    /// Fails if the download cannot start.
     pub fn start_download_from(&self, wanted: &str) -> Result<Download, BedError> {
         Download::start_from(&self.topology.client, Some(wanted.to_owned()))
     }
 
-    /// Names of the targets.
+    /// Returns the names of the targets.
     pub fn target_names(&self) -> Vec<String> {
         self.targets.iter().map(|target| target.name.clone()).collect()
     }
 
-    /// A folder on disk for `name`, kept until the bed is dropped.
+    /// Returns the path of an on-disk directory for `name`, which lasts until the testbed is
+    /// dropped.
     pub fn folder(&self, name: &str) -> PathBuf {
         self.state.path().join(name)
     }
 
-    /// A path for `name` on the memory file system where there is one: for what is written all
-    /// the time, like a statistics segment.
+    /// Returns a path for `name` on tmpfs, if available. Use it for files that are written
+    /// continuously, such as a statistics segment.
     pub fn memory_path(&self, name: &str) -> PathBuf {
         self.captures.path().join(name)
     }
 
-    /// Starts the IPsec client. It negotiates nothing yet.
+    /// Starts the IPsec client without initiating a tunnel.
     ///
     /// # Errors
-    /// When strongSwan does not start.
+    /// Fails if strongSwan does not start.
     pub fn start_client(&self, connection: &Connection) -> Result<StrongSwan, BedError> {
         StrongSwan::start_client(&self.topology.client, &self.folder("client"), connection)
     }
 
-    /// Starts probing a target's echo through the tunnel.
+    /// Starts sending UDP echo probes to a target through the tunnel.
     ///
     /// # Errors
-    /// When the prober cannot start.
+    /// Fails if the prober cannot start.
     pub fn start_prober(&self) -> Result<Prober, BedError> {
         Prober::start(&self.topology.client, SocketAddrV4::new(COMMON, ECHO_PORT))
     }
 
-    /// Starts the download of the large file through the tunnel.
+    /// Starts downloading the large file through the tunnel.
     ///
     /// # Errors
-    /// When it cannot start.
+    /// Fails if the download cannot start.
     pub fn start_download(&self) -> Result<Download, BedError> {
         Download::start(&self.topology.client)
     }
 
-    /// Starts capturing every port of the outside wire and every target's.
+    /// Starts capturing what the client and the members send on the outside network, and what the
+    /// targets send on the inside network.
     ///
     /// # Errors
-    /// When a capture does not start.
+    /// Fails if a capture does not start.
     pub fn start_captures(&self) -> Result<Captures, BedError> {
         let mut captures = Captures { outside: Vec::new(), inside: Vec::new(), tunnel: None };
         let start = |end: &str| {
@@ -164,10 +168,10 @@ impl Bed {
         Ok(captures)
     }
 
-    /// Starts capturing what the members send on the outside wire, and nothing else.
+    /// Starts capturing only what the members send on the outside network.
     ///
     /// # Errors
-    /// When a capture does not start.
+    /// Fails if a capture does not start.
     pub fn start_member_captures(&self) -> Result<Captures, BedError> {
         let mut captures = Captures { outside: Vec::new(), inside: Vec::new(), tunnel: None };
         for number in (1..).take(self.topology.members.len()) {
@@ -179,10 +183,10 @@ impl Bed {
         Ok(captures)
     }
 
-    /// Starts capturing the TCP resets on the client's tunnel device, once the client runs.
+    /// Starts capturing TCP resets on the client's tunnel device. The client must be running.
     ///
     /// # Errors
-    /// When the capture does not start.
+    /// Fails if the capture does not start.
     pub fn start_tunnel_capture(&self, captures: &mut Captures) -> Result<(), BedError> {
         let file = self.captures.path().join("client-tunnel.pcap");
         let client = &self.topology.client;
@@ -191,10 +195,10 @@ impl Bed {
         Ok(())
     }
 
-    /// Copies captures, logs and configurations to `folder`, and names the copied captures.
+    /// Copies captures and logs to `folder`, and returns the paths of the copied captures.
     ///
     /// # Errors
-    /// When a file cannot be copied.
+    /// Fails if a file cannot be copied.
     pub fn keep_files(&self, folder: &Path) -> Result<Vec<String>, BedError> {
         fs::create_dir_all(folder).map_err(|e| BedError::file("create", folder, e))?;
         let logs = ["cluster", "client", "t1", "t2", "t3"].map(|name| self.folder(name));
@@ -216,7 +220,7 @@ impl Bed {
     }
 }
 
-/// Under which name a file is kept: captures and logs only, never keys.
+/// Returns the name for the saved copy of a file. Only captures and logs are saved, never keys.
 fn kept_name(source: &Path, path: &Path) -> Option<String> {
     let folder = source.file_name()?.to_str()?;
     let name = path.file_name()?.to_str()?;
@@ -228,7 +232,7 @@ fn kept_name(source: &Path, path: &Path) -> Option<String> {
     }
 }
 
-/// The running captures of a bed.
+/// The running packet captures of a testbed.
 #[derive(Debug)]
 pub struct Captures {
     outside: Vec<(Sender, Capture)>,
@@ -236,22 +240,22 @@ pub struct Captures {
     tunnel: Option<Capture>,
 }
 
-/// The finished captures of a bed.
+/// The finished packet captures of a testbed.
 #[derive(Debug)]
 pub struct CapturedWires {
-    /// One for each port of the outside wire.
+    /// One capture per port of the outside network.
     pub outside: Vec<Tap>,
-    /// One for each target's port of the inside wire.
+    /// One capture per target port of the inside network.
     pub inside: Vec<Tap>,
-    /// The client's tunnel device: TCP resets only.
+    /// The TCP resets captured on the client's tunnel device.
     pub tunnel: Option<crate::capture::CaptureFile>,
 }
 
 impl Captures {
-    /// Ends all captures.
+    /// Stops all captures.
     ///
     /// # Errors
-    /// When one of them is not known to be complete.
+    /// Fails if the completeness of a capture cannot be determined.
     pub fn finish(self) -> Result<CapturedWires, BedError> {
         let finish = |captures: Vec<(Sender, Capture)>| {
             let taps = captures
@@ -265,13 +269,13 @@ impl Captures {
 }
 
 impl CapturedWires {
-    /// Frames that the kernel could not hand to a capture.
+    /// Returns the number of frames that the kernel dropped from the captures.
     pub fn dropped_frames(&self) -> u64 {
         let taps = self.outside.iter().chain(&self.inside).map(|tap| tap.file.dropped_frames);
         taps.sum::<u64>() + self.tunnel.as_ref().map_or(0, |file| file.dropped_frames)
     }
 
-    /// The files.
+    /// Returns the paths of the capture files.
     pub fn paths(&self) -> Vec<&Path> {
         let taps = self.outside.iter().chain(&self.inside).map(|tap| tap.file.path.as_path());
         taps.chain(self.tunnel.iter().map(|file| file.path.as_path())).collect()

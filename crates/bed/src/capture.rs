@@ -1,7 +1,8 @@
-//! Captures: tcpdump at the far end of a link, one per sender.
+//! Packet captures: one tcpdump per sender, at the far end of the sender's link.
 //!
-//! Every capture records one direction only, what its link's owner sends. Together they hold each
-//! frame of a wire exactly once, with its sender known by the port and not by what it claims.
+//! Each capture records only the frames that the link's host sends. Together the captures hold each
+//! frame of a network exactly once, and the sender is identified by its port, not by the source
+//! address in the frame.
 
 use crate::error::BedError;
 use crate::namespace::Namespace;
@@ -17,24 +18,25 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Enough of each frame for every header and the explicit IV of ESP.
+/// A snap length that covers all headers and the explicit IV of ESP.
 const SNAP_BYTES: &str = "96";
-/// Whole frames of links without segmentation offload.
+/// A snap length that covers whole frames on links without segmentation offload.
 const WHOLE: &str = "2048";
-/// Without it the kernel hands frames over in blocks, a second apart when little happens, and the last
-/// block is lost at the end.
+/// Without this option, the kernel delivers frames in blocks, a second apart on a quiet link, and
+/// the last block is lost when the capture stops.
 const IMMEDIATE: &str = "--immediate-mode";
-/// Kernel buffer of each capture: about a second of the bed's busiest link.
+/// The kernel buffer of each capture: about one second of traffic on the busiest link.
 const BUFFER_KIB: &str = "16384";
 
-/// Which packets of a device to capture.
+/// The direction of the packets to capture on a device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// Those that enter through the device: at the far end of a link, what its owner sends.
+    /// Received packets. At the far end of a link, these are the packets that the link's host
+    /// sends.
     In,
-    /// Those that leave through the device: at its owner's end, what it sends.
+    /// Transmitted packets. At the host's end of a link, these are the packets that the host sends.
     Out,
-    /// All.
+    /// Both directions.
     Both,
 }
 
@@ -50,16 +52,16 @@ pub struct Capture {
 pub struct CaptureFile {
     /// The pcap file.
     pub path: PathBuf,
-    /// Frames the kernel could not store: above 0, what the file proves is incomplete.
+    /// The number of frames that the kernel dropped. If it is not 0, the capture is incomplete.
     pub dropped_frames: u64,
 }
 
 impl Capture {
-    /// Starts capturing what passes `device` of `namespace` and matches `filter` into `file`. Of the
-    /// last second before its end something may be missing.
+    /// Starts capturing packets that match `filter` on `device` in `namespace` into `file`. Packets
+    /// from the last second of the capture may be missing.
     ///
     /// # Errors
-    /// When tcpdump does not start to listen.
+    /// Fails if tcpdump does not start listening.
     pub fn start(
         namespace: &Namespace,
         device: &str,
@@ -70,10 +72,11 @@ impl Capture {
         Self::start_with(namespace, (device, direction, filter), file, &[])
     }
 
-    /// Starts capturing what passes `device`, with nothing missing at the end: for a short capture of little.
+    /// Starts a capture on `device` that loses no packets when it stops. Intended for short,
+    /// low-volume captures.
     ///
     /// # Errors
-    /// When tcpdump does not start to listen.
+    /// Fails if tcpdump does not start listening.
     pub fn start_short(
         namespace: &Namespace,
         device: &str,
@@ -95,11 +98,12 @@ impl Capture {
         Ok(capture)
     }
 
-    /// Starts a capture of each of `devices` into a file of its own in `folder`: everything that the owner of the link
-    /// sends, up to the moment the capture ends. Frames of devices in `whole` are kept whole.
+    /// Starts one capture per device, each into its own file in `folder`. Each capture records
+    /// everything that the link's host sends until the capture stops. Frames are not truncated on
+    /// devices for which `whole` returns true.
     ///
     /// # Errors
-    /// When one tcpdump does not start to listen.
+    /// Fails if a tcpdump does not start listening.
     pub fn start_each(
         namespace: &Namespace,
         folder: &Path,
@@ -124,7 +128,7 @@ impl Capture {
         settings: &[&str],
     ) -> Result<Self, BedError> {
         let log = file.with_extension("log");
-        // What a capture of the same name before said is not about this one.
+        // Remove the log of any earlier capture with the same name.
         let _ = std::fs::remove_file(&log);
         let fixed = ["tcpdump", "-n", "-Z", "root", "-s", SNAP_BYTES, "-B", BUFFER_KIB];
         let mut command: Vec<&OsStr> = fixed.iter().chain(settings).map(OsStr::new).collect();
@@ -147,10 +151,10 @@ impl Capture {
         })
     }
 
-    /// Ends the capture, everything written.
+    /// Stops the capture and flushes the file.
     ///
     /// # Errors
-    /// When tcpdump did not tell its figures, so that nothing says whether it is complete.
+    /// Fails if tcpdump printed no statistics, because the capture may then be incomplete.
     pub fn finish(mut self) -> Result<CaptureFile, BedError> {
         self.tcpdump.stop(Signal::INT);
         let words = self.tcpdump.last_words(10);
@@ -167,10 +171,10 @@ fn dropped_frames(words: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// Reads a capture file, handing over each frame with its time. Yields the link type.
+/// Reads a capture file and calls `each` with every frame and its timestamp. Returns the link type.
 ///
 /// # Errors
-/// When the file is no pcap file or a record is malformed.
+/// Fails if the file is not a pcap file or a record is malformed.
 pub fn read_frames(path: &Path, mut each: impl FnMut(Wall, &[u8])) -> Result<DataLink, BedError> {
     let fault = |detail: String| BedError::Capture { path: path.to_owned(), detail };
     let file = File::open(path).map_err(|e| fault(e.to_string()))?;
@@ -180,7 +184,7 @@ pub fn read_frames(path: &Path, mut each: impl FnMut(Wall, &[u8])) -> Result<Dat
         TsResolution::MicroSecond => 1_000,
         TsResolution::NanoSecond => 1,
     };
-    // Raw records: the reader's own conversion refuses frames longer than the snap length.
+    // Use raw records, because the reader's conversion rejects frames longer than the snap length.
     while let Some(packet) = reader.next_raw_packet() {
         let packet = packet.map_err(|e| fault(e.to_string()))?;
         let seconds = u64::from(packet.ts_sec) * 1_000_000_000;
@@ -194,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_figure_of_dropped_frames_is_found() {
+    fn dropped_frame_count_is_parsed_from_tcpdump_output() {
         let words = "tcpdump: listening on m1-out\n^C12 packets captured\n\
                      14 packets received by filter\n3 packets dropped by kernel\n";
         assert_eq!(dropped_frames(words), Some(3));

@@ -1,24 +1,24 @@
-//! Packets taken away between hosts that otherwise stay up: rules in a host's own packet filter.
+//! Drops packets between running hosts, with nftables rules on one of the hosts.
 
 use crate::error::BedError;
 use crate::namespace::Namespace;
 use crate::process::run_with_input;
 use std::fmt::Write;
 
-/// Which way.
+/// The direction of the packets to drop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
-    /// What would arrive at the host.
+    /// Packets that the host receives.
     In,
-    /// What the host would send.
+    /// Packets that the host sends.
     Out,
 }
 
-/// Begins to take packets away at a host: those that go `way` and match an nftables `rule`, such as
-/// `ip daddr 10.99.0.1`. Rules of one `name` are lifted together.
+/// Starts dropping packets at `host` that go in direction `way` and match an nftables `rule`, such
+/// as `ip daddr 10.99.0.1`. Rules with the same `name` are removed together.
 ///
 /// # Errors
-/// When nft refuses the rule.
+/// Fails if nft rejects the rule.
 pub fn cut(host: &Namespace, name: &str, way: Way, rule: &str) -> Result<(), BedError> {
     let hook = match way {
         Way::In => "input",
@@ -34,10 +34,10 @@ pub fn cut(host: &Namespace, name: &str, way: Way, rule: &str) -> Result<(), Bed
     run_with_input("ip", &arguments, &rules).map(drop)
 }
 
-/// Lifts the rules of that name.
+/// Removes the rules called `name`.
 ///
 /// # Errors
-/// When there are none.
+/// Fails if there are no such rules.
 pub fn lift(host: &Namespace, name: &str) -> Result<(), BedError> {
     host.run(&["nft", "delete", "table", "ip", name]).map(drop)
 }

@@ -1,4 +1,4 @@
-//! The main job from end to end: a download through the tunnel while its owners are killed.
+//! The end-to-end demo: a download through the tunnel while the owner (the active node) is killed.
 //!
 //! ```text
 //!   build -> start members -> client up -> baseline -> download ----------------------> done
@@ -7,7 +7,7 @@
 //!   -> short connections -> end captures -> analyse -> judge
 //! ```
 //!
-//! With clients of other kinds each has a download of its own meanwhile.
+//! If additional clients are enabled, each runs its own download at the same time.
 
 use crate::bed::{Bed, BedOptions, CapturedWires, Captures};
 use crate::clients::companions::{Companions, Invitation, OFFICE, Seen};
@@ -27,21 +27,21 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The window after each kill in which everything is counted.
+/// The length of the measurement window after each kill.
 const AFTER_KILL_MS: u64 = 10_000;
-/// A little before the kill belongs to its window, so that the gap's begin is seen.
+/// The window starts this long before the kill, so that it includes the start of the outage.
 const BEFORE_KILL_MS: u64 = 50;
-/// Quiet time before the download.
+/// The idle time before the download, used to measure the baseline.
 const BASELINE: Duration = Duration::from_secs(3);
-/// From the kill to the restart of the killed member.
+/// The delay from the kill to the restart of the killed member.
 const RESTART_AFTER: Duration = Duration::from_secs(4);
-/// Least time between two kills: their windows must not overlap.
+/// The minimum time between two kills, so that their windows do not overlap.
 const BETWEEN_KILLS_MS: u64 = 12_000;
-/// A recovery that takes longer has failed.
+/// The timeout for traffic to resume after a kill.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
-/// Answers in a row that count as recovered.
+/// The number of probe replies after which traffic counts as recovered.
 const RECOVERED_ANSWERS: u64 = 100;
-/// Anything else that takes longer has failed.
+/// The timeout for all other steps.
 const SETTLE_LIMIT: Duration = Duration::from_secs(40);
 /// The first output of the demo. It explains the terms that the later lines use.
 const INTRODUCTION: &str = "\
@@ -54,22 +54,22 @@ are standbys. The demo kills the owner with SIGKILL and measures what the client
 Everything runs in network namespaces on this machine and is removed at the end.
 ";
 
-/// What the demo is asked to do.
+/// Options for the demo.
 #[derive(Debug, Clone)]
 pub struct DemoOptions {
-    /// The product.
+    /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing.
+    /// The members' timing profile.
     pub profile: Profile,
-    /// How many owners are killed.
+    /// The number of times that the owner is killed.
     pub kills: u8,
-    /// How much each client downloads in all.
+    /// The size of each client's download.
     pub download_bytes: u64,
-    /// Whether there are clients of other kinds beside the first.
+    /// Whether to add a password client and a certificate client.
     pub clients: bool,
-    /// Whether captures and logs stay.
+    /// Whether to save captures and logs.
     pub keep: bool,
-    /// Where the picture, and what is kept, goes.
+    /// The directory for the chart and any saved files.
     pub output: PathBuf,
 }
 
@@ -80,18 +80,19 @@ impl DemoOptions {
     }
 }
 
-/// Something worth a line in the timeline.
+/// An entry in the timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Event {
     at: Wall,
     text: String,
-    /// Whether the time comes from a packet capture. Other events are noticed by polling, and therefore late.
+    /// Whether the time comes from a packet capture. Other events are noticed by polling, and
+    /// therefore late.
     is_captured: bool,
 }
 
-/// Where the demo tells what it does.
+/// A receiver for progress messages.
 pub trait Progress {
-    /// Tells one line.
+    /// Reports one line of progress.
     fn tell(&mut self, line: &str);
 }
 
@@ -101,7 +102,7 @@ impl<F: FnMut(&str)> Progress for F {
     }
 }
 
-/// Everything observed, before it is judged.
+/// The raw observations of a run, before analysis.
 struct Observed {
     download: DownloadLog,
     others: Vec<Seen>,
@@ -112,11 +113,11 @@ struct Observed {
     events: Vec<Event>,
 }
 
-/// Runs the demo. Everything made for it is gone when this returns.
+/// Runs the demo and removes everything that it created.
 ///
 /// # Errors
-/// When the bed fails or the product does not even come up. Broken promises are no error: they
-/// stand in the report.
+/// Fails if the testbed fails or Holdfast does not start. Violated guarantees are not errors; they
+/// are listed in the report.
 pub fn run(options: &DemoOptions, progress: &mut dyn Progress) -> Result<Report, BedError> {
     progress.tell(INTRODUCTION);
     let mut stage = Stage::set(options, progress)?;
@@ -124,7 +125,7 @@ pub fn run(options: &DemoOptions, progress: &mut dyn Progress) -> Result<Report,
     if result.is_err() {
         let words = stage.cluster.last_words(12);
         stage.progress.tell(&format!("The demo failed. Last log lines of the members:\n{words}"));
-        // Ended in order, so that what is kept of a failed run can be read.
+        // Stop the captures cleanly, so that the saved files of a failed run are readable.
         let _ = stage.captures.take().map(Captures::finish);
     }
     let kept = if options.keep { stage.keep() } else { Ok(Vec::new()) };
@@ -136,7 +137,7 @@ pub fn run(options: &DemoOptions, progress: &mut dyn Progress) -> Result<Report,
 }
 
 struct Stage<'a> {
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Drop order matters: processes must stop before their namespaces are removed.
     captures: Option<Captures>,
     client: StrongSwan,
     companions: Option<Companions>,
@@ -253,7 +254,7 @@ impl<'a> Stage<'a> {
         Ok(connections)
     }
 
-    /// Waits until the download has got far enough for kill `number`.
+    /// Waits until the download has progressed far enough for kill `number`.
     fn await_turn(&mut self, number: u8, download: &Download) -> Result<(), BedError> {
         let turns = u64::from(self.options.kills) + 1;
         let due = self.bed.content.bytes / turns * u64::from(number);
@@ -307,7 +308,7 @@ impl<'a> Stage<'a> {
         Ok((at, kill))
     }
 
-    /// Copies captures and logs to the output folder, and names the captures.
+    /// Copies captures and logs to the output directory, and returns the paths of the captures.
     fn keep(&self) -> Result<Vec<String>, BedError> {
         self.bed.keep_files(&self.options.output)
     }
@@ -387,7 +388,7 @@ fn judge_kills(observed: &Observed, wire: &OutsideWire, first_probe: Wall) -> Ve
 }
 
 fn baseline(observed: &Observed, first_probe: Wall) -> Baseline {
-    // The first probes also resolve neighbours; they are no baseline.
+    // Exclude the first probes from the baseline, because they wait for neighbour resolution.
     let from = first_probe.plus_ms(500);
     let to = observed.kills.first().map_or(from, |(at, _)| at.minus_ms(BEFORE_KILL_MS));
     let quiet = observed.probes.outage(from, to);
@@ -416,7 +417,7 @@ fn judge_download(
     }
 }
 
-/// The clients of other kinds.
+/// Evaluates the downloads of the additional clients.
 fn judge_others(observed: &Observed, expected_sha256: &str) -> Vec<Client> {
     let judge = |seen: &Seen| {
         let log = &seen.download;
@@ -435,7 +436,7 @@ fn judge_others(observed: &Observed, expected_sha256: &str) -> Vec<Client> {
     observed.others.iter().map(judge).collect()
 }
 
-/// Weaves what the wires show into what the demo did.
+/// Prints a timeline that merges the demo's actions with events from the packet captures.
 fn tell_timeline(
     observed: &Observed,
     wire: &OutsideWire,

@@ -1,46 +1,46 @@
-//! What can go wrong in the bed, and who is at fault.
+//! The testbed's error type.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A failure of the bed itself or of something it runs.
+/// A failure of the testbed or of a program that it runs.
 ///
-/// A broken promise of the product is not an error: it is a finding and stands in the
+/// A guarantee that Holdfast violates is not an error. It is a result, recorded in the
 /// [`Report`](crate::report::Report).
 #[derive(Debug, thiserror::Error)]
 pub enum BedError {
-    /// A tool of the machine (`ip`, `tcpdump`, `swanctl`, ...) failed.
+    /// A system tool (`ip`, `tcpdump`, `swanctl`, ...) failed.
     #[error("{program} failed: {detail}")]
     Tool {
         /// The program with its first arguments.
         program: String,
-        /// What it said.
+        /// The program's error output.
         detail: String,
     },
-    /// A file or socket operation of the bed failed.
+    /// A file or socket operation failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         what: String,
-        /// The operating system's answer.
+        /// The operating system error.
         source: io::Error,
     },
-    /// Something awaited did not happen.
+    /// An expected event did not happen in time.
     #[error("timed out after {waited_ms} ms waiting for {what}{hint}")]
     Timeout {
-        /// What was awaited.
+        /// The expected event.
         what: String,
-        /// How long, in milliseconds.
+        /// The time waited, in milliseconds.
         waited_ms: u64,
-        /// The newest explanation at hand, with its own separator, or nothing.
+        /// The latest available explanation, including its leading separator, or an empty string.
         hint: String,
     },
-    /// The product answered something the bed does not understand, or refused.
+    /// A program refused a request or gave a response that the testbed does not understand.
     #[error("{program} answered unexpectedly: {detail}")]
     Answer {
-        /// Which program of the product.
+        /// The name of the program.
         program: String,
-        /// What it said.
+        /// The program's response.
         detail: String,
     },
     /// A capture file cannot be read.
@@ -48,7 +48,7 @@ pub enum BedError {
     Capture {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The reason.
         detail: String,
     },
     /// The user asked to stop.
@@ -57,12 +57,12 @@ pub enum BedError {
 }
 
 impl BedError {
-    /// Wraps an operating system error with what was being done to `path`.
+    /// Wraps an operating system error with the operation and its `path`.
     pub fn file(doing: &str, path: &Path, source: io::Error) -> Self {
         Self::Io { what: format!("{doing} {}", path.display()), source }
     }
 
-    /// Wraps an operating system error with what was being done.
+    /// Wraps an operating system error with a description of the operation.
     pub fn io(what: impl Into<String>, source: io::Error) -> Self {
         Self::Io { what: what.into(), source }
     }

@@ -1,4 +1,4 @@
-//! The client's HTTP: one long download that records every pause, and many short connections.
+//! The HTTP client: a long download that records every stall, and many short connections.
 
 use crate::error::BedError;
 use crate::namespace::Namespace;
@@ -15,47 +15,48 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// A download without a byte for this long has failed.
+/// A download fails if it receives nothing for this long.
 const READ_LIMIT: Duration = Duration::from_secs(30);
-/// A short connection that takes longer has failed.
+/// The timeout for a short connection.
 const SHORT_LIMIT: Duration = Duration::from_secs(10);
-/// The longest response head that is understood.
+/// The maximum size of the response headers.
 const HEAD_LIMIT_BYTES: usize = 8192;
-/// Records closer together than this are merged, so that a long download stays small.
+/// Progress records closer together than this are merged, to keep the log of a long download small.
 const RECORD_INTERVAL_NS: u64 = 1_000_000;
 
-/// Connections tried to meet a certain target: with four of them each meets it once in four.
+/// The maximum number of connections opened to reach a specific target. With four targets, each has
+/// a one-in-four chance.
 const CONNECTIONS_MAX: usize = 200;
 
-/// What a download saw.
+/// The record of a download.
 #[derive(Debug, Clone, Default)]
 pub struct DownloadLog {
-    /// Body bytes received in total, by time.
+    /// The cumulative number of body bytes received, over time.
     pub progress: Vec<(Wall, u64)>,
-    /// Length of the body as announced.
+    /// The response's `Content-Length`.
     pub announced_bytes: u64,
-    /// SHA-256 of what came, in hexadecimal.
+    /// The SHA-256 of the received body, in hexadecimal.
     pub sha256: String,
-    /// Which target served it.
+    /// The name of the target that served the download.
     pub target: String,
-    /// Why it ended early, if it did.
+    /// The error, if the download ended early.
     pub failure: Option<String>,
 }
 
 impl DownloadLog {
-    /// Body bytes received.
+    /// Returns the number of body bytes received.
     pub fn bytes(&self) -> u64 {
         self.progress.last().map_or(0, |&(_, total)| total)
     }
 
-    /// The longest time without a new byte that reaches into the window.
+    /// Returns the longest stall that overlaps the window from `from` to `to`.
     pub fn longest_stall_ms(&self, from: Wall, to: Wall) -> f64 {
         let Some(&(end, _)) = self.progress.last() else { return to.ms_since(from) };
         let end = if self.failure.is_some() { to } else { to.min(end) };
         longest_gap(self.progress.iter().map(|&(at, _)| at), from, end).0
     }
 
-    /// Body bytes received by `at`.
+    /// Returns the number of body bytes received by `at`.
     pub fn bytes_at(&self, at: Wall) -> u64 {
         let after = self.progress.partition_point(|&(when, _)| when <= at);
         after.checked_sub(1).and_then(|i| self.progress.get(i)).map_or(0, |&(_, total)| total)
@@ -80,23 +81,24 @@ impl Download {
     /// Starts fetching the large file from the common address, from within `namespace`.
     ///
     /// # Errors
-    /// When the thread cannot start.
+    /// Fails if the thread cannot start.
     pub fn start(namespace: &Namespace) -> Result<Self, BedError> {
         Self::start_from(namespace, None)
     }
 
-    /// Starts fetching the large file from another service address, or port.
+    /// Starts fetching the large file from `server`.
     ///
     /// # Errors
-    /// When the thread cannot start.
+    /// Fails if the thread cannot start.
     pub fn start_at(namespace: &Namespace, server: SocketAddrV4) -> Result<Self, BedError> {
         Self::begin(namespace, server, None)
     }
 
-    /// Starts fetching the large file from the target `wanted`, or any: connections that meet another are given up.
+    /// Starts fetching the large file from the target `wanted`, or from any target if it is `None`.
+    /// Connections that reach another target are closed and retried.
     ///
     /// # Errors
-    /// When the thread cannot start.
+    /// Fails if the thread cannot start.
     pub fn start_from(namespace: &Namespace, wanted: Option<String>) -> Result<Self, BedError> {
         Self::begin(namespace, SocketAddrV4::new(COMMON, HTTP_PORT), wanted)
     }
@@ -118,20 +120,20 @@ impl Download {
         Ok(Self { shared, thread })
     }
 
-    /// Body bytes received so far.
+    /// Returns the number of body bytes received so far.
     pub fn bytes(&self) -> u64 {
         self.shared.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether it has ended, well or not.
+    /// Returns whether the download has ended, successfully or not.
     pub fn is_done(&self) -> bool {
         self.shared.done.load(Ordering::Acquire)
     }
 
-    /// Waits for its end and yields what it saw.
+    /// Waits for the download to end and returns its record.
     ///
     /// # Errors
-    /// When the thread itself failed.
+    /// Fails if the download thread failed.
     pub fn finish(self) -> Result<DownloadLog, BedError> {
         let joined = self.thread.join();
         let ended = joined.map_err(|_| io::Error::other("the download panicked"));
@@ -155,7 +157,8 @@ fn fetch_large(
     result
 }
 
-/// A connection to the wanted target. Which one a connection meets is left to its port.
+/// Opens connections until one reaches the wanted target. The source port determines which target a
+/// connection reaches.
 fn reach(server: SocketAddrV4, wanted: Option<&str>) -> io::Result<(TcpStream, Head, Vec<u8>)> {
     for _ in 0..CONNECTIONS_MAX {
         let mut stream = request(server, &format!("/{LARGE_FILE}"), READ_LIMIT)?;
@@ -193,8 +196,8 @@ fn read_body(
     Err(io::Error::new(ErrorKind::UnexpectedEof, format!("ended after {total} bytes")))
 }
 
-/// Adds a record, or moves the newest one when it belongs to the same millisecond. The first of a
-/// millisecond keeps its time: merging must not shorten a pause before it.
+/// Adds a progress record, or updates the newest record if it is less than a millisecond old. An
+/// updated record keeps its timestamp, so that merging does not distort the stall before it.
 fn record(progress: &mut Vec<(Wall, u64)>, at: Wall, total: u64) {
     match progress.last_mut() {
         Some((since, bytes)) if at.0 - since.0.min(at.0) < RECORD_INTERVAL_NS => *bytes = total,
@@ -218,7 +221,7 @@ struct Head {
     target: String,
 }
 
-/// One read, begun again when a signal interrupts it.
+/// Reads once, retrying if a signal interrupts the read.
 fn read_some(stream: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     loop {
         match stream.read(buffer) {
@@ -263,19 +266,20 @@ fn parse_head(text: &str) -> io::Result<Head> {
     })
 }
 
-/// What came of many short connections.
+/// The results of many short connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ShortConnections {
-    /// Connections each target served.
+    /// The number of connections that each target served.
     pub per_target: BTreeMap<String, u64>,
-    /// Why the others failed.
+    /// The errors of the connections that failed.
     pub failures: Vec<String>,
 }
 
-/// Opens `count` connections from within `namespace`, a few at a time, each asking who serves it.
+/// Opens `count` connections from within `namespace`, a few at a time. Each connection requests the
+/// name of the target that serves it.
 ///
 /// # Errors
-/// When a thread cannot start.
+/// Fails if a thread cannot start.
 pub fn short_connections(namespace: &Namespace, count: u32) -> Result<ShortConnections, BedError> {
     const AT_A_TIME: usize = 4;
     let left = Arc::new(AtomicU32::new(count));
@@ -327,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_and_the_body_bytes_behind_it_are_told_apart() {
+    fn http_headers_are_separated_from_the_first_body_bytes() {
         let text =
             b"HTTP/1.1 200 OK\r\nContent-Length: 7\r\nHoldfast-Target: target2\r\n\r\ntarget2";
         let (head, body) = read_head(&mut text.as_slice()).expect("a head");
@@ -336,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_and_a_cut_head_are_errors() {
+    fn http_error_status_and_incomplete_headers_are_errors() {
         assert!(parse_head("HTTP/1.1 404 Not Found\r\nContent-Length: 1\r\n").is_err());
         assert!(parse_head("HTTP/1.1 200 OK\r\n").is_err());
         assert!(read_head(&mut b"HTTP/1.1 200".as_slice()).is_err());

@@ -1,4 +1,4 @@
-//! Targets that run the product's own program: `holdfast-target`, as an operator would run it.
+//! Runs the `holdfast-target` agent on the targets, as an operator would.
 
 use crate::bed::Bed;
 use crate::error::BedError;
@@ -19,17 +19,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// How the packets of protected flows reach the targets.
+/// The method by which decrypted packets are delivered to the targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
-    /// As they come out of the tunnel.
+    /// Unencapsulated, as they come out of the tunnel.
     Clear,
-    /// Marked; the targets take no others.
+    /// GUE-encapsulated and authenticated. The targets reject all other tunnel traffic.
     Marked,
 }
 
 impl Delivery {
-    /// Its name in the configuration.
+    /// Returns the method's name in the configuration.
     pub fn name(self) -> &'static str {
         match self {
             Self::Clear => "clear",
@@ -38,7 +38,7 @@ impl Delivery {
     }
 }
 
-/// One `holdfast-target` for each target.
+/// The `holdfast-target` agents, one per target.
 #[derive(Debug)]
 pub struct Followers {
     programs: Programs,
@@ -54,10 +54,10 @@ struct Follower {
 }
 
 impl Followers {
-    /// Makes every target's certificate and configuration. Starts nothing.
+    /// Creates every target's certificate and configuration, without starting the agents.
     ///
     /// # Errors
-    /// When the tool refuses.
+    /// Fails if the `holdfast` CLI fails.
     pub fn prepare(
         bed: &Bed,
         cluster: &Cluster,
@@ -82,7 +82,7 @@ impl Followers {
         Ok(Self { programs: programs.clone(), folder, followers })
     }
 
-    /// The one on a member's host; its number is the one behind the other targets'.
+    /// Prepares the agent on a member's host. Its number follows the numbers of the other targets.
     fn on_member(
         cluster: &Cluster,
         programs: &Programs,
@@ -105,10 +105,10 @@ impl Followers {
         Ok(Follower { number, config, process: None })
     }
 
-    /// Starts the program on target `number`, or starts it again.
+    /// Starts or restarts the agent on target `number`.
     ///
     /// # Errors
-    /// When there is no such target or it cannot start.
+    /// Fails if there is no such target or the agent cannot start.
     pub fn start(&mut self, bed: &Bed, number: u8) -> Result<(), BedError> {
         let targets = bed.topology.targets.len();
         let namespace = match bed.member_target() {
@@ -127,11 +127,11 @@ impl Followers {
         Ok(())
     }
 
-    /// Tells the program of target `number` that IPv6 is served as well, and starts it anew if it runs. Its host must
-    /// have IPv6.
+    /// Adds the IPv6 service to the configuration of target `number`, and restarts its agent if it
+    /// is running. The host must have IPv6 enabled.
     ///
     /// # Errors
-    /// When there is no such target or it cannot start.
+    /// Fails if there is no such target or the agent cannot start.
     pub fn serve_ipv6(&mut self, bed: &Bed, number: u8) -> Result<(), BedError> {
         let follower = self.follower(number)?;
         let (path, runs) = (follower.config.clone(), follower.process.is_some());
@@ -152,10 +152,10 @@ impl Followers {
         Ok(())
     }
 
-    /// Starts the program on every target and waits until each follows an owner.
+    /// Starts the agent on every target and waits until each agent follows an owner.
     ///
     /// # Errors
-    /// When one does not within `limit`.
+    /// Fails if an agent does not follow an owner within `limit`.
     pub fn start_all(&mut self, bed: &Bed, limit: Duration) -> Result<(), BedError> {
         for number in self.numbers() {
             self.start(bed, number)?;
@@ -168,10 +168,10 @@ impl Followers {
         followed.map(drop).map_err(|error| self.explain(error))
     }
 
-    /// Ends the program on target `number` in order.
+    /// Stops the agent on target `number` gracefully.
     ///
     /// # Errors
-    /// When there is no such target.
+    /// Fails if there is no such target.
     pub fn stop(&mut self, number: u8) -> Result<(), BedError> {
         let follower = self.follower(number)?;
         if let Some(mut process) = follower.process.take() {
@@ -180,10 +180,11 @@ impl Followers {
         Ok(())
     }
 
-    /// Has target `number` take what proves it from `folder`, as an operator does, without an end of its program.
+    /// Installs new credentials from `folder` on target `number` without restarting its agent, as
+    /// an operator would.
     ///
     /// # Errors
-    /// When there is no such target or the program refuses the folder.
+    /// Fails if there is no such target or the agent rejects the directory.
     pub fn renew(&mut self, number: u8, folder: &Path) -> Result<(), BedError> {
         let mut command = Command::new(&self.programs.holdfast_target);
         let follower = self.follower(number)?;
@@ -195,10 +196,10 @@ impl Followers {
         Ok(())
     }
 
-    /// What `holdfast-target status --json` says on target `number`.
+    /// Returns the output of `holdfast-target status --json` for target `number`.
     ///
     /// # Errors
-    /// When it has not written its state yet.
+    /// Fails if the agent has not written its state yet.
     pub fn status(&self, number: u8) -> Result<Value, BedError> {
         let mut command = Command::new(&self.programs.holdfast_target);
         command.args(["status", "--json", "--state"]).arg(self.state(number));
@@ -209,29 +210,30 @@ impl Followers {
         })
     }
 
-    /// Member and epoch that target `number` follows.
+    /// Returns the member and epoch of the owner that target `number` follows.
     pub fn owner(&self, number: u8) -> Option<(u64, u64)> {
         let status = self.status(number).ok()?;
         let field = |name: &str| status.pointer(&format!("/owner/{name}")).and_then(Value::as_u64);
         Some((field("member")?, field("epoch")?))
     }
 
-    /// A number in the status of target `number`; 0 when it is not there.
+    /// Returns the number at a JSON `pointer` in the status of target `number`, or 0 if it is
+    /// missing.
     pub fn count(&self, number: u8, pointer: &str) -> u64 {
         let status = self.status(number).unwrap_or_default();
         status.pointer(pointer).and_then(Value::as_u64).unwrap_or(0)
     }
 
-    /// Fails when a program has ended.
+    /// Checks that all started agents are still running.
     ///
     /// # Errors
-    /// With its last words.
+    /// Fails with the last log lines of an agent that has exited.
     pub fn expect_running(&mut self) -> Result<(), BedError> {
         let started = self.followers.iter_mut().filter_map(|follower| follower.process.as_mut());
         started.into_iter().try_for_each(Process::expect_running)
     }
 
-    /// The end of every program's log.
+    /// Returns the last lines of every agent's log.
     pub fn last_words(&self, lines: usize) -> String {
         let words = self.followers.iter().map(|follower| {
             let words = crate::process::tail(&self.log(follower.number), lines);
@@ -240,7 +242,7 @@ impl Followers {
         words.collect()
     }
 
-    /// Adds the programs' last words to a failed wait.
+    /// Adds the agents' last log lines to a timeout error.
     pub fn explain(&self, error: BedError) -> BedError {
         match error {
             BedError::Timeout { what, waited_ms, .. } => {
@@ -250,12 +252,12 @@ impl Followers {
         }
     }
 
-    /// Numbers of all targets.
+    /// Returns the numbers of all targets.
     pub fn numbers(&self) -> Vec<u8> {
         self.followers.iter().map(|follower| follower.number).collect()
     }
 
-    /// Where target `number` writes its log.
+    /// Returns the path of the agent's log on target `number`.
     pub fn log(&self, number: u8) -> PathBuf {
         self.folder.join(format!("target-{number}.log"))
     }
@@ -273,7 +275,8 @@ impl Followers {
     }
 }
 
-/// In the folder of the cluster's certificates, so that paths are short.
+/// Returns a target's configuration. The file goes into the cluster's certificate directory, so it
+/// can use short relative paths.
 fn configuration(number: u8, name: &str, members: &[u8], delivery: Delivery) -> String {
     configuration_at(target_address(number), "inside", number, name, members, delivery)
 }

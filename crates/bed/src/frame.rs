@@ -1,9 +1,9 @@
-//! What the bed reads out of a captured frame. An observer's parser, written apart from the
-//! product's on purpose: it must not share the product's mistakes.
+//! A parser for captured frames. It is deliberately independent of Holdfast's parser, so that the
+//! two do not share bugs.
 
 use std::net::Ipv4Addr;
 
-/// A captured Ethernet frame, as far as the bed cares.
+/// The fields of a captured Ethernet frame that the testbed uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
     /// An IPv4 ARP packet.
@@ -17,14 +17,15 @@ pub enum Frame {
 /// An IPv4 ARP packet (RFC 826).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Arp {
-    /// Address the sender speaks for.
+    /// The sender's IP address.
     pub sender: Ipv4Addr,
-    /// Address it speaks about or asks for.
+    /// The target IP address.
     pub target: Ipv4Addr,
 }
 
 impl Arp {
-    /// Whether it announces `address` unasked: sender and target are the same (RFC 5227).
+    /// Returns whether this is a gratuitous ARP for `address`: sender and target are the same (RFC
+    /// 5227).
     pub fn announces(&self, address: Ipv4Addr) -> bool {
         self.sender == address && self.target == address
     }
@@ -37,7 +38,7 @@ pub struct Ipv4 {
     pub source: Ipv4Addr,
     /// Destination address.
     pub destination: Ipv4Addr,
-    /// What it carries.
+    /// The payload.
     pub content: Content,
 }
 
@@ -59,7 +60,7 @@ pub enum Content {
     Udp,
     /// An ICMP message.
     Icmp,
-    /// A later fragment, or a protocol of no interest, or cut too short to tell.
+    /// A non-initial fragment, another protocol, or a packet too short to classify.
     Other,
 }
 
@@ -88,7 +89,7 @@ impl Ike {
     /// Exchange type of INFORMATIONAL.
     pub const INFORMATIONAL: u8 = 37;
 
-    /// The RFC's name of the exchange.
+    /// Returns the name of the exchange, as in the RFC.
     pub fn exchange_name(&self) -> &'static str {
         match self.exchange {
             Self::SA_INIT => "IKE_SA_INIT",
@@ -111,7 +112,7 @@ pub struct Esp {
     pub iv: u64,
 }
 
-/// Parses an Ethernet frame. `None` when it is cut short before its type is clear.
+/// Parses an Ethernet frame. Returns `None` if the Ethernet header is truncated.
 pub fn parse_ethernet(frame: &[u8]) -> Option<Frame> {
     let ether_type = u16_at(frame, 12)?;
     let payload = frame.get(14..)?;
@@ -122,7 +123,7 @@ pub fn parse_ethernet(frame: &[u8]) -> Option<Frame> {
     })
 }
 
-/// Parses an IPv4 packet, as captures on a TUN device hold them.
+/// Parses a bare IPv4 packet, as captured on a TUN device.
 pub fn parse_ipv4(packet: &[u8]) -> Option<Ipv4> {
     let first = *packet.first()?;
     if first >> 4 != 4 {
@@ -281,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn esp_is_read_plain_and_encapsulated() {
+    fn esp_is_parsed_with_and_without_udp_encapsulation() {
         let expected = Content::Esp(Esp { spi: 0x1234, sequence: 9, iv: 77 });
         assert_eq!(content(50, &esp(0x1234, 9, 77)), expected);
         assert_eq!(content(17, &udp(4500, &esp(0x1234, 9, 77))), expected);
     }
 
     #[test]
-    fn ike_is_read_on_both_ports() {
+    fn ike_is_parsed_on_ports_500_and_4500() {
         let message = ike(Ike::AUTH, true, 1);
         let Content::Ike(on_500) = content(17, &udp(500, &message)) else { panic!("no IKE") };
         assert_eq!(
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn keepalives_resets_and_the_rest_are_told_apart() {
+    fn keepalives_tcp_resets_udp_and_icmp_are_classified() {
         assert_eq!(content(17, &udp(4500, &[0xff])), Content::Keepalive);
         assert_eq!(content(17, &udp(53, &[1, 2])), Content::Udp);
         let mut segment = [0u8; 20];
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn announcements_name_the_same_address_twice() {
+    fn gratuitous_arp_has_the_same_sender_and_target() {
         let frame = ethernet([2; 6], 0x0806, &arp(B, B, [2; 6]));
         let Some(Frame::Arp(packet)) = parse_ethernet(&frame) else { panic!("no ARP") };
         assert!(packet.announces(B));
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn no_cut_frame_is_misread() {
+    fn truncated_frames_are_never_misparsed() {
         let whole = ethernet([2; 6], 0x0800, &ipv4(A, B, 17, &udp(4500, &esp(1, 2, 3))));
         for length in 0..whole.len() {
             let parsed = parse_ethernet(&whole[..length]);

@@ -1,17 +1,19 @@
-//! A client with a kernel of its own: strongSwan whose ESP is Linux's, which knows transport mode as
-//! well; the one in user space does not.
+//! A client with its own kernel. Its strongSwan uses Linux's ESP, which supports transport mode,
+//! unlike the user-space implementation.
 //!
-//! The kernel is Debian's user-mode Linux, an ordinary process that needs no virtual machine. Its root is
-//! this machine's, read-only, so it has the same programs; what it writes goes to the folder it was given. One that gets
-//! further packages has a root of its own, with these in it, that forgets what is written.
+//! The kernel is Debian's user-mode Linux, an ordinary process that needs no virtual machine. The
+//! guest mounts this machine's root read-only, so it has the same programs, and writes to a shared
+//! directory. A guest with additional packages gets an overlay root that contains them, and whose
+//! changes are discarded.
 //!
 //! ```text
-//!   bed      folder/job-1.sh  --written-->  guest runs it
+//!   testbed  folder/job-1.sh  --written-->  guest runs it
 //!            folder/job-1.out, job-1.code   <--written--
-//!            swanctl  --a device of its own-->  charon
+//!            swanctl  --control interface-->  charon
 //! ```
 //!
-//! Starting a program in the guest takes hundreds of times as long as here, so what can run here does.
+//! Starting a program in the guest is hundreds of times slower than on the host, so everything that
+//! can run on the host does.
 
 use crate::bed::Bed;
 use crate::error::BedError;
@@ -33,29 +35,29 @@ use std::time::Duration;
 /// The kernel of Debian's package `user-mode-linux`, and its modules.
 const KERNEL: &str = "/usr/bin/linux.uml";
 const MODULES: &str = "/usr/lib/uml/modules";
-/// Modules for ESP in the kernel and what strongSwan's proposals need.
+/// Kernel modules for ESP and for the algorithms in strongSwan's proposals.
 const WANTED: &str = "xfrm_user esp4 esp6 gcm ccm ctr seqiv echainiv authenc authencesn cbc";
-/// What other programs ask for: the old interface to ESP, tunnel devices, and a root with further packages.
+/// Kernel modules for other clients: PF_KEY, TUN devices and the overlay root.
 const WANTED_BY_OTHERS: &str = "af_key tun overlay";
-/// The device towards the outside wire, at this machine's end.
+/// The host-side TAP device that leads to the outside network.
 const TAP: &str = "guest";
-/// The device over which charon is controlled, at both ends, and their addresses.
+/// The name of the interface for controlling charon, and its host and guest addresses.
 const CONTROL: &str = "control";
 const CONTROL_ENDS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 98, 0, 1), Ipv4Addr::new(10, 98, 0, 2)];
-/// Long enough for a crowded machine.
+/// A timeout long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Where a guest is.
+/// The network location of a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// On the outside wire, with this address.
+    /// On the outside network, with this address.
     Outside(Ipv4Addr),
-    /// Behind a NAT that has this address there; its own is [`PRIVATE`].
+    /// Behind a NAT with this outside address. The guest's own address is [`PRIVATE`].
     BehindNat(Ipv4Addr),
 }
 
 impl Place {
-    /// What the guest calls itself.
+    /// Returns the address of the guest's own interface.
     pub const fn own_address(self) -> Ipv4Addr {
         match self {
             Self::Outside(address) => address,
@@ -63,17 +65,17 @@ impl Place {
         }
     }
 
-    /// Where it is seen on the outside wire.
+    /// Returns the guest's address as seen on the outside network.
     pub const fn outer_address(self) -> Ipv4Addr {
         let (Self::Outside(address) | Self::BehindNat(address)) = self;
         address
     }
 }
 
-/// A running guest. Dropping it ends it.
+/// A running guest, which is stopped on drop.
 #[derive(Debug)]
 pub struct Guest {
-    // Order matters: what runs ends before the namespace it runs in.
+    // Drop order matters: processes must stop before their namespace is removed.
     process: Process,
     host: Namespace,
     folder: PathBuf,
@@ -81,11 +83,11 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// Boots a client `name` in its place, and starts its charon with one connection
-    /// to the common address. Nothing is initiated yet.
+    /// Boots the client `name` at `place`, and starts charon with one connection to the common
+    /// address. The connection is not initiated.
     ///
     /// # Errors
-    /// When the machine refuses, or the guest does not come up.
+    /// Fails if a system operation fails or the guest does not start.
     pub fn start(
         bed: &Bed,
         name: &str,
@@ -95,10 +97,11 @@ impl Guest {
         Self::start_with(bed, name, place, &client_configuration(connection), &Daemon::default())
     }
 
-    /// Boots a client `name` in its place, and starts its charon with the given swanctl.conf and settings of the daemon.
+    /// Boots the client `name` at `place`, and starts charon with the given swanctl.conf and daemon
+    /// settings.
     ///
     /// # Errors
-    /// When the machine refuses, or the guest does not come up.
+    /// Fails if a system operation fails or the guest does not start.
     pub fn start_with(
         bed: &Bed,
         name: &str,
@@ -122,11 +125,11 @@ impl Guest {
         Ok(guest)
     }
 
-    /// Boots a host `name` in its place, with the programs of this machine and of `packages`, a folder of unpacked ones.
-    /// None of them runs yet.
+    /// Boots the host `name` at `place`, without starting any client software. The guest has this
+    /// machine's programs, and the programs in `packages`, a directory of unpacked packages.
     ///
     /// # Errors
-    /// When the machine refuses, or the guest does not come up.
+    /// Fails if a system operation fails or the guest does not start.
     pub fn boot(
         bed: &Bed,
         name: &str,
@@ -140,7 +143,7 @@ impl Guest {
             "tuntap add {CONTROL} mode tap\nlink set {CONTROL} up\naddr add {here}/24 dev {CONTROL}\n"
         ))?;
         let folder = bed.folder(name);
-        // What a guest before had there would look like its own.
+        // Remove the files of a previous guest, which would be mistaken for this guest's files.
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).map_err(|e| BedError::file("create", &folder, e))?;
         write(&folder, "init", &init(&folder, place, packages))?;
@@ -161,28 +164,28 @@ impl Guest {
         Ok(guest)
     }
 
-    /// Writes a file of its folder, which it sees at the same path.
+    /// Writes a file into the shared directory, which the guest sees at the same path.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// Fails if the file cannot be written.
     pub fn write(&self, name: &str, text: &str) -> Result<(), BedError> {
         write(&self.folder, name, text)
     }
 
-    /// Has its charon know this connection instead of the one before, which stays up if it is.
+    /// Replaces charon's connection configuration. An established tunnel stays up.
     ///
     /// # Errors
-    /// When charon does not like it.
+    /// Fails if charon rejects the configuration.
     pub fn configure(&self, connection: &Connection) -> Result<(), BedError> {
         self.write("swanctl/swanctl.conf", &client_configuration(connection))?;
         self.control("--load-all").map(drop)
     }
 
-    /// Has its charon know another swanctl.conf and other settings of the daemon, but for its plugins, which stay. What is
-    /// up stays up.
+    /// Replaces charon's swanctl.conf and daemon settings. The loaded plugins do not change, and
+    /// established tunnels stay up.
     ///
     /// # Errors
-    /// When charon does not like them.
+    /// Fails if charon rejects the configuration.
     pub fn configure_with(&self, swanctl_conf: &str, daemon: &Daemon) -> Result<(), BedError> {
         self.write("strongswan.conf", &settings(&self.folder, daemon))?;
         self.write("swanctl/swanctl.conf", swanctl_conf)?;
@@ -190,10 +193,11 @@ impl Guest {
         self.control("--load-all --clear").map(drop)
     }
 
-    /// Gives it addresses of IPv6 on the outside wire. Until then it is without, as all hosts of the bed.
+    /// Enables IPv6 and adds `addresses` on the outside network. Like all testbed hosts, the guest
+    /// starts with IPv6 disabled.
     ///
     /// # Errors
-    /// When its kernel refuses.
+    /// Fails if the guest's kernel rejects the change.
     pub fn add_ipv6(&self, addresses: &[Ipv6Addr]) -> Result<(), BedError> {
         let allow = "for of in all default lo outside; do\n\
                      echo 0 > /proc/sys/net/ipv6/conf/$of/disable_ipv6 || exit 1\ndone\n";
@@ -202,33 +206,33 @@ impl Guest {
         self.run(&script).map(drop)
     }
 
-    /// Runs a shell script in the guest and yields what it printed.
+    /// Runs a shell script in the guest and returns its output.
     ///
     /// # Errors
-    /// When it does not end with 0, or not in time.
+    /// Fails if the script exits with a non-zero status or times out.
     pub fn run(&self, script: &str) -> Result<String, BedError> {
         let job = self.begin(script)?;
         self.finish(job, PATIENCE)
     }
 
-    /// Starts a shell script in the guest. One runs at a time.
+    /// Starts a shell script in the guest and returns its job number. Scripts run one at a time.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// Fails if the script cannot be written.
     pub fn begin(&self, script: &str) -> Result<u32, BedError> {
         let job = self.jobs.get() + 1;
         self.jobs.set(job);
         let (draft, path) = (self.folder.join("draft"), self.folder.join(format!("job-{job}.sh")));
         fs::write(&draft, script).map_err(|e| BedError::file("write", &draft, e))?;
-        // Whole or not there.
+        // Rename atomically, so that the guest never sees a partial script.
         fs::rename(&draft, &path).map_err(|e| BedError::file("write", &path, e))?;
         Ok(job)
     }
 
-    /// Waits for the end of a script and yields what it printed.
+    /// Waits for a script to finish and returns its output.
     ///
     /// # Errors
-    /// When it does not end with 0, or not in time.
+    /// Fails if the script exits with a non-zero status or times out.
     pub fn finish(&self, job: u32, patience: Duration) -> Result<String, BedError> {
         let code = self.folder.join(format!("job-{job}.code"));
         let code = wait_until("the end of a script in the guest", patience, || {
@@ -243,10 +247,10 @@ impl Guest {
         Err(BedError::Tool { program: "a script in the guest".to_owned(), detail })
     }
 
-    /// Runs swanctl for its charon.
+    /// Runs swanctl against the guest's charon.
     ///
     /// # Errors
-    /// When swanctl reports a failure.
+    /// Fails if swanctl reports a failure.
     pub fn control(&self, arguments: &str) -> Result<String, BedError> {
         let (verb, rest) = arguments.split_once(' ').unwrap_or((arguments, ""));
         let mut command = Command::new("ip");
@@ -258,14 +262,14 @@ impl Guest {
         finish("swanctl", &mut command, None)
     }
 
-    /// The end of its console and of charon's log.
+    /// Returns the last lines of the guest's console and of charon's log.
     pub fn last_words(&self, lines: usize) -> String {
         let charon = tail(&self.folder.join("charon.log"), lines);
         format!("{}\n{charon}", self.process.last_words(lines))
     }
 }
 
-/// The command line of a guest's kernel.
+/// Returns the command line of a guest's kernel.
 fn kernel(name: &str, folder: &Path) -> [String; 14] {
     let folder = folder.display();
     [
@@ -286,7 +290,7 @@ fn kernel(name: &str, folder: &Path) -> [String; 14] {
     ]
 }
 
-/// Where its charon is controlled.
+/// Returns the URI of the VICI socket of the guest's charon.
 fn vici() -> String {
     let [_, there] = CONTROL_ENDS;
     format!("tcp://{there}:4502")
@@ -296,9 +300,10 @@ fn settings(folder: &Path, daemon: &Daemon) -> String {
     settings_of("charon-systemd", folder, daemon)
 }
 
-/// The settings of one of strongSwan's programs in a guest with this folder, which [`Guest::control`] reaches then.
+/// Returns the strongswan.conf for a strongSwan `program` in the guest that uses `folder`. The
+/// settings let [`Guest::control`] reach the program.
 pub(crate) fn settings_of(program: &str, folder: &Path, daemon: &Daemon) -> String {
-    // No peer is to hear of that device.
+    // Do not advertise the control interface to peers.
     let ignored = format!("interfaces_ignore = {CONTROL}\n{}", daemon.settings);
     let daemon = Daemon { settings: ignored, ..daemon.clone() };
     daemon_configuration(program, folder, &vici(), Esp::Kernel, &daemon)
@@ -309,11 +314,11 @@ fn write(folder: &Path, name: &str, text: &str) -> Result<(), BedError> {
     fs::write(&path, text).map_err(|e| BedError::file("write", &path, e))
 }
 
-/// How the guest finds modules when one of its programs or its kernel asks for them.
+/// The modprobe wrapper through which the guest's programs and kernel load modules.
 const MODPROBE: &str = "#!/bin/sh\nexec /sbin/modprobe -d /run/modules \"$@\"\n";
 
-/// The first process of the guest. The root is read-only, so everything that is written has a place of
-/// its own: `/run` in memory, and the folder, which it shares with this machine.
+/// Returns the guest's init script. The root is read-only, so writes go to `/run`, which is in
+/// memory, or to the directory shared with the host.
 fn init(folder: &Path, place: Place, packages: Option<&Path>) -> String {
     let (folder, address) = (folder.display(), place.own_address());
     let [_, control] = CONTROL_ENDS;
@@ -355,7 +360,8 @@ exec chroot $root /bin/bash {folder}/serve
     )
 }
 
-/// A root that can be written, with `packages` over this machine's programs.
+/// Returns the script that mounts a writable overlay root, with `packages` on top of the host's
+/// root.
 fn own_root(packages: &Path, folder: &impl Display) -> String {
     let packages = packages.display();
     format!(
@@ -376,7 +382,7 @@ mount -t hostfs -o {folder} none $root{folder}"
     )
 }
 
-/// Runs what is asked for, one script after the other.
+/// Returns the script that runs submitted jobs in order.
 fn serve(folder: &Path) -> String {
     let folder = folder.display();
     format!(

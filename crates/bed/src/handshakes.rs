@@ -1,12 +1,13 @@
-//! How many peers a second a gateway lets in: Holdfast alone, Holdfast with three members, and strongSwan's charon, each
-//! under the same swarm.
+//! Measures the IKE handshake rate of single-member Holdfast, three-member Holdfast and
+//! strongSwan's charon, all with the same emulated peers.
 //!
 //! ```text
-//!   swarm (one thread) == outside wire == common address: holdfastd, three of them, or charon
-//!                                          '-- processor time of their processes
+//!   swarm (one thread) == outside network == common address: one or three holdfastd, or charon
+//!                                             '-- CPU time of their processes
 //! ```
 //!
-//! Each round starts everything anew; the systems take turns. Charon does ESP in user space, as its kernel here cannot.
+//! The systems take turns, and each round restarts everything. charon does ESP in user space,
+//! because the kernel here does not support it.
 
 use crate::bed::{Bed, BedOptions};
 use crate::error::BedError;
@@ -21,33 +22,34 @@ use std::fmt::Write;
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// Starting up takes its time; anything longer has failed.
+/// The timeout for a gateway to start.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
-/// Peers that connect before anything is timed.
+/// The number of peers that connect before timing starts.
 const WARM_UP: usize = 200;
-/// Fewer than have either system demand cookies, or refuse one address so many at once.
+/// The number of concurrent handshakes. It is below the thresholds at which either system demands
+/// cookies or limits a single address.
 const AT_ONCE: usize = 24;
 const CHARON_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x03, 0x01];
-/// Ticks of a process's times in a second (`man 5 proc`: fixed for programs).
+/// Clock ticks per second in `/proc/PID/stat` (fixed for user space; see `man 5 proc`).
 const TICKS_PER_S: f64 = 100.0;
 
-/// Who lets peers in.
+/// The gateway under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Gateway {
-    /// A cluster of one, pinned to one processor.
+    /// A single-member cluster, pinned to one CPU.
     HoldfastAlone,
     /// Three members, each with its log on this machine's disk.
     HoldfastThree,
-    /// strongSwan, pinned to one processor.
+    /// strongSwan, pinned to one CPU.
     Charon,
 }
 
 impl Gateway {
-    /// All of them, in the order they take turns.
+    /// All gateways, in the order in which they are measured.
     pub const ALL: [Self; 3] = [Self::Charon, Self::HoldfastAlone, Self::HoldfastThree];
 
-    /// What a reader calls it.
+    /// Returns the gateway's display name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -58,38 +60,38 @@ impl Gateway {
     }
 }
 
-/// One round of one gateway.
+/// The result of one round for one gateway.
 #[derive(Debug, Clone, Serialize)]
 pub struct Round {
-    /// Whose.
+    /// The gateway that was measured.
     pub gateway: Gateway,
-    /// Peers that connected while it was timed.
+    /// The number of peers that connected during the timed period.
     pub peers: usize,
-    /// By the clock.
+    /// Handshakes per second of wall-clock time.
     pub per_second: f64,
-    /// Processor time of the gateway's processes, all members together.
+    /// CPU time per handshake, in microseconds, summed over all members.
     pub cpu_us_each: f64,
-    /// Memory of the process that answers that came with these peers, in octets a peer.
+    /// The growth of the responding process's resident memory, in bytes per peer.
     pub resident_octets_each: f64,
 }
 
-/// What is to be measured.
+/// Options for the handshake benchmark.
 #[derive(Debug, Clone)]
 pub struct HandshakeOptions {
-    /// Where the product's programs are.
+    /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// Peers in each round.
+    /// The number of peers in each round.
     pub peers: usize,
-    /// Rounds of each gateway.
+    /// The number of rounds per gateway.
     pub rounds: usize,
-    /// Which gateways.
+    /// The gateways to measure.
     pub gateways: Vec<Gateway>,
 }
 
-/// Measures all rounds, telling each as it ends.
+/// Runs all rounds, and calls `tell` with each result.
 ///
 /// # Errors
-/// When a gateway does not start, or peers stop to get in.
+/// Fails if a gateway does not start or stops accepting peers.
 pub fn measure(
     options: &HandshakeOptions,
     tell: &mut impl FnMut(&Round),
@@ -109,7 +111,7 @@ pub fn measure(
     Ok(rounds)
 }
 
-/// A line for each round.
+/// Formats the rounds as CSV, one line per round.
 #[must_use]
 pub fn csv(rounds: &[Round]) -> String {
     let mut text = String::from("gateway,peers,per_second,cpu_us_each,resident_octets_each\n");
@@ -143,7 +145,7 @@ fn holdfast(options: &HandshakeOptions, gateway: Gateway, members: u8) -> Result
     if members == 1 {
         processes.iter().try_for_each(|process| pin(*process))?;
     }
-    // The one that answers comes first.
+    // Put the owner's process first.
     let answers = cluster.process_id(owner);
     processes.sort_by_key(|process| Some(*process) != answers);
     let swarm = Swarm::join_at(&bed.topology, Pace { at_once: AT_ONCE, nice: 0 })?;
@@ -165,7 +167,8 @@ fn charon(options: &HandshakeOptions) -> Result<Round, BedError> {
     time(Gateway::Charon, swarm, &[charon.process_id()], options.peers)
 }
 
-/// Nothing that would slow it down: no log of each exchange, tables for many SAs, no cookies, no routes.
+/// Settings that avoid slowing charon down: no per-exchange logging, large SA tables, no cookies,
+/// no routes.
 const CHARON_SETTINGS: &str = "dos_protection = no
   install_routes = no
   ikesa_table_size = 16384
@@ -219,13 +222,14 @@ secrets {{
     )
 }
 
-/// Has a process with all its threads run on the last processor, away from most interrupts.
+/// Pins all threads of a process to the last CPU, away from most interrupts.
 fn pin(process: u32) -> Result<(), BedError> {
     let last = std::thread::available_parallelism().map_or(0, |count| count.get() - 1);
     run("taskset", &["-a", "-c", "-p", &last.to_string(), &process.to_string()]).map(drop)
 }
 
-/// Times peers that connect to what `processes` are, of which the first answers.
+/// Times the handshakes of `peers` peers with a gateway. The first of the gateway's `processes` is
+/// the responder.
 fn time(
     gateway: Gateway,
     mut swarm: Swarm,
@@ -249,13 +253,13 @@ fn time(
     })
 }
 
-/// Processor time of a process so far, in seconds.
+/// Returns the CPU time that a process has used, in seconds.
 fn cpu_s(process: u32) -> f64 {
     cpu_s_in(&fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default())
 }
 
 fn cpu_s_in(text: &str) -> f64 {
-    // Its name may have blanks; what follows is the third field.
+    // The process name may contain spaces. The third field follows its closing parenthesis.
     let fields = text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     let ticks = fields.skip(11).take(2).filter_map(|field| field.parse::<u32>().ok());
     ticks.map(f64::from).sum::<f64>() / TICKS_PER_S
@@ -273,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_tells_its_time_and_memory() {
+    fn cpu_time_and_resident_memory_are_read_from_proc() {
         let text = "71 (a (b) c) S 1 71 71 0 -1 4194560 893 0 0 0 150 25 0 0 20 0 3 0 9 0 0";
         assert!((cpu_s_in(text) - 1.75).abs() < 1e-9);
         assert!(cpu_s_in("").abs() < 1e-9);
@@ -281,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_is_one_line_with_as_many_fields_as_the_head() {
+    fn handshake_csv_rows_have_as_many_fields_as_the_header() {
         let round = Round {
             gateway: Gateway::HoldfastAlone,
             peers: 5_000,

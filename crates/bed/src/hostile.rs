@@ -1,5 +1,5 @@
-//! A stranger on the outside wire: it hears what the client sends and sends whatever it likes, in
-//! anybody's name.
+//! An unauthenticated test host on the outside network. It records the client's packets and sends
+//! arbitrary packets from any source address.
 //!
 //! ```text
 //!   client                 stranger (198.51.100.66)
@@ -25,80 +25,81 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-/// The stranger's own address.
+/// The address of the unauthenticated host on the outside network.
 pub const STRANGER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 66);
-/// The address of a stranger on the inside wire.
+/// The address of the unauthenticated host on the inside network.
 pub const INSIDE_STRANGER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 66);
 /// IP protocol number of ESP.
 pub const PROTOCOL_ESP: u8 = 50;
-/// Port of IKE.
+/// The UDP port of IKE.
 pub const PORT_IKE: u16 = 500;
-/// Port of IKE and ESP through NAT.
+/// The UDP port of IKE and ESP with NAT traversal.
 pub const PORT_NAT_TRAVERSAL: u16 = 4500;
 
 const PROTOCOL_UDP: u8 = 17;
 const IPV4_HEADER_LEN: usize = 20;
 const UDP_HEADER_LEN: usize = 8;
 const ETHERNET_HEADER_LEN: usize = 14;
-/// More than the longest frame of the bed.
+/// A snap length larger than any frame in the testbed.
 const SNAP_BYTES: &str = "2048";
 /// Kernel buffer of the capture.
 const BUFFER_KIB: &str = "16384";
 const INSIDE_STRANGER_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x01, 0x02];
 const STRANGER_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x01, 0x01];
-/// Pause after each packet: some thousand packets a second, so that what is missing in a counter
-/// was not lost in a full ring before it.
+/// The pause after each packet. It limits the rate to a few thousand packets per second, so that no
+/// packet is lost in a full ring before it is counted.
 const PACE: Duration = Duration::from_micros(250);
 
-/// A further host on the outside wire. Dropping it removes it.
+/// An unauthenticated host on the outside network, which is removed on drop.
 #[derive(Debug)]
 pub struct Stranger {
-    /// Where it lives: another IPsec client may be started there.
+    /// The host's namespace, in which another IPsec client can be started.
     pub namespace: Namespace,
 }
 
 impl Stranger {
-    /// Connects it to the outside wire.
+    /// Attaches the host to the outside network.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if the namespace or link cannot be created.
     pub fn join(topology: &Topology) -> Result<Self, BedError> {
         let namespace = topology.join_outside("stranger", STRANGER, STRANGER_MAC)?;
         Ok(Self { namespace })
     }
 
-    /// Sends whole IPv4 packets to the common address, whatever their headers say of their
-    /// origin. The kernel only fills in the header checksum.
+    /// Sends raw IPv4 packets to the common address, with any source address. The kernel only fills
+    /// in the header checksum.
     ///
     /// # Errors
-    /// When a packet cannot be sent.
+    /// Fails if a packet cannot be sent.
     pub fn send(&self, packets: Vec<Vec<u8>>) -> Result<(), BedError> {
         send_from(&self.namespace, COMMON, packets)
     }
 }
 
-/// A further host on the inside wire. Dropping it removes it.
+/// An unauthenticated host on the inside network, which is removed on drop.
 #[derive(Debug)]
 pub struct InsideStranger {
     namespace: Namespace,
 }
 
 impl InsideStranger {
-    /// Connects it to the inside wire.
+    /// Attaches the host to the inside network.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if the namespace or link cannot be created.
     pub fn join(topology: &Topology) -> Result<Self, BedError> {
         let namespace = topology.join_inside("insider", INSIDE_STRANGER, INSIDE_STRANGER_MAC)?;
         Ok(Self { namespace })
     }
 
-    /// Sends whole IPv4 packets to the station of `neighbour`, whatever their headers say.
+    /// Sends raw IPv4 packets to the MAC address of `neighbour`, regardless of their destination
+    /// address.
     ///
     /// # Errors
-    /// When a packet cannot be sent.
+    /// Fails if a packet cannot be sent.
     pub fn send(&self, neighbour: Ipv4Addr, packets: Vec<Vec<u8>>) -> Result<(), BedError> {
-        // A raw socket goes by the packet's own destination: this sends it the wanted way.
+        // A raw socket routes by the packet's own destination, so add routes via `neighbour`.
         let destinations: BTreeSet<Ipv4Addr> = packets
             .iter()
             .filter_map(|packet| Some(Ipv4Addr::from(*packet.get(16..)?.first_chunk::<4>()?)))
@@ -124,7 +125,7 @@ fn send_from(
 }
 
 fn send_raw(neighbour: Ipv4Addr, packets: &[Vec<u8>]) -> io::Result<()> {
-    // With this protocol packets come with their headers.
+    // With `IPPROTO_RAW`, the caller supplies the IP header.
     let socket = socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::RAW))?;
     let to = SocketAddrV4::new(neighbour, 0);
     for packet in packets {
@@ -134,12 +135,12 @@ fn send_raw(neighbour: Ipv4Addr, packets: &[Vec<u8>]) -> io::Result<()> {
     Ok(())
 }
 
-/// An IPv4 packet to the common address.
+/// Builds an IPv4 packet to the common address.
 pub fn ipv4(source: Ipv4Addr, protocol: u8, payload: &[u8]) -> Vec<u8> {
     ipv4_between(source, COMMON, protocol, payload)
 }
 
-/// A UDP packet, without a checksum.
+/// Builds a UDP packet without a checksum.
 pub fn udp_between(from: SocketAddrV4, to: SocketAddrV4, payload: &[u8]) -> Vec<u8> {
     ipv4_between(*from.ip(), *to.ip(), PROTOCOL_UDP, &udp_header(from, to.port(), payload))
 }
@@ -156,12 +157,12 @@ fn ipv4_between(source: Ipv4Addr, to: Ipv4Addr, protocol: u8, payload: &[u8]) ->
     packet
 }
 
-/// A UDP packet to the common address, without a checksum.
+/// Builds a UDP packet to the common address, without a checksum.
 pub fn udp(source: SocketAddrV4, port: u16, payload: &[u8]) -> Vec<u8> {
     ipv4(*source.ip(), PROTOCOL_UDP, &udp_header(source, port, payload))
 }
 
-/// Header and payload.
+/// Builds a UDP header followed by `payload`.
 fn udp_header(source: SocketAddrV4, port: u16, payload: &[u8]) -> Vec<u8> {
     let length = u16::try_from(UDP_HEADER_LEN + payload.len()).unwrap_or(u16::MAX);
     let mut datagram = Vec::new();
@@ -181,23 +182,23 @@ pub enum Kind {
     Esp,
 }
 
-/// A message overheard, without its IP and UDP headers.
+/// A captured IKE message or ESP packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// What it is.
+    /// The type of the message.
     pub kind: Kind,
-    /// The whole IPv4 packet, for exact repetition.
+    /// The whole IPv4 packet, for an exact replay.
     pub packet: Vec<u8>,
-    /// The IKE message or ESP packet in it.
+    /// The IKE message or ESP packet, without the IP and UDP headers.
     pub content: Vec<u8>,
 }
 
 impl Message {
-    /// The IPv4 packet's message, if it is IKE or ESP in one piece.
+    /// Parses an IPv4 packet that contains a complete IKE message or ESP packet.
     pub fn parse(packet: &[u8]) -> Option<Self> {
         let header_length = usize::from(packet.first()? & 15) * 4;
         let total = usize::from(u16::from_be_bytes(*packet.get(2..)?.first_chunk()?));
-        // Without the padding of a short frame.
+        // Strip the Ethernet padding of a short frame.
         let packet = packet.get(..total)?;
         let payload = packet.get(header_length..)?;
         let (kind, content) = match *packet.get(9)? {
@@ -208,7 +209,7 @@ impl Message {
         Some(Self { kind, packet: packet.to_vec(), content: content.to_vec() })
     }
 
-    /// SPI and sequence number of an ESP packet.
+    /// Returns the SPI and sequence number of an ESP packet.
     pub fn spi_and_sequence(&self) -> Option<(u32, u32)> {
         let (spi, rest) = self.content.split_first_chunk()?;
         let sequence = rest.first_chunk()?;
@@ -228,7 +229,7 @@ fn parse_udp(datagram: &[u8]) -> Option<(Kind, &[u8])> {
     }
 }
 
-/// Everything the client sends, whole, readable while it goes on.
+/// A full-length capture of the client's packets that can be read while it runs.
 #[derive(Debug)]
 pub struct Overheard {
     file: PathBuf,
@@ -236,15 +237,15 @@ pub struct Overheard {
 }
 
 impl Overheard {
-    /// Starts listening at the far end of the client's link.
+    /// Starts capturing at the far end of the client's link.
     ///
     /// # Errors
-    /// When tcpdump does not start to listen.
+    /// Fails if tcpdump does not start listening.
     pub fn start(bed: &Bed) -> Result<Self, BedError> {
         let file = bed.memory_path("overheard.pcap");
         let path = file.display().to_string();
         let log = file.with_extension("log");
-        // Immediate: each frame is in the file as soon as it was on the wire.
+        // Immediate mode writes each frame to the file as soon as it is captured.
         let command = [
             "tcpdump",
             "-n",
@@ -273,10 +274,10 @@ impl Overheard {
         Ok(Self { file, tcpdump })
     }
 
-    /// The client's messages of one kind so far, in order.
+    /// Returns the client's messages of one kind so far, in order.
     ///
     /// # Errors
-    /// When nothing could be read at all.
+    /// Fails if the capture is unreadable and no message was found.
     pub fn messages(&self, kind: Kind) -> Result<Vec<Message>, BedError> {
         let mut messages = Vec::new();
         let read = read_frames(&self.file, |_, frame| {
@@ -293,7 +294,7 @@ impl Overheard {
         }
     }
 
-    /// Ends listening.
+    /// Stops the capture.
     pub fn stop(&mut self) {
         self.tcpdump.stop(Signal::INT);
     }
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_told_apart_by_port_and_marker() {
+    fn ike_and_esp_are_distinguished_by_port_and_non_esp_marker() {
         assert_eq!(parsed(500, b"ike"), Some((Kind::Ike, b"ike".to_vec())));
         assert_eq!(parsed(4500, b"\0\0\0\0ike"), Some((Kind::Ike, b"ike".to_vec())));
         assert_eq!(parsed(4500, b"\0\0\x01\0esp"), Some((Kind::Esp, b"\0\0\x01\0esp".to_vec())));
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn an_esp_packet_tells_spi_and_number() {
+    fn spi_and_sequence_number_are_read_from_an_esp_packet() {
         let packet = ipv4(STRANGER, PROTOCOL_ESP, &[0, 0, 1, 2, 0, 0, 0, 9, 77]);
         let message = Message::parse(&packet).expect("ESP");
         assert_eq!(message.spi_and_sequence(), Some((258, 9)));

@@ -1,6 +1,7 @@
 //! Partial failures of a member's links: the carrier stays up while frames are dropped or delayed.
 //!
-//! Frames are dropped at the link's far end, as a faulty switch would drop them, so the member sees no error.
+//! Frames are dropped at the link's far end, as a faulty switch would drop them, so the member sees
+//! no error.
 
 use crate::error::BedError;
 use crate::process::run_with_input;
@@ -9,7 +10,8 @@ use serde::Serialize;
 
 /// The share of frames that a lossy link drops in each direction.
 const LOSS_PERCENT: u8 = 50;
-/// The parameters of a slow link. Heartbeats alone need more than this rate, so the queue stays full.
+/// The parameters of a slow link. Heartbeats alone need more than this rate, so the queue stays
+/// full.
 const SLOW_QUEUE: [&str; 7] = ["tbf", "rate", "64kbit", "burst", "2kb", "latency", "400ms"];
 
 /// A link of a member.
@@ -42,7 +44,7 @@ impl Link {
         if self == Self::Management { "mgmt" } else { self.name() }
     }
 
-    /// Returns the device at which this link of `member` ends among the wires.
+    /// Returns the device at the bridge end of this link of `member`.
     pub fn far_end(self, member: u8) -> String {
         let suffix = match self {
             Self::Outside => "out",
@@ -52,7 +54,8 @@ impl Link {
         format!("m{member}-{suffix}")
     }
 
-    /// Returns the length above which a frame counts as large. Members rarely send each other full-size frames.
+    /// Returns the length above which a frame counts as large. Members rarely send each other
+    /// full-size frames.
     fn large_bytes(self) -> u16 {
         if self == Self::Management { 300 } else { 1_000 }
     }
@@ -72,7 +75,8 @@ pub enum Impairment {
     Lossy,
     /// The link drops large frames in both directions.
     DropsLarge,
-    /// The link carries 64 kbit/s in each direction and delays frames by up to 400 ms. Only the management link can be slow.
+    /// The link carries 64 kbit/s in each direction and delays frames by up to 400 ms. Only the
+    /// management link can be slow.
     Slow,
 }
 
@@ -92,7 +96,7 @@ impl Impairment {
     /// Impairs one link of `member` until [`Self::end`] is called or the testbed is removed.
     ///
     /// # Errors
-    /// When `nft` or `tc` refuses.
+    /// Fails if `nft` or `tc` fails.
     pub fn begin(self, topology: &Topology, member: u8, link: Link) -> Result<(), BedError> {
         let both = &["ingress", "egress"][..];
         // At the far end, ingress is what the member sends.
@@ -119,7 +123,7 @@ impl Impairment {
     /// Repairs the link.
     ///
     /// # Errors
-    /// When the link is not impaired in this way.
+    /// Fails if the link is not impaired in this way.
     pub fn end(self, topology: &Topology, member: u8, link: Link) -> Result<(), BedError> {
         if self == Self::Slow {
             return change_queues(topology, member, link, "del", &[]);

@@ -1,7 +1,7 @@
-//! What a bed leaves behind when it is killed itself, told by its name and removed.
+//! Finds and removes the namespaces and directories that a killed testbed left behind.
 //!
-//! Everything a bed makes carries the process id of its maker, so that nobody else's things, and
-//! no running bed's, are ever touched.
+//! Every name contains the ID of the process that created it, so cleanup never touches unrelated
+//! resources or those of a running testbed.
 
 use crate::error::BedError;
 use crate::process::run;
@@ -10,41 +10,42 @@ use std::process;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tempfile::TempDir;
 
-/// Start of every namespace's name, before the process id.
+/// The prefix of every namespace name, before the process ID.
 const NAMESPACE_FAMILY: &str = "hf";
-/// Start of every folder's name, before the process id.
+/// The prefix of every directory name, before the process ID.
 const FOLDER_FAMILY: &str = "holdfast-bed-";
-/// Memory file system for what is large and need not outlive the bed.
+/// The tmpfs for large files that need not outlive the testbed.
 pub(crate) const MEMORY_FOLDER: &str = "/dev/shm";
 
-/// A namespace prefix no other bed on this machine uses.
+/// Returns a namespace prefix that no other testbed on this machine uses.
 pub fn unique_prefix() -> String {
     static BEDS: AtomicU32 = AtomicU32::new(0);
     let bed = BEDS.fetch_add(1, Ordering::Relaxed);
     format!("{NAMESPACE_FAMILY}{}x{bed}-", process::id())
 }
 
-/// A temporary folder in `parent`, removed on drop.
+/// Creates a temporary directory in `parent`, which is removed on drop.
 ///
 /// # Errors
-/// When it cannot be made.
+/// Fails if the directory cannot be created.
 pub fn folder_in(parent: &Path) -> Result<TempDir, BedError> {
     let prefix = format!("{FOLDER_FAMILY}{}-", process::id());
     let made = tempfile::Builder::new().prefix(&prefix).tempdir_in(parent);
     made.map_err(|e| BedError::file("create a folder in", parent, e))
 }
 
-/// Removes what beds that no longer run have left, and tells the names.
+/// Removes the leftovers of testbeds that are no longer running, and returns their names.
 ///
 /// # Errors
-/// When the namespaces cannot be listed.
+/// Fails if the namespaces cannot be listed.
 pub fn clean_up_orphans() -> Result<Vec<String>, BedError> {
     clean_up(&|id| !Path::new(&format!("/proc/{id}")).exists())
 }
 
-/// Removes everything this process made. For a panic hook: it takes no lock and needs no guard.
+/// Removes everything that this process created. Suitable for a panic hook, because it takes no
+/// lock and needs no guard.
 pub fn clean_up_own() {
-    // There is nobody left to tell of a failure.
+    // There is no caller to report a failure to.
     let _ = clean_up(&|id| id == process::id());
 }
 
@@ -64,7 +65,8 @@ fn clean_up(applies: &dyn Fn(u32) -> bool) -> Result<Vec<String>, BedError> {
     Ok(removed)
 }
 
-/// Kills what runs in a namespace and deletes it. Failures are ignored: it may be gone already.
+/// Kills the processes in a namespace and deletes it. Errors are ignored, because the namespace may
+/// already be gone.
 pub(crate) fn remove_namespace(name: &str) {
     let processes = run("ip", &["netns", "pids", name]).unwrap_or_default();
     let ids: Vec<&str> = processes.split_whitespace().collect();
@@ -76,13 +78,12 @@ pub(crate) fn remove_namespace(name: &str) {
     let _ = run("ip", &["netns", "del", name]);
 }
 
-/// Unmounts what is mounted in a folder, so that it can be removed. A disk of a bed is a file in
-/// the same folder.
+/// Unmounts everything below `folder`, so that the directory can be removed.
 fn unmount_below(folder: &Path) {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let points = mounts.lines().filter_map(|line| line.split_whitespace().nth(1));
     for point in points.filter(|point| Path::new(point).starts_with(folder)) {
-        // A process that waits for a frozen file system cannot even be killed.
+        // A process that is blocked on a frozen file system cannot be killed.
         let _ = run("fsfreeze", &["--unfreeze", point]);
         let _ = run("umount", &["-l", point]);
     }
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn makers_are_read_from_names_and_strangers_have_none() {
+    fn creator_pid_is_parsed_from_testbed_names_only() {
         assert_eq!(namespace_maker("hf123x0-client"), Some(123));
         assert_eq!(folder_maker(Path::new("/dev/shm/holdfast-bed-77-AbC")), Some(77));
         for stranger in ["hfmine", "somebody-else", "hf12-client", "hfoxx"] {
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_one_process_differ_and_lead_back_to_it() {
+    fn testbed_names_are_unique_and_contain_the_process_id() {
         let (first, second) = (unique_prefix(), unique_prefix());
         assert_ne!(first, second);
         assert_eq!(namespace_maker(&first), Some(process::id()));

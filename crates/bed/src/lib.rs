@@ -1,8 +1,8 @@
-//! The test bed: a small network in namespaces with a real IPsec client, real web servers, the
-//! product's own daemons, and instruments that believe none of them.
+//! The testbed: a small network of namespaces with a real IPsec client, real web servers and
+//! Holdfast's daemons, observed by independent instruments.
 //!
-//! What it is: development only, for the demo and for the tests of the root package. What it is
-//! not: part of the product, or a simulation. Everything on its wires is sent by real programs.
+//! This crate is for development only: it runs the demo and the tests of the root package. It is
+//! not part of the product, and it is not a simulation. Real programs send all of its traffic.
 //!
 //! ```text
 //!  client namespace                 members' namespaces                 targets' namespaces
@@ -14,19 +14,20 @@
 //!     capture                            captures                         captures
 //!        '----------------> one file per sender --> wire (pure) <------------'
 //!                                                    |
-//!   probe log, download log ----------------------> report --> promises, JSON, picture
+//!   probe log, download log ----------------------> report --> guarantees, JSON, chart
 //! ```
 //!
-//! Contract:
-//! * the bed needs root, `ip`, `ethtool`, `tcpdump`, strongSwan and nginx; it touches nothing
-//!   outside its own namespaces and temporary folders;
-//! * every guard removes what it made on drop, in the order in which that is possible; a killed
-//!   bed's leftovers are found by their names and removed by `holdfast-demo cleanup`;
-//! * a figure comes from a capture or from the client's side, never from the daemon's word;
-//! * each frame is captured where its sender's link ends, so it counts once and its sender is
-//!   known by the port;
-//! * the product's crates are not used, but for [`swarm`], whose peers only have to be many;
-//! * findings are computed by pure code with tests of its own: [`wire`], [`probe`], [`report`],
+//! Design rules:
+//! * The testbed needs root, `ip`, `ethtool`, `tcpdump`, strongSwan and nginx. It changes nothing
+//!   outside its own namespaces and temporary directories.
+//! * Every guard removes its resources on drop, in dependency order. If a testbed is killed,
+//!   `holdfast-demo cleanup` finds its leftovers by name and removes them.
+//! * Results come from packet captures or from the client, never from the daemon's own reports.
+//! * Each frame is captured at the far end of its sender's link, so it is counted once and its
+//!   sender is identified by the port.
+//! * Holdfast's own crates are not used, except in [`swarm`], which only needs to provide many
+//!   peers.
+//! * Results are computed by pure code with its own tests: [`wire`], [`probe`], [`report`],
 //!   [`failover::parts`], [`failover::stats`], [`chaos::fault`], [`chaos::speech`],
 //!   [`chaos::deliveries`], [`chaos::resets`].
 #![forbid(unsafe_code)]

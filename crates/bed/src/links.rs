@@ -1,8 +1,8 @@
-//! Captures on every link of the bed, outside, inside and management, and what the inside links
-//! tell about the packets that came out of the tunnels.
+//! Captures every outside, inside and management link of the testbed, and extracts the decrypted
+//! packets from the captures.
 //!
-//! Each link is captured at its far end, what its owner sends only: together they hold each frame
-//! once, with its sender known by the port.
+//! Each link is captured at its far end, and only in the direction that its host sends. The
+//! captures therefore hold each frame once, and the port identifies the sender.
 
 use crate::bed::Bed;
 use crate::capture::{Capture, CaptureFile, read_frames};
@@ -16,14 +16,14 @@ use crate::wire::{OutsideWire, Sender, Tap};
 use std::fs;
 use std::net::Ipv4Addr;
 
-/// The wires of the bed.
+/// One of the testbed's networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wire {
     /// Towards the peers.
     Outside,
     /// Towards the targets.
     Inside,
-    /// Between members, and to the targets' programs.
+    /// Between the members, and to the targets' agents.
     Management,
 }
 
@@ -36,15 +36,16 @@ pub struct EveryLink {
 /// Finished captures of every link.
 #[derive(Debug)]
 pub struct Links {
-    /// Each link with whose it is.
+    /// Each link's network and capture.
     pub taps: Vec<(Wire, Tap)>,
 }
 
 impl EveryLink {
-    /// Starts capturing; `clients` is how many there are, the bed's own one included.
+    /// Starts the captures. `clients` is the number of clients, including the testbed's default
+    /// client.
     ///
     /// # Errors
-    /// When a capture does not start.
+    /// Fails if a capture does not start.
     pub fn start(bed: &Bed, clients: u8) -> Result<Self, BedError> {
         let links = links_of(bed, clients);
         let ends: Vec<String> = links.iter().map(|(.., end)| end.clone()).collect();
@@ -60,10 +61,10 @@ impl EveryLink {
         Ok(Self { captures: captures.collect() })
     }
 
-    /// Ends all captures.
+    /// Stops all captures.
     ///
     /// # Errors
-    /// When one of them is not known to be complete.
+    /// Fails if a capture is or may be incomplete.
     pub fn finish(self) -> Result<Links, BedError> {
         let finish = |(wire, sender, capture): (Wire, Sender, Capture)| {
             let file: CaptureFile = capture.finish()?;
@@ -78,7 +79,7 @@ impl EveryLink {
     }
 }
 
-/// Every link with its wire, whose it is and its far end.
+/// Returns the network, sender and far-end device of every link.
 fn links_of(bed: &Bed, clients: u8) -> Vec<(Wire, Sender, String)> {
     let clients = (1..=clients).map(|n| (Wire::Outside, Sender::Client, far_end(n)));
     let members = (1..).take(bed.topology.members.len()).flat_map(|n| {
@@ -97,24 +98,24 @@ fn links_of(bed: &Bed, clients: u8) -> Vec<(Wire, Sender, String)> {
 }
 
 impl Links {
-    /// What the outside wire proves.
+    /// Analyses the captures of the outside network.
     ///
     /// # Errors
-    /// When a capture cannot be read.
+    /// Fails if a capture cannot be read.
     pub fn outside(&self) -> Result<OutsideWire, BedError> {
         let outside = self.of(Wire::Outside).cloned().collect::<Vec<_>>();
         OutsideWire::read(&outside)
     }
 
-    /// The links of one wire.
+    /// Returns the captures of one network.
     pub fn of(&self, wire: Wire) -> impl Iterator<Item = &Tap> {
         self.taps.iter().filter(move |(of, _)| *of == wire).map(|(_, tap)| tap)
     }
 
-    /// The packets between clients and services on one wire, in order of time.
+    /// Returns the packets between clients and services on one network, in time order.
     ///
     /// # Errors
-    /// When a capture cannot be read.
+    /// Fails if a capture cannot be read.
     pub fn inner_packets(&self, wire: Wire) -> Result<Vec<InnerPacket>, BedError> {
         let mut packets = Vec::new();
         for tap in self.of(wire) {
@@ -126,10 +127,10 @@ impl Links {
         Ok(packets)
     }
 
-    /// The raw bytes of every capture of one sender on one wire.
+    /// Returns the raw bytes of all capture files of one sender on one network.
     ///
     /// # Errors
-    /// When a file cannot be read.
+    /// Fails if a file cannot be read.
     pub fn bytes_of(&self, wire: Wire, sender: Sender) -> Result<Vec<u8>, BedError> {
         let mut bytes = Vec::new();
         for tap in self.of(wire).filter(|tap| tap.sender == sender) {
@@ -139,10 +140,11 @@ impl Links {
         Ok(bytes)
     }
 
-    /// Times and lengths of the frames that `sender` sent to `destination` on one wire.
+    /// Returns the times and captured lengths of the frames that `sender` sent to `destination` on
+    /// one network.
     ///
     /// # Errors
-    /// When a capture cannot be read.
+    /// Fails if a capture cannot be read.
     pub fn frames_between(
         &self,
         wire: Wire,
@@ -163,28 +165,28 @@ impl Links {
     }
 }
 
-/// A packet between a client's inner address and a service, in clear or in a mark.
+/// A packet between a client's inner address and a service, plain or GUE-encapsulated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InnerPacket {
-    /// When.
+    /// The capture time.
     pub at: Wall,
-    /// Through whose port.
+    /// The host that sent the frame.
     pub sender: Sender,
-    /// To which station.
+    /// The destination MAC address.
     pub to: [u8; 6],
     /// The client's inner address.
     pub client: Ipv4Addr,
-    /// Whether it comes from the client; else it is an answer.
+    /// Whether the packet is from the client rather than a reply to it.
     pub from_client: bool,
-    /// Whether it is a TCP segment.
+    /// Whether the packet is a TCP segment.
     pub tcp: bool,
-    /// Whether it came in a mark.
+    /// Whether the packet was GUE-encapsulated.
     pub marked: bool,
 }
 
-/// Network that the clients' inner addresses are of.
+/// The /16 prefix of the clients' inner addresses.
 const INNER_NETWORK: [u8; 2] = [10, 77];
-/// UDP port of marked packets.
+/// The UDP port of GUE-encapsulated packets.
 const MARK_PORT: [u8; 2] = 6080_u16.to_be_bytes();
 
 impl InnerPacket {
@@ -198,13 +200,14 @@ impl InnerPacket {
         Some(Self { at, sender, to, client, from_client, tcp, marked: marked.is_some() })
     }
 
-    /// The member whose inside port this is addressed to, of so many.
+    /// Returns the member, from 1 to `members`, whose inside MAC address is the frame's
+    /// destination.
     pub fn to_member(&self, members: u8) -> Option<u8> {
         (1..=members).find(|number| member_inside_mac(*number) == self.to)
     }
 }
 
-/// The client's address, and whether the packet comes from it.
+/// Returns the client's address, and whether the client sent the packet.
 fn ends(packet: &Ipv4) -> Option<(Ipv4Addr, bool)> {
     let is_client = |address: Ipv4Addr| address.octets().starts_with(&INNER_NETWORK);
     match (packet.source, packet.destination) {
@@ -214,7 +217,8 @@ fn ends(packet: &Ipv4) -> Option<(Ipv4Addr, bool)> {
     }
 }
 
-/// The packet in a mark: IPv4 and UDP without options, then GUE (variant 0, so many words long).
+/// Returns the inner packet of a GUE frame: IPv4 without options, UDP, then a variable-length GUE
+/// variant 0 header.
 fn in_mark(frame: &[u8]) -> Option<&[u8]> {
     let udp = frame.get(14 + 20..)?;
     let is_udp = frame.get(14) == Some(&0x45) && frame.get(14 + 9) == Some(&17);
@@ -233,7 +237,7 @@ mod tests {
     const FROM: Sender = Sender::Member(2);
 
     #[test]
-    fn a_packet_of_a_client_is_found_in_clear_and_in_a_mark() {
+    fn client_packet_is_parsed_with_and_without_gue_encapsulation() {
         let inner = ipv4(CLIENT_INNER, COMMON, 6, &[0; 20]);
         let clear = ethernet([2; 6], 0x0800, &inner);
         let clear = InnerPacket::parse(AT, FROM, &clear).expect("a packet");
@@ -247,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_tells_which_member_it_goes_to_and_strangers_are_no_clients() {
+    fn reply_is_attributed_to_its_member_and_non_client_packets_are_ignored() {
         let mut answer = ethernet([2; 6], 0x0800, &ipv4(COMMON, CLIENT_INNER, 6, &[0; 20]));
         answer[..6].copy_from_slice(&member_inside_mac(3));
         let answer = InnerPacket::parse(AT, Sender::Target(1), &answer).expect("a packet");

@@ -1,10 +1,10 @@
-//! A member on a machine of its own: the appliance's disk image, started by an emulator, with network cards
-//! on a PCI bus behind an IOMMU.
+//! A member in a virtual machine: the appliance's disk image running under QEMU, with PCI NICs
+//! behind an IOMMU.
 //!
 //! ```text
-//!   scripts/image --> disk --> UEFI --> Debian --> holdfastd --vfio-pci--> cards --> wires of the bed
+//!   scripts/image --> disk --> UEFI --> Debian --> holdfastd --vfio-pci--> NICs --> testbed networks
 //!                                          ^
-//!                                          ssh, over the management wire
+//!                                          ssh, over the management network
 //! ```
 
 mod card;
@@ -29,19 +29,19 @@ use std::time::Duration;
 /// The emulator, and the firmware of Debian's package `ovmf`.
 const EMULATOR: &str = "qemu-system-x86_64";
 const FIRMWARE: &str = "/usr/share/ovmf/OVMF.fd";
-/// Larger than the image, as disks are.
+/// The disk size. Like a real disk, it is larger than the image.
 const DISK: &str = "8G";
-/// What is plugged in beside it, for files.
+/// The size of the second disk, which is used to transfer files.
 const STICK: &str = "512M";
-/// An emulated processor pays for what protects a real one, its clock is the host's, and where it has half a core a
-/// busy member is silent for longer than its watchdog waits.
+/// Kernel options for emulation. CPU mitigations only slow an emulated CPU down, the clock is the
+/// host's, and with half a core a busy member can miss its watchdog deadline.
 const KERNEL: &str = "mitigations=off tsc=reliable systemd.service_watchdogs=no";
-/// The management card's place on the bus.
+/// The PCI slot of the management NIC.
 const MANAGEMENT_SLOT: u8 = 2;
-/// An emulated machine starts in minutes where it has half a core.
+/// The timeout for the VM, which takes minutes to boot on half a core.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// A running machine. Dropping it is pulling its plug.
+/// A running virtual machine, which is powered off on drop.
 #[derive(Debug)]
 pub struct Machine {
     process: Process,
@@ -49,18 +49,18 @@ pub struct Machine {
     key: PathBuf,
     stick: PathBuf,
     monitor: PathBuf,
-    /// How the emulator was started.
+    /// The QEMU command line.
     words: Vec<String>,
     slots: Vec<[Slot; 2]>,
 }
 
 impl Machine {
-    /// Builds the image of member `number` with the script of the source in `root`, and switches the machine on
-    /// in that member's place. Its programs are those of the folder `programs`. It has a pair of each of `cards`,
-    /// and serves through the first.
+    /// Builds the disk image for member `number` and boots it in that member's place. `source`
+    /// holds the root of the source tree and the directory of the Holdfast binaries. The VM has a
+    /// pair of each NIC model in `cards`, and serves traffic through the first pair.
     ///
     /// # Errors
-    /// When the image cannot be built, or the emulator does not start.
+    /// Fails if the image cannot be built or QEMU does not start.
     pub fn start(
         bed: &Bed,
         cluster: &Cluster,
@@ -71,10 +71,10 @@ impl Machine {
         Self::start_with(bed, cluster, number, cards, source, |_| Ok(()))
     }
 
-    /// Like [`Self::start`], with a disk that `change` was done to.
+    /// Like [`Self::start`], but calls `change` on the disk image before booting.
     ///
     /// # Errors
-    /// When the image cannot be built or changed, or the emulator does not start.
+    /// Fails if the image cannot be built or changed, or QEMU does not start.
     pub fn start_with(
         bed: &Bed,
         cluster: &Cluster,
@@ -107,10 +107,10 @@ impl Machine {
         Ok(Self { process, number, key, stick, monitor, words, slots })
     }
 
-    /// Has its member start anew and serve through the pair of `card`, told of `mtu` if any.
+    /// Restarts the member on the NIC pair of model `card`, with `mtu` if given.
     ///
     /// # Errors
-    /// When it has no such cards, or does not obey.
+    /// Fails if the machine has no such NICs or does not run the command.
     pub fn serve_through(
         &self,
         bed: &Bed,
@@ -144,10 +144,11 @@ impl Machine {
         self.serve_as(bed, &text, "")
     }
 
-    /// Has its member start anew and serve through a bond of `cards` on each side, with these options of DPDK's.
+    /// Restarts the member with a bond of `cards` on each side, using the given DPDK bonding
+    /// `options`.
     ///
     /// # Errors
-    /// When it has no such cards, or does not obey.
+    /// Fails if the machine has no such NICs or does not run the command.
     pub fn serve_through_bonds(
         &self,
         bed: &Bed,
@@ -166,9 +167,10 @@ impl Machine {
         self.serve_as(bed, &text, "")
     }
 
-    /// Has its member start anew with this configuration, once the cards are ready by a script.
+    /// Restarts the member with `configuration`, after running the script `cards` to prepare the
+    /// NICs.
     fn serve_as(&self, bed: &Bed, configuration: &str, cards: &str) -> Result<(), BedError> {
-        // The member has started only once it is fit.
+        // Start without blocking: the unit only counts as started once the member is healthy.
         let script = format!(
             "systemctl stop holdfastd; cat >/etc/holdfast/holdfast.toml <<'END'\n{configuration}\nEND\n\
              {cards}systemctl restart holdfast-host && systemctl --no-block start holdfastd"
@@ -176,34 +178,35 @@ impl Machine {
         self.run(bed, &script).map(drop)
     }
 
-    /// Pulls the cable of a card, or plugs it in again.
+    /// Connects or disconnects a NIC's virtual cable.
     ///
     /// # Errors
-    /// When the emulator does not obey.
+    /// Fails if QEMU rejects the command.
     pub fn plug(&self, card: Card, side: Side, is_in: bool) -> Result<(), BedError> {
         let state = if is_in { "on" } else { "off" };
         let order = format!("set_link {} {state}", card::wire(card, side));
         monitor::order(&self.monitor, &order).map(drop)
     }
 
-    /// Has the functions that lend those of `card` reset them.
+    /// Makes the physical functions reset the virtual functions of `card`.
     ///
     /// # Errors
-    /// When the machine does not obey.
+    /// Fails if the machine does not run the command.
     pub fn reset(&self, bed: &Bed, card: Card) -> Result<(), BedError> {
         let scripts: Vec<String> = self.pair(card).map(Slot::reset).collect();
         self.run(bed, &scripts.join("; ")).map(drop)
     }
 
-    /// Whether an interrupt of `card` has reached DPDK's driver since its member started.
+    /// Returns whether DPDK's driver has received an interrupt from `card` since the member
+    /// started.
     ///
     /// # Errors
-    /// When the machine does not answer.
+    /// Fails if the machine does not respond.
     pub fn was_told(&self, bed: &Bed, card: Card) -> Result<bool, BedError> {
         let interrupts = self.run(bed, "grep vfio /proc/interrupts || true")?;
         let addresses: Vec<String> = self.pair(card).map(Slot::address).collect();
         let own = interrupts.lines().filter(|line| addresses.iter().any(|own| line.contains(own)));
-        // A count for each processor follows the number.
+        // The IRQ number is followed by one count per CPU.
         let came = |line: &str| {
             let counts = line.split_whitespace().skip(1).map_while(|word| word.parse::<u64>().ok());
             counts.sum::<u64>() > 0
@@ -215,10 +218,10 @@ impl Machine {
         self.slots.iter().flatten().copied().filter(move |slot| slot.card == card)
     }
 
-    /// Waits until it lets a visitor in.
+    /// Waits until the machine accepts SSH logins.
     ///
     /// # Errors
-    /// When it does not in time, or has ended.
+    /// Fails on timeout, or if QEMU has exited.
     pub fn wait_until_up(&mut self, bed: &Bed) -> Result<(), BedError> {
         let up = wait_until("the machine to start", PATIENCE, || {
             self.process.expect_running()?;
@@ -227,10 +230,10 @@ impl Machine {
         up.map(drop)
     }
 
-    /// Runs a command on it, as an operator would, and yields what it printed.
+    /// Runs a command on the machine over SSH and returns its output.
     ///
     /// # Errors
-    /// When it does not let us in, or the command fails.
+    /// Fails if the login or the command fails.
     pub fn run(&self, bed: &Bed, command: &str) -> Result<String, BedError> {
         let visitor: &Namespace = bed.topology.member(self.number)?;
         let mut words = self.visit();
@@ -238,17 +241,18 @@ impl Machine {
         visitor.run(&words.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    /// Copies a file to `there` on it, by way of a stick: its own network card is slow where it is emulated.
+    /// Copies a file to the path `there` on the machine. The copy goes through a second disk,
+    /// because the emulated NIC is slow.
     ///
     /// # Errors
-    /// When it does not let us in, or has no room.
+    /// Fails if the login fails or there is not enough space.
     pub fn send(&self, bed: &Bed, file: &Path, there: &str) -> Result<(), BedError> {
         const DEVICE: &str = "/dev/disk/by-id/virtio-stick";
         let write = |e| BedError::file("write", &self.stick, e);
         let mut stick = File::options().write(true).open(&self.stick).map_err(write)?;
         let length = File::open(file).and_then(|mut file| io::copy(&mut file, &mut stick));
         let length = length.map_err(write)?;
-        // What it read of the file before is out of date.
+        // Flush the guest's cache of the disk's previous contents.
         let script = format!(
             "blockdev --flushbufs {DEVICE} && \
              dd if={DEVICE} of={there} bs=1M iflag=count_bytes count={length} status=none"
@@ -256,14 +260,15 @@ impl Machine {
         self.run(bed, &script).map(drop)
     }
 
-    /// How a visitor gets in.
+    /// Returns the SSH command line for logging in to the machine.
     fn visit(&self) -> Vec<String> {
         let words = format!("{} root@{}", self.ssh(), management_address(self.number));
         words.split(' ').map(str::to_owned).collect()
     }
 
-    /// The SSH client with what it needs to be let in, for who is in the namespace of its member. An emulated
-    /// processor takes seconds to let somebody in, so one connection serves many visits, and its cipher is in hardware.
+    /// Returns the SSH command with the options needed to log in from the member's namespace. A
+    /// login takes seconds on an emulated CPU, so sessions share one connection, which uses a
+    /// hardware-accelerated cipher.
     pub fn ssh(&self) -> String {
         let key = self.key.display();
         format!(
@@ -274,14 +279,15 @@ impl Machine {
         )
     }
 
-    /// Stores it with its memory, switches it off, and has it go on from there as another generation of itself.
+    /// Saves the VM's memory, powers it off, and resumes it from the snapshot with a new VM
+    /// generation ID.
     ///
     /// # Errors
-    /// When the emulator does not obey, or cannot go on.
+    /// Fails if QEMU rejects a command or cannot resume.
     pub fn rewind(&mut self, bed: &Bed) -> Result<(), BedError> {
         let memory = self.monitor.with_extension("memory");
         let file = memory.display();
-        // With its two halves of a second at the end, most of the time is writing a gigabyte.
+        // Raise the bandwidth limit: most of the time is spent writing a gigabyte of memory.
         monitor::order(&self.monitor, "migrate_set_parameter max-bandwidth 4G")?;
         monitor::order(&self.monitor, &format!("migrate -d \"exec:cat >{file}\""))?;
         wait_until("the machine's memory to be stored", PATIENCE, || {
@@ -297,18 +303,18 @@ impl Machine {
         Ok(())
     }
 
-    /// Switches it off, as a power failure does.
+    /// Powers the machine off abruptly.
     pub fn pull_the_plug(mut self) {
         self.process.kill_now();
     }
 
-    /// The end of its console.
+    /// Returns the last lines of the machine's console.
     pub fn last_words(&self, lines: usize) -> String {
         self.process.last_words(lines)
     }
 }
 
-/// What lets the machine have its address on the management wire, and a visitor in.
+/// Writes the machine's management network configuration and its authorized SSH key.
 fn write_access(folder: &Path, key: &Path, number: u8) -> Result<(), BedError> {
     let path = key.display().to_string();
     run("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &path])?;
@@ -319,12 +325,12 @@ fn write_access(folder: &Path, key: &Path, number: u8) -> Result<(), BedError> {
     let own = format!("Path=pci-0000:00:{MANAGEMENT_SLOT:02x}.0*");
     let management = format!("[Match]\n{own}\n\n[Network]\nAddress={address}/24\n");
     fs::write(folder.join("10-management.network"), management).map_err(write)?;
-    // Cards that wait for their turn are no network of the kernel's.
+    // Keep the kernel's network manager away from the other NICs.
     let others = "[Match]\nType=ether\n\n[Link]\nUnmanaged=yes\n";
     fs::write(folder.join("20-others.network"), others).map_err(write)
 }
 
-/// The PCI addresses of the pair of `card`, or of the first one.
+/// Returns the PCI addresses of the NIC pair of model `card`, or of the first pair.
 fn addresses(slots: &[[Slot; 2]], card: Option<Card>) -> Result<[String; 2], BedError> {
     let wanted = |pair: &&[Slot; 2]| card.is_none_or(|card| pair.iter().all(|s| s.card == card));
     let pair = slots.iter().find(wanted).ok_or_else(|| BedError::Answer {
@@ -334,20 +340,22 @@ fn addresses(slots: &[[Slot; 2]], card: Option<Card>) -> Result<[String; 2], Bed
     Ok(pair.map(Slot::address))
 }
 
-/// A machine of two processors, with room for two more, an IOMMU, a disk and its cards.
+/// Returns the QEMU command line: two CPUs (up to four), an IOMMU, the disks and the NICs.
 fn command_line(number: u8, disks: [&Path; 2], monitor: &Path, slots: &[[Slot; 2]]) -> Vec<String> {
     let ([disk, stick], monitor) = (disks.map(Path::display), monitor.display());
     let mut words = [
         EMULATOR.to_owned(),
         "-nodefaults -display none -serial stdio".to_owned(),
         format!("-monitor unix:{monitor},server,nowait"),
-        // Copies octet by octet are the fastest on a processor with these features, and the slowest emulated.
+        // Disable ERMS and FSRM. They make the guest prefer byte-wise string copies, which are the
+        // slowest to emulate.
         "-accel tcg,thread=multi -cpu max,vendor=GenuineIntel,erms=off,fsrm=off".to_owned(),
         "-smp 2,maxcpus=4 -m 1G".to_owned(),
         "-machine q35,kernel-irqchip=split -device intel-iommu,caching-mode=on".to_owned(),
         "-device vmgenid,guid=auto".to_owned(),
-        // All cards below 4 GiB: the emulator maps virtual functions by the lower half of their addresses alone.
-        // The firmware obeys where it does not trust the width of the processor's, as with this vendor's.
+        // Map all NICs below 4 GiB, because QEMU maps virtual functions by the low 32 address bits
+        // only. The firmware honours this option when it does not trust the CPU's address width, as
+        // with this CPU vendor.
         format!("-bios {FIRMWARE} -fw_cfg name=opt/ovmf/X-PciMmio64Mb,string=0"),
         format!("-drive file={disk},format=raw,if=none,id=disk -device virtio-blk-pci,drive=disk"),
         format!(

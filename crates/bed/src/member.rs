@@ -1,4 +1,5 @@
-//! The members: the product's own daemon and tool, run as an operator would run them.
+//! Runs the cluster's members with the real `holdfastd` daemon and `holdfast` CLI, as an operator
+//! would.
 
 mod configuration;
 
@@ -17,28 +18,30 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Where the product's programs are, when they are not beside the running one.
+/// The environment variable that names the directory of the Holdfast binaries, if they are not next
+/// to the running program.
 pub const PROGRAMS_VARIABLE: &str = "HOLDFAST_PROGRAMS";
 
-/// How `holdfast status` exits when it answered and something is wrong, such as a dead member.
+/// The exit status of `holdfast status` when it gets a response but the cluster is degraded, for
+/// example by a dead member.
 pub(crate) const EXIT_DEGRADED: i32 = 3;
 
-/// A killed daemon has given back its sockets and memory long before.
+/// The timeout for a killed daemon to exit and release its sockets and memory.
 const ENDING_LIMIT: Duration = Duration::from_secs(10);
 
-/// The product's programs.
+/// The paths of the Holdfast binaries.
 #[derive(Debug, Clone)]
 pub struct Programs {
     /// The daemon.
     pub holdfastd: PathBuf,
-    /// The operator's tool.
+    /// The operator's CLI.
     pub holdfast: PathBuf,
-    /// What runs on targets.
+    /// The agent that runs on targets.
     pub holdfast_target: PathBuf,
 }
 
 impl Programs {
-    /// The programs in `folder`.
+    /// Returns the paths of the binaries in `folder`.
     pub fn in_folder(folder: &Path) -> Self {
         Self {
             holdfastd: folder.join("holdfastd"),
@@ -47,18 +50,19 @@ impl Programs {
         }
     }
 
-    /// The programs in the folder that was asked for, else those that [`Programs::find`] finds.
+    /// Returns the binaries in `folder` if it is given, otherwise the result of [`Programs::find`].
     ///
     /// # Errors
-    /// When none was asked for and none are found.
+    /// Fails if no directory is given and the binaries are not found.
     pub fn in_folder_or_found(folder: Option<&Path>) -> Result<Self, BedError> {
         folder.map_or_else(Self::find, |folder| Ok(Self::in_folder(folder)))
     }
 
-    /// The programs named by [`PROGRAMS_VARIABLE`], else those beside the running program.
+    /// Finds the binaries in the directory named by [`PROGRAMS_VARIABLE`] or, if that is unset,
+    /// next to the running program.
     ///
     /// # Errors
-    /// When they are not there.
+    /// Fails if the binaries are not there.
     pub fn find() -> Result<Self, BedError> {
         let named = std::env::var_os(PROGRAMS_VARIABLE).map(PathBuf::from);
         let own = std::env::current_exe().ok();
@@ -75,19 +79,19 @@ impl Programs {
     }
 }
 
-/// How fast members notice each other's death.
+/// A timing profile, which determines how quickly members detect a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {
-    /// The product's default timing.
+    /// The default timing.
     Default,
-    /// For crowded machines.
+    /// Slower timing for busy machines.
     Relaxed,
-    /// For isolated cores.
+    /// Faster timing for isolated cores.
     Brisk,
 }
 
 impl Profile {
-    /// Its name in the configuration.
+    /// Returns the profile's name in the configuration.
     pub fn name(self) -> &'static str {
         match self {
             Self::Default => "default",
@@ -100,23 +104,23 @@ impl Profile {
 /// Settings of the cluster under test.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
-    /// The programs.
+    /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The timing.
+    /// The members' timing profile.
     pub profile: Profile,
-    /// Settings of the client's connection, one a line, in addition to those the bed needs.
+    /// Additional options for the client's connection, one per line.
     pub connection_settings: String,
 }
 
-/// The cluster: one daemon a member, each in its namespace.
+/// The cluster under test: one daemon per member, each in its own namespace.
 #[derive(Debug)]
 pub struct Cluster {
     options: ClusterOptions,
-    /// How packets reach targets that run the product's program, if they do.
+    /// The delivery method for targets that run `holdfast-target`, or `None` if they do not run it.
     delivery: Option<Delivery>,
     folder: PathBuf,
     members: Vec<Member>,
-    /// The members that vote and never own.
+    /// The witnesses: members that vote but never become the owner.
     witnesses: Vec<u8>,
 }
 
@@ -129,40 +133,40 @@ struct Member {
     guardian: Option<Process>,
 }
 
-/// What `holdfast --json status` says.
+/// The output of `holdfast --json status`.
 #[derive(Debug, Clone)]
 pub struct Status(pub Value);
 
 impl Status {
-    /// The owner of the common address, as this member knows it.
+    /// Returns the owner of the common address, according to this member.
     pub fn owner(&self) -> Option<u8> {
         self.number("/cluster/owner/member").and_then(|member| u8::try_from(member).ok())
     }
 
-    /// The epoch of that ownership.
+    /// Returns the current ownership epoch.
     pub fn epoch(&self) -> Option<u64> {
         self.number("/cluster/owner/epoch")
     }
 
-    /// The newest log entry this member has applied.
+    /// Returns the index of the last log entry that this member has applied.
     pub fn applied_index(&self) -> u64 {
         self.number("/cluster/applied_index").unwrap_or(0)
     }
 
-    /// The newest log entry this member knows to be committed.
+    /// Returns the index of the last log entry that this member knows to be committed.
     pub fn commit_index(&self) -> u64 {
         self.number("/cluster/commit_index").unwrap_or(0)
     }
 
-    /// How many Child SAs there are, and how many of them another member could take over now.
+    /// Returns the number of Child SAs, and how many of them are ready for failover.
     pub fn child_sas(&self) -> (usize, usize) {
         let list = self.0.pointer("/child_sas").and_then(Value::as_array);
         let ready = |sa: &&Value| sa.get("takeover_ready").and_then(Value::as_bool) == Some(true);
         list.map_or((0, 0), |all| (all.len(), all.iter().filter(ready).count()))
     }
 
-    /// Whether every member that may own said that it is fit: its ports have links, its workers
-    /// poll, and every SA is made ready there.
+    /// Returns whether every member other than witnesses reports itself as healthy: its links are
+    /// up, its workers are polling, and it has prepared every SA.
     pub fn all_fit(&self) -> bool {
         let members = self.0.pointer("/cluster/members").and_then(Value::as_array);
         let text =
@@ -173,7 +177,8 @@ impl Status {
         })
     }
 
-    /// Returns whether the status is not OK because of a present problem that names `member`. Earlier losses do not count.
+    /// Returns whether the status is not OK because of a present problem that names `member`.
+    /// Earlier losses do not count.
     pub fn blames(&self, member: u8) -> bool {
         let problems = self.0.get("problems").and_then(Value::as_array).into_iter().flatten();
         let texts = problems.filter_map(|problem| problem.get("what")?.as_str());
@@ -188,18 +193,20 @@ impl Status {
 }
 
 impl Cluster {
-    /// Creates the cluster's certificates and every member's configuration. Starts nothing.
+    /// Creates the cluster's certificates and every member's configuration, without starting the
+    /// members.
     ///
     /// # Errors
-    /// When the tool refuses.
+    /// Fails if the `holdfast` CLI fails.
     pub fn prepare(bed: &Bed, options: ClusterOptions) -> Result<Self, BedError> {
         Self::prepare_with(bed, options, &[], None)
     }
 
-    /// Like [`Self::prepare`], with member `witness` a witness: it has no use for its ports.
+    /// Like [`Self::prepare`], but makes member `witness` a witness, which does not use its data
+    /// ports.
     ///
     /// # Errors
-    /// When the tool refuses.
+    /// Fails if the `holdfast` CLI fails.
     pub fn prepare_with_witness(
         bed: &Bed,
         options: ClusterOptions,
@@ -211,7 +218,7 @@ impl Cluster {
     /// Like [`Self::prepare`], for targets that run [`crate::follower::Followers`].
     ///
     /// # Errors
-    /// When the tool refuses.
+    /// Fails if the `holdfast` CLI fails.
     pub fn prepare_with_followers(
         bed: &Bed,
         options: ClusterOptions,
@@ -220,11 +227,11 @@ impl Cluster {
         Self::prepare_with(bed, options, &[], Some(delivery))
     }
 
-    /// Like [`Self::prepare`], with any number of witnesses, and for targets that run
-    /// [`crate::follower::Followers`] if `delivery` says how packets reach them.
+    /// Like [`Self::prepare`], but with any number of witnesses. If `delivery` is set, the members
+    /// are configured for targets that run [`crate::follower::Followers`].
     ///
     /// # Errors
-    /// When the tool refuses.
+    /// Fails if the `holdfast` CLI fails.
     pub fn prepare_with(
         bed: &Bed,
         options: ClusterOptions,
@@ -267,10 +274,10 @@ impl Cluster {
         Ok(Member { number, socket, config, process: None, guardian: None })
     }
 
-    /// Changes the settings of all members, which do not run yet.
+    /// Rewrites every member's configuration with `change`. Call this before the members start.
     ///
     /// # Errors
-    /// When a file cannot be read or written.
+    /// Fails if a file cannot be read or written.
     pub fn change_settings(&self, change: impl Fn(&str) -> String) -> Result<(), BedError> {
         for Member { config, .. } in &self.members {
             let text = fs::read_to_string(config).map_err(|e| BedError::file("read", config, e))?;
@@ -279,7 +286,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A member's settings.
+    /// Returns the path of a member's configuration file.
     pub fn settings(&self, number: u8) -> Option<&Path> {
         let member = self.members.iter().find(|member| member.number == number)?;
         Some(&member.config)
@@ -288,15 +295,15 @@ impl Cluster {
     /// Starts member `number`, or starts it again after a kill.
     ///
     /// # Errors
-    /// When the daemon cannot start.
+    /// Fails if the daemon cannot start.
     pub fn start(&mut self, bed: &Bed, number: u8) -> Result<(), BedError> {
         self.start_under(bed, number, &[])
     }
 
-    /// Starts member `number` by way of the command `way`, which replaces itself by the daemon.
+    /// Starts member `number` through the wrapper command `way`, which must exec the daemon.
     ///
     /// # Errors
-    /// When it cannot start.
+    /// Fails if the daemon cannot start.
     pub fn start_under(&mut self, bed: &Bed, number: u8, way: &[&str]) -> Result<(), BedError> {
         let namespace = bed.topology.member(number)?;
         let log = self.log(number);
@@ -309,10 +316,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives every member a guardian and waits until that of the owner could tell all others, or takes them away.
+    /// Starts a guardian (crash monitor) for every member if `wanted` is set, otherwise stops all
+    /// guardians. After starting them, waits until the owner's guardian is connected to all other
+    /// members.
     ///
     /// # Errors
-    /// When one cannot start, or is not ready within `limit`.
+    /// Fails if a guardian cannot start or is not ready within `limit`.
     pub fn set_guardians(
         &mut self,
         bed: &Bed,
@@ -340,7 +349,7 @@ impl Cluster {
             return Ok(());
         }
         wait_until("guardians that are connected", limit, || {
-            // One that has just started does not answer yet.
+            // A member that has just started may not respond yet.
             let mut running = self.running().into_iter();
             let owner = running.find_map(|number| self.status(number).ok()?.owner());
             let ready = |number: u8| self.reached_by_guardian(number) >= self.numbers().len() - 1;
@@ -348,7 +357,8 @@ impl Cluster {
         })
     }
 
-    /// How many members the guardian of `number` could tell if that died now. That of an owner knows them all.
+    /// Returns how many members the guardian of member `number` could notify if that member died
+    /// now. The owner's guardian knows all members.
     fn reached_by_guardian(&self, number: u8) -> usize {
         let text = fs::read_to_string(self.guardian_log(number)).unwrap_or_default();
         let of_last = text.rsplit_once("event=\"watching\"").map(|(_, behind)| behind);
@@ -358,12 +368,12 @@ impl Cluster {
     /// Ends the guardian of member `number` with SIGKILL.
     ///
     /// # Errors
-    /// When there is no such member.
+    /// Fails if there is no such member.
     pub fn kill_guardian(&mut self, number: u8) -> Result<(), BedError> {
         self.member(number).map(|member| drop(member.guardian.take()))
     }
 
-    /// What the guardian of member `number` says.
+    /// Returns the path of the log of member `number`'s guardian.
     pub fn guardian_log(&self, number: u8) -> PathBuf {
         self.folder.join(format!("guardian-{number}.log"))
     }
@@ -371,16 +381,16 @@ impl Cluster {
     /// Starts every member.
     ///
     /// # Errors
-    /// When a daemon cannot start.
+    /// Fails if a daemon cannot start.
     pub fn start_all(&mut self, bed: &Bed) -> Result<(), BedError> {
         let all = self.numbers();
         all.into_iter().try_for_each(|number| self.start(bed, number))
     }
 
-    /// Kills member `number` with SIGKILL and tells when.
+    /// Kills member `number` with SIGKILL and returns the time of the kill.
     ///
     /// # Errors
-    /// When there is no such member or it does not run.
+    /// Fails if there is no such member or it is not running.
     pub fn kill(&mut self, number: u8) -> Result<Wall, BedError> {
         let member = self.member(number)?;
         let process = member.process.as_mut().filter(|process| process.id() > 0);
@@ -391,10 +401,10 @@ impl Cluster {
         Ok(at)
     }
 
-    /// Sends `signal` to member `number` and tells when.
+    /// Sends `signal` to member `number` and returns the time at which it was sent.
     ///
     /// # Errors
-    /// When there is no such member or it does not run.
+    /// Fails if there is no such member or it is not running.
     pub fn signal(&mut self, number: u8, signal: Signal) -> Result<Wall, BedError> {
         let process = self.member(number)?.process.as_mut().ok_or_else(|| no_member(number))?;
         let at = Wall::now();
@@ -402,10 +412,12 @@ impl Cluster {
         Ok(at)
     }
 
-    /// Has a command of the shell end member `number`, whose process id it gets as `$1`. Tells when it was given.
+    /// Kills member `number` with a shell command, which gets the process ID as `$1`. Returns the
+    /// time at which the command started.
     ///
     /// # Errors
-    /// When the member does not run, the command fails, or the member outlives it by `ENDING_LIMIT`.
+    /// Fails if the member is not running, the command fails, or the member is still running after
+    /// `ENDING_LIMIT`.
     pub fn end_by(&mut self, number: u8, command: &str) -> Result<Wall, BedError> {
         let id = self.process_id(number).ok_or_else(|| no_member(number))?;
         let at = Wall::now();
@@ -415,33 +427,34 @@ impl Cluster {
         })
     }
 
-    /// The process id of member `number`, while it runs.
+    /// Returns the process ID of member `number` if it is running.
     pub fn process_id(&mut self, number: u8) -> Option<u32> {
         let process = self.member(number).ok()?.process.as_mut()?;
         process.runs().then(|| process.id())
     }
 
-    /// Stops member `number`, all its threads, and tells when; or lets it go on.
+    /// Suspends or resumes all threads of member `number`, and returns the time of the signal.
     ///
     /// # Errors
-    /// When there is no such member or the bed has no process of it.
+    /// Fails if there is no such member or it has no process.
     pub fn freeze(&mut self, number: u8, frozen: bool) -> Result<Wall, BedError> {
         self.signal(number, if frozen { Signal::STOP } else { Signal::CONT })
     }
 
-    /// Asks member `number` for its status.
+    /// Queries the status of member `number`.
     ///
     /// # Errors
-    /// When it does not answer, or not in JSON.
+    /// Fails if the member does not respond or the output is not JSON.
     pub fn status(&self, number: u8) -> Result<Status, BedError> {
         self.ask(number, &["status"]).map(Status)
     }
 
-    /// Runs the operator's tool against member `number` and yields its JSON. A question is answered by
-    /// a degraded member too; an order it refuses as degraded was not carried out.
+    /// Runs the `holdfast` CLI against member `number` and returns its JSON output. The "degraded"
+    /// exit status counts as success, except for `handover`, where it means that the command was
+    /// not carried out.
     ///
     /// # Errors
-    /// When the tool fails or answers no JSON.
+    /// Fails if the CLI fails or its output is not JSON.
     pub fn ask(&self, number: u8, request: &[&str]) -> Result<Value, BedError> {
         let member = self.members.iter().find(|member| member.number == number);
         let member = member.ok_or_else(|| no_member(number))?;
@@ -456,16 +469,16 @@ impl Cluster {
         })
     }
 
-    /// Where member `number` answers the operator's tool.
+    /// Returns the path of the control socket of member `number`.
     pub fn socket(&self, number: u8) -> PathBuf {
         let member = self.members.iter().find(|member| member.number == number);
         member.map(|member| member.socket.clone()).unwrap_or_default()
     }
 
-    /// Waits until every running member names the same owner, and tells it.
+    /// Waits until all running members agree on the owner, and returns the owner.
     ///
     /// # Errors
-    /// When that does not happen within `limit`, or a member has ended.
+    /// Fails if that does not happen within `limit`, or a member has exited.
     pub fn wait_for_owner(&mut self, limit: Duration) -> Result<u8, BedError> {
         let found = wait_until("one owner that all members know", limit, || {
             self.expect_running()?;
@@ -482,11 +495,11 @@ impl Cluster {
         self.explain(found)
     }
 
-    /// Waits until every member runs, has applied what is committed, and every Child SA of the
-    /// owner can be taken over: only then is a kill a fair test.
+    /// Waits until every member is running and has applied all committed entries, and every Child
+    /// SA is ready for failover. Only then is a kill a fair test. Returns the owner.
     ///
     /// # Errors
-    /// When that does not happen within `limit`, or a member has ended.
+    /// Fails if that does not happen within `limit`, or a member has exited.
     pub fn wait_until_ready(&mut self, limit: Duration) -> Result<u8, BedError> {
         let ready = wait_until("every member caught up and every SA takeover-ready", limit, || {
             self.expect_running()?;
@@ -495,11 +508,11 @@ impl Cluster {
         self.explain(ready)
     }
 
-    /// Waits until every member runs, has applied what is committed and has made every SA ready, and every Child SA of
-    /// the owner can be taken over: with many of them that takes a second or two after a start.
+    /// Like [`Self::wait_until_ready`], but also waits until every member is healthy and has
+    /// prepared every SA. With many SAs, that takes a second or two after a start.
     ///
     /// # Errors
-    /// When that does not happen within `limit`, or a member has ended.
+    /// Fails if that does not happen within `limit`, or a member has exited.
     pub fn wait_until_warm(&mut self, limit: Duration) -> Result<u8, BedError> {
         let warm = wait_until("every member caught up and warm", limit, || {
             self.expect_running()?;
@@ -509,11 +522,11 @@ impl Cluster {
         self.explain(warm)
     }
 
-    /// The owner, when every member has applied what is committed and every Child SA can be taken
-    /// over.
+    /// Returns the owner if every member has applied all committed entries, there is at least one
+    /// Child SA, and all Child SAs are ready for failover.
     ///
     /// # Errors
-    /// When a member does not answer.
+    /// Fails if a member does not respond.
     pub fn ready_owner(&self) -> Result<Option<u8>, BedError> {
         let mut owner = None;
         for number in self.numbers() {
@@ -531,25 +544,25 @@ impl Cluster {
         Ok((children > 0 && children == ready).then_some(owner))
     }
 
-    /// Fails when a member that was not killed has ended.
+    /// Checks that no member has exited unexpectedly.
     ///
     /// # Errors
-    /// With its last words.
+    /// Fails with the last log lines of a member that has exited.
     pub fn expect_running(&mut self) -> Result<(), BedError> {
         let started = self.members.iter_mut().filter_map(|member| member.process.as_mut());
         started.into_iter().try_for_each(Process::expect_running)
     }
 
-    /// Forgets a killed member's process, so that its end is not taken for a failure.
+    /// Reaps a killed member's process, so that its exit is not reported as a failure.
     ///
     /// # Errors
-    /// When there is no such member.
+    /// Fails if there is no such member.
     pub fn bury(&mut self, number: u8) -> Result<(), BedError> {
-        // Dropping the process collects it.
+        // Dropping the process reaps it.
         self.member(number).map(|member| member.process = None)
     }
 
-    /// Adds the members' last words to a failed wait.
+    /// Adds the members' last log lines to a timeout error.
     fn explain<T>(&self, result: Result<T, BedError>) -> Result<T, BedError> {
         result.map_err(|error| match error {
             BedError::Timeout { what, waited_ms, .. } => {
@@ -560,7 +573,7 @@ impl Cluster {
         })
     }
 
-    /// The end of every member's log.
+    /// Returns the last lines of every member's log.
     pub fn last_words(&self, lines: usize) -> String {
         let words = self.members.iter().map(|member| {
             let words = crate::process::tail(&self.log(member.number), lines);
@@ -569,12 +582,12 @@ impl Cluster {
         words.collect()
     }
 
-    /// Where member `number` writes its log.
+    /// Returns the path of the log of member `number`.
     pub fn log(&self, number: u8) -> PathBuf {
         self.folder.join(format!("member-{number}.log"))
     }
 
-    /// Stops every member in order.
+    /// Stops every member gracefully.
     pub fn stop(&mut self) {
         for member in &mut self.members {
             if let Some(process) = &mut member.process {
@@ -584,12 +597,12 @@ impl Cluster {
         }
     }
 
-    /// Numbers of all members.
+    /// Returns the numbers of all members.
     pub fn numbers(&self) -> Vec<u8> {
         self.members.iter().map(|member| member.number).collect()
     }
 
-    /// Numbers of the members that have been started and not buried.
+    /// Returns the numbers of the members that have been started and not yet reaped.
     pub fn running(&self) -> Vec<u8> {
         let started = self.members.iter().filter(|member| member.process.is_some());
         started.map(|member| member.number).collect()
@@ -622,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_read_leniently() {
+    fn member_status_is_parsed_with_defaults_for_missing_fields() {
         let full = status(
             r#"{"cluster":{"owner":{"member":2},"applied_index":7,"commit_index":9},
                 "child_sas":[{"takeover_ready":true},{"takeover_ready":false}]}"#,

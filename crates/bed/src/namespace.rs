@@ -1,4 +1,4 @@
-//! Network namespaces: made, entered, and removed for certain.
+//! Creates, enters and reliably removes network namespaces.
 
 use crate::error::BedError;
 use crate::leftovers::remove_namespace;
@@ -9,7 +9,8 @@ use std::io;
 use std::os::fd::AsFd;
 use std::thread::{Builder, JoinHandle};
 
-/// What every namespace of the bed switches off: IPv6 chatter and reverse path filters.
+/// The sysctls for every namespace. They disable IPv6, to avoid its background traffic, and reverse
+/// path filtering.
 const SETTINGS: &[&str] = &[
     "net.ipv6.conf.all.disable_ipv6=1",
     "net.ipv6.conf.default.disable_ipv6=1",
@@ -24,10 +25,10 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Creates the namespace `name`, IPv6 off and the loopback up.
+    /// Creates the namespace `name`, with IPv6 disabled and the loopback interface up.
     ///
     /// # Errors
-    /// When the machine does not let us (root is needed) or the name is taken.
+    /// Fails without root privileges, or if the name is taken.
     pub fn create(name: &str) -> Result<Self, BedError> {
         run("ip", &["netns", "add", name])?;
         let namespace = Self { name: name.to_owned() };
@@ -38,34 +39,34 @@ impl Namespace {
         Ok(namespace)
     }
 
-    /// Its name, as `ip netns` lists it.
+    /// Returns the name, as `ip netns` lists it.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Runs a batch of `ip` commands, one a line, inside the namespace.
+    /// Runs a batch of `ip` commands, one per line, inside the namespace.
     ///
     /// # Errors
-    /// When one of them fails; the rest is not tried.
+    /// Fails at the first command that fails. The remaining commands are not run.
     pub fn links(&self, batch: &str) -> Result<(), BedError> {
         run_with_input("ip", &["-n", &self.name, "-batch", "-"], batch).map(drop)
     }
 
-    /// Runs a program inside the namespace and yields what it printed.
+    /// Runs a program inside the namespace and returns its output.
     ///
     /// # Errors
-    /// When it fails.
+    /// Fails if the program fails.
     pub fn run(&self, command_line: &[&str]) -> Result<String, BedError> {
         let mut arguments = vec!["netns", "exec", self.name.as_str()];
         arguments.extend(command_line);
         run("ip", &arguments)
     }
 
-    /// Starts a thread of this process whose sockets live in the namespace.
+    /// Spawns a thread that runs `body` in the namespace.
     ///
     /// # Errors
-    /// When the namespace cannot be opened or the thread cannot start. A thread that cannot enter
-    /// ends with that error.
+    /// Fails if the namespace cannot be opened or the thread cannot start. If the thread cannot
+    /// enter the namespace, it returns that error.
     pub fn spawn<T: Send + 'static>(
         &self,
         name: &str,

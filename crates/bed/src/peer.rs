@@ -1,11 +1,12 @@
-//! strongSwan as the IPsec client: Debian's packages with ESP in user space.
+//! strongSwan as the IPsec client, from Debian's packages, with ESP in user space.
 //!
-//! Several instances share a machine because each has its own folder: configuration, VICI socket,
-//! log. Proposals are strongSwan's defaults; only the plugins are named, since the user-space ESP
-//! must come before the kernel's.
+//! Several instances can share a machine, because each has its own directory for its configuration,
+//! VICI socket and log. The proposals are strongSwan's defaults. The plugins are listed explicitly,
+//! because the user-space ESP plugin must load before the kernel's.
 //!
-//! The tunnel's far address is the IKE peer itself. So that IKE and ESP do not run into their own
-//! tunnel, the daemon marks its packets and its routing rule excludes the mark.
+//! The remote address inside the tunnel is also the IKE peer's address. To keep IKE and ESP packets
+//! out of their own tunnel, the daemon sets a fwmark on them, and its routing rule excludes that
+//! mark.
 
 use crate::error::BedError;
 use crate::namespace::Namespace;
@@ -23,10 +24,10 @@ use std::time::Duration;
 pub const CLIENT_IDENTITY: &str = "client@holdfast.example";
 /// The identity the cluster presents.
 pub const GATEWAY_IDENTITY: &str = "holdfast.example";
-/// The pre-shared key of the bed, of no value anywhere else.
+/// The testbed's pre-shared key, which protects nothing real.
 pub const PRE_SHARED_KEY: &str = "for the test bed only, of no value";
 
-/// swanctl asks for these folders even when they are empty.
+/// The directories that swanctl expects, even if they are empty.
 const SWANCTL_FOLDERS: &[&str] = &[
     "x509", "x509ca", "x509ocsp", "x509aa", "x509ac", "x509crl", "pubkey", "private", "rsa",
     "ecdsa", "bliss", "pkcs8", "pkcs12", "conf.d",
@@ -36,29 +37,29 @@ const PLUGINS: &str = "random nonce aesni aes sha1 sha2 md5 mgf1 hmac kdf gcm cc
     chapoly curve25519 gmp openssl pem pkcs1 pkcs7 pkcs8 pkcs12 x509 revocation constraints \
     pubkey drbg kernel-netlink socket-default vici updown attr counters";
 
-/// Who does ESP for charon.
+/// The ESP implementation that charon uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Esp {
-    /// Charon itself: tunnel mode only, always in UDP.
+    /// charon's own implementation: tunnel mode only, always UDP-encapsulated.
     UserSpace,
-    /// Its kernel.
+    /// The kernel's implementation.
     Kernel,
 }
 
-/// Whatever is left at its default in strongSwan's connection section.
+/// The client's connection settings. Everything else keeps strongSwan's default.
 #[derive(Debug, Clone)]
 pub struct Connection {
-    /// Settings of the connection, one a line, in addition to those the bed needs.
+    /// Additional connection settings, one per line.
     pub connection_settings: String,
-    /// Settings of the child, one a line.
+    /// Additional Child SA settings, one per line.
     pub child_settings: String,
     /// The pre-shared key the client uses.
     pub pre_shared_key: String,
-    /// Who the client says it is.
+    /// The client's IKE identity.
     pub identity: String,
-    /// Its address inside the tunnel.
+    /// The client's address inside the tunnel.
     pub inner: Ipv4Addr,
-    /// The common address it connects to.
+    /// The common address that the client connects to.
     pub gateway: Ipv4Addr,
 }
 
@@ -75,14 +76,14 @@ impl Default for Connection {
     }
 }
 
-/// Settings of the daemon itself, beyond those the bed needs.
+/// Additional settings for the charon daemon.
 #[derive(Debug, Clone, Default)]
 pub struct Daemon {
-    /// Names of further plugins, separated by blanks.
+    /// Additional plugins, separated by spaces.
     pub plugins: String,
-    /// Settings of the daemon, one a line.
+    /// Daemon settings, one per line.
     pub settings: String,
-    /// Sections of plugins.
+    /// Configuration sections for plugins.
     pub plugin_settings: String,
 }
 
@@ -95,11 +96,11 @@ pub struct StrongSwan {
 }
 
 impl StrongSwan {
-    /// Starts the client in `namespace`, its files in `folder`, with one connection to the common
-    /// address and one child covering it. Nothing is initiated yet.
+    /// Starts the client in `namespace`, with its files in `folder`. It has one connection and one
+    /// Child SA configured for the common address, but does not initiate them.
     ///
     /// # Errors
-    /// When charon does not start or does not like its configuration.
+    /// Fails if charon does not start or rejects its configuration.
     pub fn start_client(
         namespace: &Namespace,
         folder: &Path,
@@ -108,11 +109,10 @@ impl StrongSwan {
         Self::start_client_with(namespace, folder, connection, &Daemon::default())
     }
 
-    /// Starts the client in `namespace` with one connection to the common address, and with settings of the daemon
-    /// itself. Nothing is initiated yet.
+    /// Like [`Self::start_client`], but with additional daemon settings.
     ///
     /// # Errors
-    /// When charon does not start or does not like its configuration.
+    /// Fails if charon does not start or rejects its configuration.
     pub fn start_client_with(
         namespace: &Namespace,
         folder: &Path,
@@ -125,7 +125,7 @@ impl StrongSwan {
     /// Starts charon in `namespace` with the given swanctl.conf.
     ///
     /// # Errors
-    /// When charon does not start or does not like its configuration.
+    /// Fails if charon does not start or rejects its configuration.
     pub fn start(
         namespace: &Namespace,
         folder: &Path,
@@ -134,10 +134,10 @@ impl StrongSwan {
         Self::start_with(namespace, folder, swanctl_conf, &Daemon::default())
     }
 
-    /// Starts charon in `namespace` with the given swanctl.conf, and with settings of the daemon itself.
+    /// Starts charon in `namespace` with the given swanctl.conf and additional daemon settings.
     ///
     /// # Errors
-    /// When charon does not start or does not like its configuration.
+    /// Fails if charon does not start or rejects its configuration.
     pub fn start_with(
         namespace: &Namespace,
         folder: &Path,
@@ -151,7 +151,7 @@ impl StrongSwan {
             daemon_configuration("charon-systemd", folder, &socket, Esp::UserSpace, settings);
         fs::write(folder.join("strongswan.conf"), daemon).map_err(io)?;
         fs::write(folder.join("swanctl/swanctl.conf"), swanctl_conf).map_err(io)?;
-        // A former instance's socket would look like a daemon that is ready.
+        // A previous instance's socket would make the daemon look ready.
         let _ = fs::remove_file(folder.join("vici.sock"));
         let configuration = folder.join("strongswan.conf");
         let daemon = Process::start(
@@ -179,7 +179,7 @@ impl StrongSwan {
     /// Runs swanctl against this instance.
     ///
     /// # Errors
-    /// When swanctl reports a failure.
+    /// Fails if swanctl reports a failure.
     pub fn control(&self, arguments: &[&str]) -> Result<String, BedError> {
         let (Some((verb, rest)), socket) = (arguments.split_first(), self.folder.join("vici.sock"))
         else {
@@ -195,10 +195,10 @@ impl StrongSwan {
         finish("swanctl", &mut command, None)
     }
 
-    /// Negotiates the connection and its child.
+    /// Negotiates the IKE SA and its Child SA.
     ///
     /// # Errors
-    /// When the negotiation fails.
+    /// Fails if the negotiation fails.
     pub fn initiate(&self) -> Result<String, BedError> {
         self.control(&["--initiate", "--child", "home", "--timeout", "20"])
     }
@@ -206,7 +206,7 @@ impl StrongSwan {
     /// Starts a rekey of the Child SA. Returns before it is finished.
     ///
     /// # Errors
-    /// When there is nothing to rekey.
+    /// Fails if there is nothing to rekey.
     pub fn rekey_child(&self) -> Result<String, BedError> {
         self.control(&["--rekey", "--child", "home"])
     }
@@ -214,7 +214,7 @@ impl StrongSwan {
     /// Starts a rekey of the IKE SA. Returns before it is finished.
     ///
     /// # Errors
-    /// When there is nothing to rekey.
+    /// Fails if there is nothing to rekey.
     pub fn rekey_ike(&self) -> Result<String, BedError> {
         self.control(&["--rekey", "--ike", "home"])
     }
@@ -222,46 +222,46 @@ impl StrongSwan {
     /// Ends the connection with a DELETE.
     ///
     /// # Errors
-    /// When the peer does not answer.
+    /// Fails if the peer does not answer.
     pub fn terminate(&self) -> Result<String, BedError> {
         self.control(&["--terminate", "--ike", "home", "--timeout", "10"])
     }
 
-    /// What swanctl lists about the security associations.
+    /// Returns the output of `swanctl --list-sas`.
     ///
     /// # Errors
-    /// When charon does not answer.
+    /// Fails if charon does not respond.
     pub fn list(&self) -> Result<String, BedError> {
         self.control(&["--list-sas"])
     }
 
-    /// The end of charon's log.
+    /// Returns the last lines of charon's log.
     pub fn last_words(&self, lines: usize) -> String {
         tail(&self.log(), lines)
     }
 
-    /// Charon's log file.
+    /// Returns the path of charon's log file.
     pub fn log(&self) -> PathBuf {
         self.folder.join("charon.log")
     }
 
-    /// Charon's process id.
+    /// Returns charon's process ID.
     pub fn process_id(&self) -> u32 {
         self.daemon.id()
     }
 
-    /// Kills charon with SIGKILL, without waiting for its end.
+    /// Kills charon with SIGKILL, without waiting for it to exit.
     pub fn kill_now(&mut self) {
         self.daemon.kill_now();
     }
 
-    /// Stops charon in order.
+    /// Stops charon gracefully.
     pub fn stop(&mut self) {
         self.daemon.stop(Signal::TERM);
     }
 }
 
-/// Makes the folders that swanctl reads.
+/// Creates the directories that swanctl reads.
 pub(crate) fn prepare_folder(folder: &Path) -> Result<(), BedError> {
     for name in SWANCTL_FOLDERS {
         let made = fs::create_dir_all(folder.join("swanctl").join(name));
@@ -270,7 +270,7 @@ pub(crate) fn prepare_folder(folder: &Path) -> Result<(), BedError> {
     Ok(())
 }
 
-/// The settings of one of strongSwan's programs.
+/// Returns the strongswan.conf for a strongSwan `program`.
 pub(crate) fn daemon_configuration(
     program: &str,
     folder: &Path,
@@ -280,7 +280,7 @@ pub(crate) fn daemon_configuration(
 ) -> String {
     let folder = folder.display();
     let Daemon { plugins, settings, plugin_settings } = daemon;
-    // The first that can do ESP does it.
+    // The first loaded plugin that supports ESP is used.
     let first = if esp == Esp::UserSpace { "kernel-libipsec" } else { "" };
     format!(
         "{program} {{
@@ -353,7 +353,7 @@ secrets {{
     )
 }
 
-/// Whether the packages the client needs are there.
+/// Returns whether the strongSwan packages are installed.
 pub fn installed() -> bool {
     ["/usr/sbin/charon-systemd", "/usr/sbin/swanctl"].iter().all(|p| Path::new(p).exists())
 }

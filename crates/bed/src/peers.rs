@@ -1,5 +1,5 @@
-//! More clients than the bed's own one: each on a host of its own, with an identity, a pair of
-//! addresses and a connection of its own. Number 1 is the bed's client.
+//! Additional strongSwan clients, each with its own host, identity, addresses and connection.
+//! Client 1 is the testbed's default client.
 
 use crate::bed::Bed;
 use crate::error::BedError;
@@ -9,17 +9,17 @@ use crate::topology::{CLIENT_INNER, CLIENT_OUTER};
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-/// Who a client says it is.
+/// Returns a client's IKE identity.
 pub fn identity(number: u8) -> String {
     if number == 1 { CLIENT_IDENTITY.to_owned() } else { format!("{number}.{CLIENT_IDENTITY}") }
 }
 
-/// A client's address inside the tunnel.
+/// Returns a client's address inside the tunnel.
 pub const fn inner(number: u8) -> Ipv4Addr {
     later(CLIENT_INNER, number)
 }
 
-/// A client's address on the outside wire.
+/// Returns a client's address on the outside network.
 pub const fn outer(number: u8) -> Ipv4Addr {
     later(CLIENT_OUTER, number)
 }
@@ -29,7 +29,7 @@ const fn later(first: Ipv4Addr, number: u8) -> Ipv4Addr {
     Ipv4Addr::new(a, b, c, d + number - 1)
 }
 
-/// The pre-shared key of a client, which proves who it is.
+/// Returns a client's pre-shared key.
 pub fn key(number: u8) -> String {
     if number == 1 {
         PRE_SHARED_KEY.to_owned()
@@ -38,13 +38,13 @@ pub fn key(number: u8) -> String {
     }
 }
 
-/// Where a client's link ends among the wires.
+/// Returns the device at the bridge end of a client's link.
 pub fn far_end(number: u8) -> String {
     if number == 1 { "client-out".to_owned() } else { format!("client{number}-out") }
 }
 
-/// The members' `[[connection]]` tables of the clients from 2 to `last`, to stand behind that of
-/// the first; `settings` are lines of each.
+/// Returns the members' `[[connection]]` tables for clients 2 to `last`, to be appended to the
+/// first client's table. `settings` is added to each table.
 pub fn connection_tables(last: u8, settings: &str) -> String {
     let mut text = String::new();
     for number in 2..=last {
@@ -58,10 +58,10 @@ pub fn connection_tables(last: u8, settings: &str) -> String {
     text
 }
 
-/// Connects the host of client `number` to the outside wire.
+/// Attaches the host of client `number` to the outside network.
 ///
 /// # Errors
-/// When the machine refuses.
+/// Fails if the namespace or link cannot be created.
 pub fn join(bed: &Bed, number: u8) -> Result<Namespace, BedError> {
     let mac = [0x02, 0x68, 0x66, 0x02, number, 0x01];
     let host = bed.topology.join_outside(&format!("client{number}"), outer(number), mac)?;
@@ -69,25 +69,25 @@ pub fn join(bed: &Bed, number: u8) -> Result<Namespace, BedError> {
     Ok(host)
 }
 
-/// A client on a host of its own.
+/// A client on its own host.
 #[derive(Debug)]
 pub struct Peer {
-    /// Which one, from 2.
+    /// The client's number, starting at 2.
     pub number: u8,
-    // Order matters: what runs ends before the namespace it runs in.
-    /// Its daemon.
+    // Drop order matters: processes must stop before their namespace is removed.
+    /// The client's strongSwan daemon.
     pub swan: StrongSwan,
-    /// Its host.
+    /// The client's namespace.
     pub host: Namespace,
 }
 
 impl Peer {
-    /// Starts client `number` with the settings of `connection` and `daemon`, but with identity and
-    /// address of its own, and with a key of its own unless `connection` has another than the default. It does not
-    /// connect yet.
+    /// Starts client `number` with the settings in `connection` and `daemon`, without connecting.
+    /// The client gets its own identity and address, and its own key unless `connection` has a
+    /// non-default key.
     ///
     /// # Errors
-    /// When the machine refuses or strongSwan does not come up.
+    /// Fails if the host cannot be created or strongSwan does not start.
     pub fn start(
         bed: &Bed,
         number: u8,
@@ -105,10 +105,10 @@ impl Peer {
         Ok(Self { number, swan, host })
     }
 
-    /// Plugs its link to the outside wire in or out.
+    /// Sets the client's link to the outside network up or down.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if the link state cannot be changed.
     pub fn plug(&self, plugged: bool) -> Result<(), BedError> {
         let state = if plugged { "up" } else { "down" };
         self.host.links(&format!("link set outside {state}\n"))

@@ -1,5 +1,5 @@
-//! The run as a picture: throughput, answered probes, ownership and kills over time, as SVG and
-//! for the terminal.
+//! Charts of a demo run, as SVG and for the terminal: throughput, answered probes, ownership and
+//! kills over time.
 
 use crate::fetch::DownloadLog;
 use crate::probe::ProbeLog;
@@ -11,18 +11,18 @@ use std::fmt::Write;
 /// A client's download.
 #[derive(Debug, Clone, Copy)]
 pub struct Lane<'a> {
-    /// What the client is called, where there are several.
+    /// The client's display name, shown if there are several clients.
     pub called: &'a str,
-    /// What it saw.
+    /// The record of the download.
     pub log: &'a DownloadLog,
 }
 
-/// What a picture shows.
+/// The data that a chart shows.
 #[derive(Debug)]
 pub struct Scene<'a> {
-    /// Its left edge.
+    /// The time at the left edge.
     pub start: Wall,
-    /// Its right edge.
+    /// The time at the right edge.
     pub end: Wall,
     /// The downloads, one below the other.
     pub lanes: &'a [Lane<'a>],
@@ -39,7 +39,7 @@ impl Scene<'_> {
         self.end.s_since(self.start).max(0.1)
     }
 
-    /// Throughput of a download in each of `count` equal parts of the scene, in Mbit/s.
+    /// Returns a download's throughput, in Mbit/s, in each of `count` equal intervals.
     fn throughput_mbit_s(&self, lane: &Lane<'_>, count: usize) -> Vec<f64> {
         let bytes: Vec<u64> = (0..=count).map(|i| lane.log.bytes_at(self.at(i, count))).collect();
         let part_s = self.seconds() / count as f64;
@@ -50,7 +50,7 @@ impl Scene<'_> {
         bytes.windows(2).map(rate).collect()
     }
 
-    /// Throughput of every download, and what the axes reach to.
+    /// Returns the throughput of every download, and the upper end of the axis.
     fn rates(&self, count: usize) -> (Vec<Vec<f64>>, f64) {
         let rates: Vec<Vec<f64>> =
             self.lanes.iter().map(|lane| self.throughput_mbit_s(lane, count)).collect();
@@ -58,7 +58,8 @@ impl Scene<'_> {
         (rates, nice_ceiling(highest))
     }
 
-    /// Share of answered probes in each of `count` equal parts, `None` where none was sent.
+    /// Returns the fraction of probes answered in each of `count` equal intervals, or `None` where
+    /// no probe was sent.
     fn answered(&self, count: usize) -> Vec<Option<f64>> {
         let mut sent = vec![0u32; count];
         let mut answered = vec![0u32; count];
@@ -73,7 +74,8 @@ impl Scene<'_> {
         sent.iter().zip(&answered).map(share).collect()
     }
 
-    /// Answers received in each of `count` parts of `part_ms` milliseconds from `start`.
+    /// Returns the number of replies in each of `count` intervals of `part_ms` milliseconds from
+    /// `start`.
     fn answers_after(&self, start: Wall, part_ms: u64, count: usize) -> Vec<u32> {
         let mut counts = vec![0u32; count];
         for (_, at) in self.probes.answers.iter().filter(|(_, at)| *at >= start) {
@@ -109,7 +111,7 @@ const LEFT: f64 = 64.0;
 const RIGHT: f64 = 24.0;
 const TOP: f64 = 92.0;
 const GRAPH_HEIGHT: f64 = 210.0;
-/// Between the downloads of several clients.
+/// The vertical gap between the graphs of different clients.
 const LANE_GAP: f64 = 10.0;
 const PROBES_TOP: f64 = TOP + GRAPH_HEIGHT + 34.0;
 const PROBES_HEIGHT: f64 = 46.0;
@@ -118,13 +120,13 @@ const OWNER_HEIGHT: f64 = 22.0;
 const ZOOM_TOP: f64 = OWNER_TOP + OWNER_HEIGHT + 62.0;
 const ZOOM_HEIGHT: f64 = 60.0;
 const HEIGHT: f64 = ZOOM_TOP + ZOOM_HEIGHT + 36.0;
-/// Kills that are magnified; the figures of the others stand beside their marks.
+/// The number of kills shown in detail. The others only get a label.
 const ZOOMED_KILLS: usize = 3;
 const ZOOM_GAP: f64 = 28.0;
-/// What a magnified kill shows: from a little before it until after any good recovery.
+/// The time range of a detail view: from shortly before the kill until after a normal recovery.
 const ZOOM_FROM_MS: u64 = 50;
 const ZOOM_SPAN_MS: u64 = 350;
-/// Milliseconds of a bar in a magnified kill.
+/// The milliseconds per bar in a detail view.
 const ZOOM_BAR_MS: u64 = 5;
 const PARTS: usize = 420;
 
@@ -172,13 +174,14 @@ fn x_of(scene: &Scene<'_>, at: Wall) -> f64 {
     LEFT + share.clamp(0.0, 1.0) * (WIDTH - LEFT - RIGHT)
 }
 
-/// The lines of a scale in `(top, height)`: fewer where there are several.
+/// Draws the grid lines of a graph at `(top, height)`, with fewer lines if there are several
+/// graphs.
 fn draw_scale(out: &mut String, (top, height): (f64, f64), top_rate: f64, lanes: usize) {
     let steps = if lanes > 1 { 1 } else { 4 };
     for step in 0..=steps {
         let share = f64::from(step) / f64::from(steps);
         let (y, rate) = (top + height * (1.0 - share), top_rate * share);
-        // There is no room for the foot of one beside the head of the next.
+        // The bottom label of one graph would overlap the top label of the next.
         let label = if lanes > 1 && step == 0 { String::new() } else { format!("{rate:.0}") };
         let _ = writeln!(
             out,
@@ -316,7 +319,7 @@ fn draw_zooms(out: &mut String, scene: &Scene<'_>) {
     }
 }
 
-/// Bars of the answers that came in each few milliseconds around a kill, in `(left, width)`.
+/// Draws a histogram of the probe replies around a kill. `place` is `(left, width)`.
 fn draw_zoom(out: &mut String, scene: &Scene<'_>, kill: Wall, place: (f64, f64), title: &str) {
     let (left, width) = place;
     let count = (ZOOM_SPAN_MS / ZOOM_BAR_MS) as usize;
@@ -345,7 +348,7 @@ fn draw_zoom(out: &mut String, scene: &Scene<'_>, kill: Wall, place: (f64, f64),
     );
 }
 
-/// The next readable multiple of a power of ten, so that the axis has readable figures.
+/// Rounds `value` up to a round multiple of a power of ten, for readable axis labels.
 fn nice_ceiling(value: f64) -> f64 {
     let power = 10f64.powf(value.log10().floor());
     let steps = [1.0, 2.0, 4.0, 6.0, 8.0, 10.0];
@@ -357,7 +360,7 @@ const COLUMNS: usize = 72;
 const ROWS: usize = 6;
 /// Eighths of a character cell.
 const EIGHTHS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// Milliseconds a character of the magnified kill covers.
+/// The milliseconds per character in the detail view of a kill.
 const ZOOM_MS: u64 = 5;
 const ZOOM_BEFORE_MS: u64 = 50;
 
@@ -399,7 +402,7 @@ pub fn terminal(scene: &Scene<'_>) -> String {
     out
 }
 
-/// A download's throughput, so many rows high.
+/// Draws a download's throughput as text, `rows` lines high.
 fn terminal_rate(rates: &[f64], top: f64, rows: usize) -> String {
     let mut out = String::new();
     for row in (0..rows).rev() {
@@ -423,7 +426,7 @@ fn kill_marks(scene: &Scene<'_>) -> String {
     marks.into_iter().collect()
 }
 
-/// Answers received around a kill, one character for some milliseconds.
+/// Draws the probe replies around a kill, one character per `ZOOM_MS` milliseconds.
 fn zoom(scene: &Scene<'_>, kill: Wall) -> String {
     let counts = scene.answers_after(kill.minus_ms(ZOOM_BEFORE_MS), ZOOM_MS, COLUMNS);
     let mut drawn: Vec<char> = counts
@@ -479,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn throughput_and_answers_fall_into_their_parts() {
+    fn throughput_and_probe_replies_are_binned_by_interval() {
         with_scene(|scene| {
             let rates = scene.throughput_mbit_s(&scene.lanes[0], 10);
             assert!((7.9..8.1).contains(&rates[2]), "{rates:?}");
@@ -508,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn the_terminal_drawing_shows_owner_and_silence_within_80_columns() {
+    fn terminal_chart_shows_owner_and_outage_within_80_columns() {
         let drawn = with_scene(terminal);
         assert!(drawn.contains("11111222222"), "{drawn}");
         assert!(drawn.contains("|··········"), "{drawn}");
@@ -516,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn axes_end_on_readable_figures() {
+    fn chart_axes_end_on_round_numbers() {
         assert_eq!([nice_ceiling(36.0), nice_ceiling(1.0), nice_ceiling(95.0)], [40.0, 1.0, 100.0]);
     }
 }

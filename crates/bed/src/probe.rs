@@ -1,4 +1,5 @@
-//! The prober: one UDP echo a millisecond through the tunnel, and what its silence tells.
+//! The prober: sends one UDP echo probe per millisecond through the tunnel, and derives outages
+//! from the gaps between replies.
 
 use crate::error::BedError;
 use crate::namespace::Namespace;
@@ -15,47 +16,48 @@ use std::time::{Duration, Instant};
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(1);
 /// A prober this late skips the deadlines it missed instead of sending a burst.
 const LATE_LIMIT: Duration = Duration::from_millis(20);
-/// Length of a probe: its number, then filling.
+/// The length of a probe: its number, followed by padding.
 const PROBE_BYTES: usize = 32;
 /// The length of a large probe, which nearly fills the client's tunnel device.
 const LARGE_PROBE_BYTES: usize = 1_300;
 /// The time between two large probes.
 const LARGE_PROBE_INTERVAL: Duration = Duration::from_millis(5);
-/// Service means that this many probes in a row are answered, which a path that loses half of its frames hardly ever does.
+/// Service means that this many probes in a row are answered, which a path that loses half of its
+/// frames hardly ever does.
 const SERVICE_RUN: usize = 10;
-/// Priority of the probing threads: on a crowded machine the measure must not be what waits.
+/// The nice value of the probing threads, so that a busy machine does not delay the measurement.
 const NICENESS: i32 = -10;
 
-/// Everything a prober saw.
+/// The record of all probes and replies.
 #[derive(Debug, Clone, Default)]
 pub struct ProbeLog {
-    /// When each probe was sent, by number.
+    /// The send time of each probe, indexed by probe number.
     pub sent: Vec<Wall>,
-    /// Number and time of each answer, in order of arrival.
+    /// The probe number and arrival time of each reply, in order of arrival.
     pub answers: Vec<(u32, Wall)>,
 }
 
-/// The silence around a moment.
+/// The longest gap between probe replies in a time window.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Outage {
-    /// Longest time between two answers.
+    /// The length of the gap.
     pub outage_ms: f64,
-    /// When it began.
+    /// The start of the gap.
     pub from: Wall,
-    /// When it ended.
+    /// The end of the gap.
     pub to: Wall,
     /// Probes sent in the window.
     pub probes_sent: u64,
-    /// Of these, never answered.
+    /// Probes sent in the window that were never answered.
     pub probes_lost: u64,
-    /// Longest time between two sent probes: a large one means the machine stalled, not the
-    /// product.
+    /// The longest gap between two sent probes. A large value means that the machine stalled, not
+    /// Holdfast.
     pub longest_send_gap_ms: f64,
 }
 
 impl ProbeLog {
-    /// The longest silence that touches the window from `from` to `to`. A silence that has not
-    /// ended by then counts up to `to`.
+    /// Returns the longest gap between replies in the window from `from` to `to`. A gap that has
+    /// not ended by `to` counts up to `to`.
     pub fn outage(&self, from: Wall, to: Wall) -> Outage {
         let times = self.answers.iter().map(|&(_, at)| at);
         let (outage_ms, start, end) = longest_gap(times, from, to);
@@ -75,8 +77,9 @@ impl ProbeLog {
         }
     }
 
-    /// Returns the longest time in the window without service, in milliseconds, and the part of that time in which the
-    /// machine did not even run the prober. Unlike [`Self::outage`], this counts heavy loss as no service.
+    /// Returns the longest time in the window without service, in milliseconds, and the part of
+    /// that time in which the machine did not even run the prober. Unlike [`Self::outage`], this
+    /// counts heavy loss as no service.
     pub fn without_service(&self, from: Wall, to: Wall) -> (f64, f64) {
         let mut answers = self.answers.clone();
         answers.sort_unstable();
@@ -96,8 +99,8 @@ impl ProbeLog {
     }
 }
 
-/// The longest gap between consecutive `times` that reaches into the window, its begin and end.
-/// `times` ascend. The edges of the window bound the first and the last gap.
+/// Returns the length, start and end of the longest gap between consecutive `times` in the window.
+/// `times` must be ascending. The edges of the window bound the first and last gaps.
 pub fn longest_gap(times: impl Iterator<Item = Wall>, from: Wall, to: Wall) -> (f64, Wall, Wall) {
     let mut longest = (0.0, from, from);
     let mut previous = from;
@@ -146,15 +149,15 @@ impl Prober {
     /// Starts probing `server` from `namespace`.
     ///
     /// # Errors
-    /// When the thread cannot start.
+    /// Fails if the thread cannot start.
     pub fn start(namespace: &Namespace, server: SocketAddrV4) -> Result<Self, BedError> {
         Self::start_paced(namespace, server, PROBE_INTERVAL)
     }
 
-    /// Starts probing `server` from `namespace`, with a probe each `interval`.
+    /// Starts probing `server` from `namespace`, with one probe every `interval`.
     ///
     /// # Errors
-    /// When the thread cannot start.
+    /// Fails if the thread cannot start.
     pub fn start_paced(
         namespace: &Namespace,
         server: SocketAddrV4,
@@ -166,7 +169,7 @@ impl Prober {
     /// Starts probing `server` with large probes, which notice a path that drops only large frames.
     ///
     /// # Errors
-    /// When the thread cannot start.
+    /// Fails if the thread cannot start.
     pub fn start_large(namespace: &Namespace, server: SocketAddrV4) -> Result<Self, BedError> {
         Self::start_with(namespace, server, LARGE_PROBE_INTERVAL, LARGE_PROBE_BYTES)
     }
@@ -183,7 +186,7 @@ impl Prober {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// When the newest answer came, if there was one.
+    /// Returns the arrival time of the latest reply, if any.
     pub fn last_answer(&self) -> Option<Wall> {
         match self.shared.last_answer.load(Ordering::Relaxed) {
             0 => None,
@@ -191,20 +194,20 @@ impl Prober {
         }
     }
 
-    /// How many answers came so far.
+    /// Returns the number of replies so far.
     pub fn answered(&self) -> u64 {
         self.shared.answered.load(Ordering::Relaxed)
     }
 
-    /// Everything seen so far.
+    /// Returns a copy of the record so far.
     pub fn log(&self) -> ProbeLog {
         self.shared.with_log(|log| log.clone())
     }
 
-    /// Ends the prober and yields what it saw.
+    /// Stops the prober and returns its record.
     ///
     /// # Errors
-    /// When it could not work at all.
+    /// Fails if a prober thread failed.
     pub fn finish(mut self) -> Result<ProbeLog, BedError> {
         self.stop().map_err(|e| BedError::io("probe through the tunnel", e))?;
         Ok(self.log())
@@ -229,7 +232,7 @@ fn probe(
     interval: Duration,
     bytes: usize,
 ) -> io::Result<()> {
-    // Without the privilege it measures at normal priority.
+    // Without the privilege to raise the priority, run at normal priority.
     let _ = setpriority_process(None, NICENESS);
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.connect(server)?;
@@ -254,7 +257,7 @@ fn send(shared: &Shared, socket: &UdpSocket, interval: Duration, bytes: usize) {
             *head = number.to_be_bytes();
         }
         shared.with_log(|log| log.sent.push(Wall::now()));
-        // A probe the machine refuses to send is a lost probe.
+        // A probe that cannot be sent counts as lost.
         let _ = socket.send(&probe);
         number = number.wrapping_add(1);
         deadline += interval;
@@ -285,7 +288,8 @@ fn receive(shared: &Shared, socket: &UdpSocket, bytes: usize) -> io::Result<()> 
     Ok(())
 }
 
-/// Silence, an interrupted wait, and what a network without its gateway answers.
+/// Returns whether `error` is a timeout, an interrupted call, or an ICMP error that is expected
+/// while the gateway is down.
 pub(crate) fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -306,7 +310,8 @@ mod tests {
         Wall::default().plus_ms(ms)
     }
 
-    /// A probe each millisecond for a second; nothing sent in `silent` is answered.
+    /// Returns a log of one probe per millisecond for a second. Probes sent during `silent` get no
+    /// reply.
     fn log(silent: std::ops::Range<u64>) -> ProbeLog {
         let sent: Vec<Wall> = (0..1000).map(at).collect();
         let answers = (0..1000u64)
@@ -317,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outage_is_the_longest_silence_in_the_window() {
+    fn outage_is_the_longest_gap_between_replies_in_the_window() {
         let outage = log(400..450).outage(at(200), at(900));
         assert_eq!(outage.outage_ms, 51.0);
         assert_eq!((outage.probes_sent, outage.probes_lost), (700, 50));
@@ -326,12 +331,12 @@ mod tests {
     }
 
     #[test]
-    fn a_silence_outside_the_window_does_not_count() {
+    fn outage_ignores_gaps_outside_the_window() {
         assert!(log(400..450).outage(at(500), at(900)).outage_ms <= 1.0);
     }
 
     #[test]
-    fn a_silence_that_never_ends_counts_to_the_end_of_the_window() {
+    fn unfinished_outage_counts_to_the_end_of_the_window() {
         let outage = log(400..1000).outage(at(200), at(900));
         assert!(outage.outage_ms > 500.0, "{outage:?}");
         assert_eq!(outage.probes_lost, 500);

@@ -1,4 +1,4 @@
-//! Programs the bed runs: to completion, or as guarded background processes.
+//! Runs programs, either to completion or as background processes that are killed on drop.
 
 use crate::error::BedError;
 use crate::namespace::Namespace;
@@ -13,37 +13,40 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long a background process may take to obey SIGTERM before it is killed.
+/// The time that a background process gets to exit after a stop signal, before it is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(3);
 
-/// Runs a program to its end and yields what it printed.
+/// Runs a program to completion and returns its standard output.
 ///
 /// # Errors
-/// [`BedError::Tool`] when it cannot start or does not exit with 0.
+/// Returns [`BedError::Tool`] if the program cannot start or exits with a non-zero status.
 pub fn run(program: &str, arguments: &[&str]) -> Result<String, BedError> {
     finish(program, Command::new(program).args(arguments), None)
 }
 
-/// Runs a program with `input` on its standard input to its end and yields what it printed.
+/// Runs a program to completion with `input` on its standard input, and returns its standard
+/// output.
 ///
 /// # Errors
-/// [`BedError::Tool`] when it cannot start, does not take the input or does not exit with 0.
+/// Returns [`BedError::Tool`] if the program cannot start, does not accept the input or exits with
+/// a non-zero status.
 pub fn run_with_input(program: &str, arguments: &[&str], input: &str) -> Result<String, BedError> {
     finish(program, Command::new(program).args(arguments), Some(input))
 }
 
-/// Runs a prepared command to its end and yields what it printed.
+/// Runs a prepared command to completion and returns its standard output.
 ///
 /// # Errors
-/// [`BedError::Tool`] when it cannot start or does not exit with 0.
+/// Returns [`BedError::Tool`] if the command cannot start or exits with a non-zero status.
 pub fn finish(name: &str, command: &mut Command, input: Option<&str>) -> Result<String, BedError> {
     finish_with(name, command, input, &[0])
 }
 
-/// Runs a prepared command to its end and yields what it printed; each of `good_codes` is a success.
+/// Runs a prepared command to completion and returns its standard output. Every exit status in
+/// `good_codes` counts as success.
 ///
 /// # Errors
-/// [`BedError::Tool`] when it cannot start or exits otherwise.
+/// Returns [`BedError::Tool`] if the command cannot start or exits with another status.
 pub fn finish_with(
     name: &str,
     command: &mut Command,
@@ -51,8 +54,8 @@ pub fn finish_with(
     good_codes: &[i32],
 ) -> Result<String, BedError> {
     let fault = |detail: String| BedError::Tool { program: name.to_owned(), detail };
-    // A process group of its own: Ctrl-C at the terminal reaches the bed alone, which then ends
-    // everything in order.
+    // Use a separate process group, so that Ctrl-C reaches only the testbed, which then shuts
+    // everything down cleanly.
     command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
     let mut child = command.spawn().map_err(|e| fault(format!("cannot start: {e}")))?;
@@ -68,8 +71,9 @@ pub fn finish_with(
     Err(fault(format!("{}: {}{}", output.status, complaint.trim(), printed.trim())))
 }
 
-/// Runs `step` for all `items` in parallel, which saves time when the steps mostly wait for the kernel. A step must not start a
-/// [`Process`], because that would be killed when the step's thread ends.
+/// Runs `step` for all `items` in parallel, which saves time when the steps mostly wait for the
+/// kernel. A step must not start a [`Process`], because that would be killed when the step's thread
+/// ends.
 pub(crate) fn at_once<I: Send, T: Send>(
     items: impl IntoIterator<Item = I>,
     step: impl Fn(I) -> Result<T, BedError> + Sync,
@@ -85,7 +89,7 @@ pub(crate) fn at_once<I: Send, T: Send>(
     })
 }
 
-/// A background process in a namespace. Dropping it kills it.
+/// A background process in a namespace, which is killed on drop.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -95,13 +99,13 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `program` inside `namespace`, its output going to `log`.
+    /// Starts a program inside `namespace`, with its output going to `log`.
     ///
-    /// The kernel kills it as well when the thread that started it ends, so that even a SIGKILL
-    /// of the bed leaves no process behind.
+    /// The kernel also kills the process when the thread that started it exits, so that even a
+    /// SIGKILL of the testbed leaves no process behind.
     ///
     /// # Errors
-    /// When the log cannot be created or the program cannot start.
+    /// Fails if the log cannot be created or the program cannot start.
     pub fn start<S: AsRef<OsStr>>(
         namespace: &Namespace,
         name: &str,
@@ -115,7 +119,7 @@ impl Process {
             .open(log)
             .map_err(|e| BedError::file("create", log, e))?;
         let errors = output.try_clone().map_err(|e| BedError::file("share", log, e))?;
-        // Both helpers replace themselves by what they start, so the child's id is the program's.
+        // Both `ip` and `setpriv` exec their command, so the child's process ID is the program's.
         let child = Command::new("ip")
             .args(["netns", "exec", namespace.name(), "setpriv", "--pdeathsig", "KILL", "--"])
             .args(command_line)
@@ -129,17 +133,17 @@ impl Process {
         Ok(Self { name: name.to_owned(), log: log.to_owned(), child, ended: None })
     }
 
-    /// Its process id.
+    /// Returns the process ID.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Where its output goes.
+    /// Returns the path of the log file.
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// Whether it still runs.
+    /// Returns whether the process is still running.
     pub fn runs(&mut self) -> bool {
         if self.ended.is_none() {
             self.ended = self.child.try_wait().ok().flatten();
@@ -147,10 +151,10 @@ impl Process {
         self.ended.is_none()
     }
 
-    /// Fails with the end of its log when it no longer runs.
+    /// Checks that the process is still running.
     ///
     /// # Errors
-    /// [`BedError::Tool`].
+    /// Returns [`BedError::Tool`] with the last log lines if the process has exited.
     pub fn expect_running(&mut self) -> Result<(), BedError> {
         if self.runs() {
             return Ok(());
@@ -162,33 +166,34 @@ impl Process {
         })
     }
 
-    /// The last `lines` lines of its log.
+    /// Returns the last `lines` lines of the log.
     pub fn last_words(&self, lines: usize) -> String {
         tail(&self.log, lines)
     }
 
-    /// Kills it with SIGKILL, as a power cut would, and collects it.
+    /// Kills the process with SIGKILL and reaps it.
     pub fn kill(&mut self) {
         if self.runs() {
-            // Both can only fail when it has ended in between, which is what was wanted.
+            // These calls can only fail if the process has already exited.
             let _ = self.child.kill();
             self.ended = self.child.wait().ok();
         }
     }
 
-    /// Sends SIGKILL and returns at once, without waiting for the end.
+    /// Sends SIGKILL and returns without waiting for the process to exit.
     pub fn kill_now(&mut self) {
         let _ = self.child.kill();
     }
 
-    /// Sends it a signal, if it still runs.
+    /// Sends a signal to the process if it is still running.
     pub fn signal(&mut self, signal: Signal) {
         if let (true, Some(pid)) = (self.runs(), pid(&self.child)) {
             let _ = kill_process(pid, signal);
         }
     }
 
-    /// Asks it to stop with `signal` and waits; kills it when it does not obey.
+    /// Sends `signal` and waits for the process to exit. Kills the process if it does not exit in
+    /// time.
     pub fn stop(&mut self, signal: Signal) {
         self.signal(signal);
         let end = Instant::now() + STOP_LIMIT;
@@ -209,7 +214,7 @@ fn pid(child: &Child) -> Option<Pid> {
     i32::try_from(child.id()).ok().and_then(Pid::from_raw)
 }
 
-/// The last `lines` lines of a text file, or nothing.
+/// Returns the last `lines` lines of a text file, or an empty string if it cannot be read.
 pub fn tail(path: &Path, lines: usize) -> String {
     let text = std::fs::read(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);

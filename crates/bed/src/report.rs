@@ -1,4 +1,4 @@
-//! The demo's findings as one JSON object, and which promises they keep.
+//! The demo's JSON report, and the guarantees that it checks.
 
 use crate::time::rounded;
 use crate::tool::counted;
@@ -7,77 +7,80 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// A client has one child: so many renewals are allowed for each after each kill.
+/// The number of Child SAs per client, and so the number of rekeys allowed per client after each
+/// kill.
 const CHILD_SAS: u64 = 1;
-/// Bytes the download of the whole demo must bring.
+/// The minimum download size for a full demo run.
 pub const DOWNLOAD_MIN_BYTES: u64 = 256 << 20;
-/// Short connections that must be made.
+/// The number of short connections that must succeed.
 pub const CONNECTIONS_MIN: u64 = 300;
 /// Expected median outage on a shared two-core machine.
 const OUTAGE_EXPECTED_MS: f64 = 150.0;
-/// Expected longest stall of the download on such a machine.
+/// Expected longest stall of the download on a shared two-core machine.
 const STALL_EXPECTED_MS: f64 = 1000.0;
 
-/// Everything the demo found.
+/// The results of a demo run.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Report {
-    /// Every promise of `promises` is kept.
+    /// Whether every guarantee in `promises` held.
     pub ok: bool,
-    /// Timing profile the members ran with: `default` or `relaxed`.
+    /// The name of the members' timing profile.
     pub profile: String,
-    /// Members of the cluster.
+    /// The number of cluster members.
     pub members: u8,
-    /// Target hosts.
+    /// The number of targets.
     pub targets: u8,
     /// Each kill of an owner.
     pub kills: Vec<Kill>,
     /// Median of the kills' `outage_ms`.
     pub outage_median_ms: f64,
-    /// The quiet time before the first kill, for comparison.
+    /// Measurements from before the first kill, for comparison.
     pub baseline: Baseline,
     /// The download through the tunnel.
     pub download: Download,
-    /// Clients of other kinds beside the one whose download that is, if there were any.
+    /// The results of the additional clients, if any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub clients: Vec<Client>,
-    /// Short connections each target served.
+    /// The number of short connections that each target served.
     pub connections_per_target: BTreeMap<String, u64>,
     /// Short connections that failed.
     pub connections_failed: u64,
-    /// IKE_SA_INIT and IKE_AUTH exchanges in the 10 s after each kill, all kills together.
+    /// IKE_SA_INIT and IKE_AUTH exchanges in the 10 s after each kill, summed over all kills.
     pub ike_negotiations_after_kill: u64,
-    /// CREATE_CHILD_SA exchanges begun by the new owner in those 10 s, all kills together.
+    /// CREATE_CHILD_SA exchanges that the new owner initiated in the 10 s after each kill, summed
+    /// over all kills.
     pub child_renewals_after_kill: u64,
-    /// ESP packets on the outside wire that repeat an SPI and sequence number.
+    /// ESP packets on the outside network that reuse an SPI and sequence number.
     pub duplicate_spi_seq: u64,
-    /// ESP packets on the outside wire that repeat an SPI and IV.
+    /// ESP packets on the outside network that reuse an SPI and IV.
     pub duplicate_spi_iv: u64,
-    /// ESP frames seen a second time, every captured byte the same and from the same sender: not in
-    /// the two figures above.
+    /// ESP frames that were captured twice from the same sender with identical bytes. These do not
+    /// count toward `duplicate_spi_seq` or `duplicate_spi_iv`.
     pub repeated_frames: u64,
-    /// The first of all these, with times, senders and missing neighbours.
+    /// The first few duplicates and repeated frames, with times, senders and missing neighbouring
+    /// sequence numbers.
     pub repeats: Vec<ToldRepeat>,
-    /// Packets on the outside wire that belong into the tunnel.
+    /// Packets sent in cleartext on the outside network instead of through the tunnel.
     pub clear_packets_outside: u64,
-    /// Packets of targets on the outside wire, and answers that went around the members.
+    /// Packets from targets on the outside network, and replies that bypassed the members.
     pub target_outside_packets: u64,
     /// IKE messages sent by members that did not own the common address.
     pub ike_from_non_owner: u64,
     /// ESP packets sent by members that did not own the common address.
     pub esp_from_non_owner: u64,
-    /// ESP packets seen on the outside wire.
+    /// ESP packets seen on the outside network.
     pub esp_packets: u64,
-    /// Frames the kernel could not hand to a capture: above 0, the zeros above prove less.
+    /// Frames that the captures missed. If this is not 0, the other counters may be too low.
     pub capture_dropped_frames: u64,
-    /// Captures that were kept.
+    /// The paths of the saved captures.
     pub pcap: Vec<String>,
-    /// The picture.
+    /// The path of the chart.
     pub svg: String,
-    /// The machine the figures are from.
+    /// The machine that ran the demo.
     pub machine: Machine,
-    /// Each promise, what was found, and whether it is kept.
+    /// Each guarantee, with the measured result and whether it held.
     pub promises: Vec<Promise>,
-    /// Timing expectations: reported, never a reason to fail.
+    /// Timing expectations, which are reported but never fail the run.
     pub expectations: Vec<Promise>,
 }
 
@@ -86,92 +89,92 @@ pub struct Report {
 pub struct Kill {
     /// Seconds from the first probe to the kill.
     pub at_s: f64,
-    /// Longest gap between answers to a 1 kHz UDP echo prober within 10 s of the kill.
+    /// The longest gap between replies to a 1 kHz UDP echo prober within 10 s of the kill.
     pub outage_ms: f64,
-    /// Member that announced the common address before.
+    /// The owner before the kill, according to gratuitous ARP.
     pub owner_before: Option<u8>,
-    /// Member that announced it after.
+    /// The owner after the kill, according to gratuitous ARP.
     pub owner_after: Option<u8>,
     /// Member that was killed.
     pub killed: u8,
     /// Probes sent within 10 s of the kill.
     pub probes_sent: u64,
-    /// Of these, never answered.
+    /// Probes sent within 10 s of the kill that were never answered.
     pub probes_lost: u64,
-    /// Longest gap between sent probes: the machine's own stalls.
+    /// The longest gap between sent probes, which shows stalls of the machine itself.
     pub longest_send_gap_ms: f64,
-    /// From the kill to the new owner's first announcement on the outside wire.
+    /// The time from the kill to the new owner's first gratuitous ARP on the outside network.
     pub announced_after_ms: Option<f64>,
-    /// From the kill to the new owner's first ESP packet on the outside wire.
+    /// The time from the kill to the new owner's first ESP packet on the outside network.
     pub first_esp_after_ms: Option<f64>,
-    /// Longest time without a new byte of the download.
+    /// The longest stall of the download.
     pub longest_stall_ms: f64,
-    /// Bytes of the download that had come at the kill.
+    /// The bytes downloaded at the time of the kill.
     pub download_bytes: u64,
-    /// IKE_SA_INIT and IKE_AUTH exchanges within 10 s.
+    /// IKE_SA_INIT and IKE_AUTH exchanges within 10 s of the kill.
     pub ike_negotiations: u64,
-    /// CREATE_CHILD_SA exchanges begun by the new owner within 10 s.
+    /// CREATE_CHILD_SA exchanges that the new owner initiated within 10 s of the kill.
     pub child_renewals: u64,
-    /// From the kill until the killed member, started again, had caught up.
+    /// The time from the kill until the killed member had restarted and caught up.
     pub rejoined_after_ms: Option<f64>,
 }
 
-/// The time before the first kill.
+/// Probe measurements from before the first kill.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Baseline {
-    /// Longest gap between answers.
+    /// The longest gap between probe replies.
     pub longest_gap_ms: f64,
     /// Probes sent.
     pub probes_sent: u64,
-    /// Of these, never answered.
+    /// Probes that were never answered.
     pub probes_lost: u64,
 }
 
-/// The download.
+/// The result of a download.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Download {
-    /// Bytes that came.
+    /// The number of bytes received.
     pub bytes: u64,
-    /// Whether they are the right ones.
+    /// Whether the SHA-256 of the received data is correct.
     pub sha256_ok: bool,
     /// TCP resets on the client's tunnel device, in either direction.
     pub tcp_resets: u64,
-    /// Longest time without a new byte around a kill.
+    /// The longest stall around any kill.
     pub longest_stall_ms: f64,
-    /// How long it took.
+    /// The duration of the download.
     pub seconds: f64,
-    /// Which target served it.
+    /// The target that served the download.
     pub target: String,
-    /// Why it ended early.
+    /// The error, if the download ended early.
     pub failure: Option<String>,
 }
 
-/// A client of another kind.
+/// The result of an additional client.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Client {
-    /// What it is, and how it proves who it is.
+    /// The client's type and authentication method.
     pub client: String,
-    /// Kills within its download.
+    /// The number of kills that happened during the client's download.
     pub kills_in_mid_download: usize,
-    /// Its download.
+    /// The client's download.
     pub download: Download,
 }
 
-/// Where the figures were taken.
+/// A description of the machine that took the measurements.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Machine {
-    /// Processors.
+    /// The number of CPUs.
     pub cpus: usize,
-    /// Their model.
+    /// The CPU model.
     pub cpu_model: String,
     /// Kernel release.
     pub kernel: String,
-    /// Load average of the last minute at the end.
+    /// The one-minute load average at the end of the run.
     pub load_1min: f64,
 }
 
 impl Machine {
-    /// This machine, now.
+    /// Describes the current machine and its load.
     pub fn this() -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let cpu_info = read("/proc/cpuinfo");
@@ -188,24 +191,24 @@ impl Machine {
     }
 }
 
-/// A promise and what was found.
+/// A guarantee and the result of checking it.
 #[derive(Debug, Clone, Serialize)]
 pub struct Promise {
-    /// What is promised.
+    /// The guarantee, in words.
     pub promise: String,
-    /// What was found.
+    /// The measured result.
     pub found: String,
-    /// Whether it is kept.
+    /// Whether the guarantee held.
     pub kept: bool,
 }
 
 impl Promise {
-    /// A promise, what was found, and whether that keeps it.
+    /// Creates a check from a guarantee, the measured result and the verdict.
     pub fn new(promise: impl Into<String>, found: impl Into<String>, kept: bool) -> Self {
         Self { promise: promise.into(), found: found.into(), kept }
     }
 
-    /// That something was never found.
+    /// Creates the check that `what` never occurred. It passes if `found` is 0.
     pub fn zero(what: &str, found: u64) -> Self {
         Self::new(format!("no {what}"), format!("{found} found"), found == 0)
     }
@@ -218,7 +221,7 @@ impl Promise {
 }
 
 impl Report {
-    /// Judges the figures: fills in the derived ones, the promises and `ok`.
+    /// Evaluates the measurements, and fills in the derived values, `promises` and `ok`.
     pub fn judge(&mut self, expected_kills: usize, expected_bytes: u64) {
         self.outage_median_ms = rounded(median(self.kills.iter().map(|kill| kill.outage_ms)));
         let stalls = self.kills.iter().map(|kill| kill.longest_stall_ms);
@@ -389,7 +392,7 @@ impl Download {
 }
 
 impl Client {
-    /// That its download went through every kill.
+    /// Checks that the client's download survived every kill.
     fn promise(&self, expected_bytes: u64, kills: usize) -> Promise {
         let Download { bytes, sha256_ok, tcp_resets, failure, .. } = &self.download;
         let found = failure.clone().unwrap_or_else(|| {
@@ -408,8 +411,8 @@ impl Client {
 }
 
 impl Kill {
-    /// Whether another member carried on: the killed one owned the address on the wire, another
-    /// one announced it, and probes were answered again.
+    /// Returns whether the failover succeeded: the killed member was the owner, another member
+    /// announced the address and sent ESP, and probes were answered.
     pub fn is_survived(&self) -> bool {
         let moved = self.owner_after.is_some_and(|after| after != self.killed);
         self.owner_before == Some(self.killed)
@@ -419,7 +422,7 @@ impl Kill {
     }
 }
 
-/// The median, 0 of nothing.
+/// Returns the median, or 0 if there are no values.
 pub fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut sorted: Vec<f64> = values.collect();
     sorted.sort_by(f64::total_cmp);
@@ -473,12 +476,12 @@ mod tests {
     }
 
     #[test]
-    fn a_flawless_run_is_ok() {
+    fn demo_report_passes_if_every_guarantee_holds() {
         assert!(broken(|_| ()).is_empty());
     }
 
     #[test]
-    fn each_flaw_breaks_its_promise_alone() {
+    fn each_demo_failure_violates_only_its_own_guarantee() {
         type Spoil = fn(&mut Report);
         let flaws: [(Spoil, &str); 9] = [
             (|r| r.kills[0].owner_after = Some(1), "a standby took over after every kill"),
@@ -497,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn every_other_client_has_to_get_its_download_through_every_kill() {
+    fn download_of_each_additional_client_must_survive_every_kill() {
         let download =
             Download { bytes: DOWNLOAD_MIN_BYTES, sha256_ok: true, ..Download::default() };
         let phone = Client { client: "phone".to_owned(), kills_in_mid_download: 1, download };
@@ -517,12 +520,12 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_that_never_happened_is_a_broken_promise() {
+    fn demo_report_fails_if_a_planned_kill_is_missing() {
         assert!(!broken(|r| r.kills.clear()).is_empty());
     }
 
     #[test]
-    fn slowness_is_reported_and_fails_nothing() {
+    fn slow_failover_is_reported_but_does_not_fail_the_demo() {
         let mut report = flawless();
         report.kills[0].outage_ms = 400.0;
         report.judge(1, DOWNLOAD_MIN_BYTES);
@@ -547,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn medians() {
+    fn median_handles_odd_even_and_empty_input() {
         assert_eq!(median([3.0, 1.0, 2.0].into_iter()), 2.0);
         assert_eq!(median([4.0, 1.0].into_iter()), 2.5);
         assert_eq!(median([].into_iter()), 0.0);

@@ -1,12 +1,12 @@
-//! A swarm of IPsec peers: as many real IKEv2 negotiations as are wanted, from one host, by the
-//! initiator of crate `ike`, whose SAs then stand and answer as any peer's would.
+//! A swarm of IPsec peers on one host. The initiator from the `ike` crate performs any number of
+//! real IKEv2 negotiations, then keeps the SAs up and responds like any other peer.
 //!
-//! The swarm serves where many SAs or their keys are needed. Interoperability is judged with
-//! strongSwan. All peers share one address and its ports, as behind one NAT; their messages are
-//! told apart by the IKE SPIs.
+//! Use the swarm where a test needs many SAs or their keys; interoperability is tested with
+//! strongSwan. All peers share one address and its ports, as if behind one NAT, and their messages
+//! are distinguished by IKE SPI.
 //!
 //! ```text
-//!   Client 0 .. N (sans-I/O)  <-- by SPI --  ports 500 and 4500 of one host on the outside wire
+//!   Client 0 .. N (sans-I/O)  <-- by SPI --  ports 500 and 4500 of one outside host
 //! ```
 
 use crate::error::BedError;
@@ -29,42 +29,42 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The host all peers of the swarm share.
+/// The address of the host that all peers share.
 pub const SWARM: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 20);
-/// The MAC address of that host.
+/// The MAC address of the swarm's host.
 pub const SWARM_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x02, 0x01];
-/// The swarm's pre-shared key, of no value anywhere else.
+/// The swarm's pre-shared key, which protects nothing real.
 pub(crate) const SWARM_KEY: &str = "for a swarm of test peers, of no value";
-/// Inner addresses: one a peer.
+/// The network of the peers' inner addresses, one address per peer.
 const INNER_NETWORK: u32 = u32::from_be_bytes([10, 80, 0, 0]);
 pub(crate) const INNER_PREFIX: &str = "10.80.0.0/14";
-/// As many as the inner network has addresses.
+/// The maximum number of peers, which is the size of the inner network.
 pub const PEERS_MAX: usize = 1 << 18;
-/// Negotiations at the same time where the swarm is not what is measured: what they cost the other end's controller
-/// between two heartbeats is a small part of the time between those.
+/// The default number of concurrent negotiations, for tests that do not measure the handshake rate.
+/// These take only a small part of the gateway controller's time between two heartbeats.
 const AT_ONCE: usize = 8;
-/// There the swarm gives way to everything else on the machine.
+/// The default nice value, so that the swarm yields to everything else on the machine.
 const NICE: i32 = 19;
-/// Port of IKE behind NATs, where a marker of four zero octets precedes it (RFC 3948, 2.2).
+/// The NAT-T port, on which four zero bytes precede each IKE message (RFC 3948, 2.2).
 const PORT_NAT: u16 = 4500;
 const PORT_IKE: u16 = 500;
 const NON_ESP_MARKER: [u8; 4] = [0; 4];
-/// How long the loop waits for something to come.
+/// The poll timeout of the event loop.
 const IDLE: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
-/// Half-open SAs end with their owner, so a negotiation that takes longer begins anew.
+/// The timeout after which a negotiation restarts. Half-open SAs are lost when their owner dies.
 const PATIENCE_MS: u64 = 5_000;
-/// Without a new SA for so long, the swarm has failed.
+/// The swarm fails if it establishes no new SA for this long.
 const STUCK: Duration = Duration::from_secs(60);
 
-/// The members' `[[connection]]` that lets the swarm in, to stand behind another connection's
-/// settings. Neither liveness checks nor lifetimes stir its SAs.
+/// Returns the members' `[[connection]]` table for the swarm, to be appended to another
+/// connection's options. DPD is off and lifetimes are long, so the SAs stay idle.
 pub fn connection_table() -> String {
     let mut text = String::from("\n[[connection]]\nname = \"swarm\"\n");
     let _ = writeln!(text, "psk = \"{SWARM_KEY}\"\nremote_ts = [\"{INNER_PREFIX}\"]");
     text + "liveness_s = 0\nchild_lifetime_s = 86400\nike_lifetime_s = 86400\n"
 }
 
-/// The members' `[[connection]]` tables for the first `count` peers, one each.
+/// Returns one `[[connection]]` table for each of the first `count` peers.
 pub fn single_connections(count: usize) -> String {
     let mut text = String::new();
     for index in 0..count {
@@ -87,12 +87,12 @@ pub fn inner(index: usize) -> Ipv4Addr {
     Ipv4Addr::from(INNER_NETWORK | u32::try_from(index).unwrap_or(u32::MAX))
 }
 
-/// How hard a swarm presses.
+/// The concurrency and scheduling priority of a swarm.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
-    /// Negotiations at the same time.
+    /// The number of concurrent negotiations.
     pub at_once: usize,
-    /// How much it gives way to others, as for `nice`.
+    /// The nice value of the swarm's thread.
     pub nice: i32,
 }
 
@@ -107,41 +107,42 @@ struct Shared {
     stop: AtomicBool,
     wanted: AtomicUsize,
     established: AtomicUsize,
-    /// The peers that are still to rekey their Child SA, or to see the old one deleted.
+    /// The number of peers that have yet to rekey their Child SA or to see the old SA deleted.
     rekeys: AtomicUsize,
 }
 
-/// A function that learns the number of a peer and the Child SA with which that peer sends from now on.
+/// A callback that receives a peer's index and the Child SA that the peer now sends with.
 type Observer = Box<dyn FnMut(usize, &ChildSaParameters) + Send>;
 
-/// A running swarm. Dropping it lets its peers fall silent.
+/// A running swarm. On drop, its peers stop responding.
 #[derive(Debug)]
 pub struct Swarm {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<io::Result<io::Result<()>>>>,
-    // Behind the thread: it ends first.
+    // Declared after the thread, so that the thread stops first.
     _namespace: Namespace,
 }
 
 impl Swarm {
-    /// Connects its host to the outside wire. No peer negotiates yet.
+    /// Attaches the swarm's host to the outside network, without starting any negotiation.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if the namespace or the thread cannot be created.
     pub fn join(topology: &Topology) -> Result<Self, BedError> {
         Self::join_at(topology, Pace::default())
     }
 
-    /// Likewise, for a swarm with a pace of its own.
+    /// Like [`Self::join`], but with the given concurrency and priority.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if the namespace or the thread cannot be created.
     pub fn join_at(topology: &Topology, pace: Pace) -> Result<Self, BedError> {
         Self::join_observed(topology, pace, |_, _| {})
     }
 
-    /// Joins like [`Self::join_at`], and calls `observer` whenever a peer starts to send with a new Child SA. The call
-    /// returns before the peer deletes the previous SA, or confirms its deletion.
+    /// Joins like [`Self::join_at`], and calls `observer` whenever a peer starts to send with a new
+    /// Child SA. The call returns before the peer deletes the previous SA, or confirms its
+    /// deletion.
     ///
     /// # Errors
     /// Returns an error if the namespace or the thread cannot be created.
@@ -154,17 +155,18 @@ impl Swarm {
         let shared = Arc::new(Shared::default());
         let own = Arc::clone(&shared);
         let thread = namespace.spawn("swarm", move || {
-            // Of the calling thread alone.
+            // This affects only the calling thread.
             rustix::process::setpriority_process(None, pace.nice)?;
             Peers::new(pace.at_once, Box::new(observer))?.serve(&own)
         })?;
         Ok(Self { shared, thread: Some(thread), _namespace: namespace })
     }
 
-    /// Lets peers connect until `count` of them are established.
+    /// Connects peers until `count` of them are established.
     ///
     /// # Errors
-    /// When no SA has been added for a while, with how far it came; or on interruption.
+    /// Fails on interruption, or if no SA has been added for a while. The error includes the number
+    /// of established peers.
     pub fn grow_to(&mut self, count: usize) -> Result<(), BedError> {
         self.shared.wanted.store(count.min(PEERS_MAX), Ordering::Relaxed);
         let (mut newest, mut since) = (self.established(), Instant::now());
@@ -186,7 +188,8 @@ impl Swarm {
         Ok(())
     }
 
-    /// Makes every peer rekey its Child SA, and waits until the old SAs are deleted. The swarm must not be growing.
+    /// Makes every peer rekey its Child SA, and waits until the old SAs are deleted. The swarm must
+    /// not be growing.
     ///
     /// # Errors
     /// Returns an error if that takes longer than `limit`, or on interruption.
@@ -197,7 +200,7 @@ impl Swarm {
         })
     }
 
-    /// Peers with an SA.
+    /// Returns the number of peers with an established SA.
     pub fn established(&self) -> usize {
         self.shared.established.load(Ordering::Relaxed)
     }
@@ -207,7 +210,7 @@ impl Drop for Swarm {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // Its failure has shown as peers that were missing.
+            // A failure of the thread has already shown up as missing peers.
             let _ = thread.join();
         }
     }
@@ -217,18 +220,20 @@ impl Drop for Swarm {
 struct Peers {
     clients: Vec<Client>,
     established: Vec<bool>,
-    /// Peers by the SPI they gave their IKE SA, which both ends put first.
+    /// Peer indices by initiator SPI, which is the first field of IKE messages in both directions.
     by_spi: HashMap<u64, usize>,
     timeouts: BTreeSet<(Nanos, usize)>,
     timeout_of: Vec<Option<Nanos>>,
-    /// When negotiations began that may not be complete, in order.
+    /// The start times of negotiations that may be incomplete, oldest first.
     begun: VecDeque<(Nanos, usize)>,
     under_way: usize,
     at_once: usize,
     observer: Observer,
-    /// Child SAs that the gateway's rekey has created. A peer sends with one when the gateway has deleted the old SA.
+    /// Child SAs created by the gateway's rekeys. A peer sends with its new SA once the gateway has
+    /// deleted the old SA.
     successors: HashMap<usize, Box<ChildSaParameters>>,
-    /// The peers whose own rekey is under way, and the number of such rekeys that have ended since the last look.
+    /// The peers whose own rekey is in progress, and the number of such rekeys that finished since
+    /// the last check.
     rekeying: BTreeSet<usize>,
     rekeyed: usize,
     ike: UdpSocket,
@@ -290,7 +295,7 @@ impl Peers {
             let Some(client) = self.clients.get_mut(index) else { continue };
             let spi = client.children().next().map(|child| child.inbound_spi);
             if let Some(spi) = spi {
-                // This fails if the gateway is replacing the SA already, which serves as well.
+                // This fails if the gateway is already rekeying the SA, which is just as good.
                 let _ = client.ike().rekey_child(now, spi);
             }
             self.rekeying.insert(index);
@@ -298,7 +303,7 @@ impl Peers {
         }
     }
 
-    /// Until something comes, or it is time to look at the clock.
+    /// Waits for a datagram or the poll timeout.
     fn wait(&self) -> io::Result<()> {
         let mut sockets = [&self.ike, &self.nat].map(|it| PollFd::new(it, PollFlags::IN));
         match poll(&mut sockets, Some(&IDLE)) {
@@ -308,7 +313,7 @@ impl Peers {
     }
 
     fn now(&self) -> Nanos {
-        // From 1, as 0 stands for never.
+        // Start at 1, because 0 means "never".
         Nanos::from_ms(1 + u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
@@ -330,7 +335,7 @@ impl Peers {
         self.settle(index);
     }
 
-    /// Whether anything came.
+    /// Processes all pending datagrams, and returns whether there were any.
     fn receive(&mut self) -> io::Result<bool> {
         let mut heard = false;
         let mut buffer = [0u8; 4096];
@@ -391,8 +396,8 @@ impl Peers {
         }
     }
 
-    /// Sends what a peer has to send, notes its next timeout and whether it is established. One
-    /// that gave up begins again.
+    /// Sends a peer's pending messages, and records its next timeout and whether it is established.
+    /// A peer that has failed reconnects.
     fn settle(&mut self, index: usize) {
         let now = self.now();
         let Some(client) = self.clients.get_mut(index) else { return };
@@ -418,7 +423,7 @@ impl Peers {
                     _ => {}
                 }
             }
-            // The NAT these peers pretend has no mapping to keep.
+            // Skip NAT keepalives: there is no real NAT mapping to maintain.
             for datagram in ready.datagrams.into_iter().filter(|it| !it.is_keepalive()) {
                 if let Some(spi) = spi_of(&datagram.payload) {
                     self.by_spi.insert(spi, index);
@@ -428,7 +433,7 @@ impl Peers {
                     _ => (&self.ike, Vec::new()),
                 };
                 bytes.extend(datagram.payload);
-                // What is lost here is repeated like anything lost.
+                // A failed send is handled by retransmission, like any other loss.
                 let _ = socket.send_to(&bytes, datagram.remote);
             }
         }

@@ -1,4 +1,4 @@
-//! Wall clock instants: the one clock that captures, probes and kills share.
+//! Wall-clock timestamps, which captures, probes and kills all share.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,27 +7,28 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub struct Wall(pub u64);
 
 impl Wall {
-    /// The present.
+    /// Returns the current time.
     pub fn now() -> Self {
         Self::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
     }
 
-    /// This instant `milliseconds` later.
+    /// Returns this instant plus `milliseconds`.
     pub fn plus_ms(self, milliseconds: u64) -> Self {
         Self(self.0.saturating_add(milliseconds.saturating_mul(1_000_000)))
     }
 
-    /// This instant `milliseconds` earlier.
+    /// Returns this instant minus `milliseconds`.
     pub fn minus_ms(self, milliseconds: u64) -> Self {
         Self(self.0.saturating_sub(milliseconds.saturating_mul(1_000_000)))
     }
 
-    /// Milliseconds from `earlier` to this instant, negative when it is the other way round.
+    /// Returns the milliseconds from `earlier` to this instant. The result is negative if `earlier`
+    /// is later.
     pub fn ms_since(self, earlier: Self) -> f64 {
         (self.0 as f64 - earlier.0 as f64) / 1e6
     }
 
-    /// Seconds from `earlier` to this instant.
+    /// Returns the seconds from `earlier` to this instant.
     pub fn s_since(self, earlier: Self) -> f64 {
         self.ms_since(earlier) / 1e3
     }
@@ -39,7 +40,7 @@ impl From<Duration> for Wall {
     }
 }
 
-/// A figure for people and reports: three decimals are enough for milliseconds.
+/// Rounds a value to three decimals for reports.
 pub fn rounded(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }

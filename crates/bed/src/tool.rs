@@ -1,4 +1,4 @@
-//! What the bed's programs share: ending well, and writing findings down.
+//! Utilities for the testbed's binaries: cleanup on panic, and writing results.
 
 use crate::error::BedError;
 use crate::leftovers::clean_up_own;
@@ -6,8 +6,8 @@ use serde::Serialize;
 use std::fs;
 use std::path::Path;
 
-/// Has a panic remove what this process made: the release profile aborts on one, so no guard would
-/// run.
+/// Installs a panic hook that removes everything this process created. The release profile aborts
+/// on panic, so drop guards would not run.
 pub fn clean_up_on_panic() {
     let previous = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -25,7 +25,7 @@ pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
 /// Writes `findings` as one JSON object to `path`, or to standard output for "-".
 ///
 /// # Errors
-/// When the file cannot be written.
+/// Fails if the file cannot be written.
 #[allow(clippy::print_stdout, reason = "asked for")]
 pub fn write_json(path: &Path, findings: &impl Serialize) -> Result<(), BedError> {
     let text = serde_json::to_string_pretty(findings).map_err(|e| BedError::Answer {
@@ -39,10 +39,10 @@ pub fn write_json(path: &Path, findings: &impl Serialize) -> Result<(), BedError
     write_file(path, &(text + "\n"))
 }
 
-/// Writes `text` to `path`, whose folder is made where there is none.
+/// Writes `text` to `path`, creating the parent directory if needed.
 ///
 /// # Errors
-/// When it cannot be written.
+/// Fails if the file cannot be written.
 pub fn write_file(path: &Path, text: &str) -> Result<(), BedError> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder).map_err(|e| BedError::file("create", folder, e))?;

@@ -1,6 +1,7 @@
-//! Addresses, wires and namespaces of the bed.
+//! The testbed's addresses, networks and namespaces.
 //!
-//! Documentation networks (RFC 5737) throughout, so a leak can never reach a real host.
+//! The outside and inside networks use documentation prefixes (RFC 5737), so a leaked packet cannot
+//! reach a real host.
 
 use crate::error::BedError;
 use crate::namespace::Namespace;
@@ -8,24 +9,25 @@ use crate::process::at_once;
 use std::fmt::Write;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// The common address: IKE and ESP peer of the client, and the service inside the tunnel.
+/// The common address (the cluster VIP): the client's IKE and ESP peer, and the service address
+/// inside the tunnel.
 pub const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
-/// The client's address on the outside wire.
+/// The client's address on the outside network.
 pub const CLIENT_OUTER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
 /// The client's address inside the tunnel.
 pub const CLIENT_INNER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
-/// The address the targets send their answers through.
+/// The cluster's inside address, which the targets use as the next hop for replies.
 pub const INSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
-/// The common address for peers that come over IPv6.
+/// The common address for peers that connect over IPv6.
 pub const COMMON_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 0x100);
-/// The client's IPv6 address on the outside wire, once it is told to have one.
+/// The client's IPv6 address on the outside network, in tests that configure one.
 pub const CLIENT_OUTER_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 0x10);
-/// The service inside the tunnel over IPv6. Members know it; hosts do not unless told, for not every
-/// machine has IPv6.
+/// The IPv6 service address inside the tunnel. Members always have it configured. Hosts get it only
+/// on request, because not every machine supports IPv6.
 pub const SERVICE_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x100);
 /// The client's IPv6 address inside the tunnel.
 pub const CLIENT_INNER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x10);
-/// The address the targets send their answers over IPv6 through.
+/// The cluster's inside IPv6 address, which the targets use as the next hop for replies.
 pub const INSIDE_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0x100);
 /// Port of the web servers.
 pub const HTTP_PORT: u16 = 80;
@@ -36,80 +38,81 @@ pub const RAFT_PORT: u16 = 7411;
 /// Port on which members listen for targets.
 pub const NOTICE_PORT: u16 = 7412;
 
-/// Address of target `number` (from 1) on the inside wire.
+/// Returns the inside address of target `number` (from 1).
 pub const fn target_address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, 10 + number)
 }
 
-/// Address of member `number` (from 1) on the management wire.
+/// Returns the management address of member `number` (from 1).
 pub const fn management_address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 99, 0, number)
 }
 
-/// Address of target `number` (from 1) on the management wire.
+/// Returns the management address of target `number` (from 1).
 pub const fn target_management_address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 99, 0, 100 + number)
 }
 
-/// Address on the management wire from which the machine of member `number` (from 1) is visited.
+/// Returns the management address from which tests log in to the virtual machine of member `number`
+/// (from 1).
 pub const fn visitor(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 99, 0, 200 + number)
 }
 
-/// MAC address of a member's port on the outside wire.
+/// Returns the MAC address of a member's outside port.
 pub const fn member_outside_mac(number: u8) -> [u8; 6] {
     [0x02, 0x68, 0x66, 0x00, number, 0x01]
 }
 
-/// MAC address of a member's port on the inside wire.
+/// Returns the MAC address of a member's inside port.
 pub const fn member_inside_mac(number: u8) -> [u8; 6] {
     [0x02, 0x68, 0x66, 0x00, number, 0x02]
 }
 
-/// MAC address of the card that is alone on a PCI bus of the machine of member `number`.
+/// Returns the MAC address of the NIC on PCI bus `bus` in the virtual machine of member `number`.
 pub(crate) fn machine_mac(number: u8, bus: u8) -> String {
     format!("02:68:66:05:{number:02x}:{bus:02x}")
 }
 
-/// Whether an address is that of some member's port, or of a card of its machine.
+/// Returns whether `mac` belongs to a member's data port or to a NIC of its virtual machine.
 pub const fn is_member_mac(mac: &[u8; 6]) -> bool {
     matches!(mac, [0x02, 0x68, 0x66, 0x00, _, 0x01 | 0x02] | [0x02, 0x68, 0x66, 0x05, ..])
 }
 
-/// MAC address of a target.
+/// Returns the MAC address of a target.
 pub const fn target_mac(number: u8) -> [u8; 6] {
     [0x02, 0x68, 0x66, 0x01, number, 0x02]
 }
 
-/// Address of the target on the host of member `number` (from 1) on the inside wire.
+/// Returns the inside address of the target on the host of member `number` (from 1).
 pub const fn member_target_address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, 20 + number)
 }
 
-/// The interface of the target on a member's host towards the inside wire; its far end is
-/// `m2-target` for member 2.
+/// The inside interface of a target on a member's host. For member 2, its far end is `m2-target`.
 pub const MEMBER_TARGET_DEVICE: &str = "target";
-/// The pair of devices between a member and the target on its host: the host's end, the member's.
+/// The veth pair between a member and the target on its host: the host's end, then the member's
+/// end.
 pub const LOCAL_DEVICES: [&str; 2] = ["hflocal0", "hflocal1"];
 
-/// The address of a guest behind a NAT, and its way out.
+/// The address of a guest behind a NAT.
 pub const PRIVATE: Ipv4Addr = Ipv4Addr::new(10, 9, 8, 7);
-/// See [`PRIVATE`].
+/// The default gateway of a guest behind a NAT. See [`PRIVATE`].
 pub const PRIVATE_GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 9, 8, 1);
 
 /// MAC address of the client.
 pub const CLIENT_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x02, 0x01, 0x01];
 
-/// How many of each there are.
+/// The number of members and targets in a testbed.
 #[derive(Debug, Clone, Copy)]
 pub struct Size {
-    /// Members of the cluster.
+    /// The number of cluster members.
     pub members: u8,
-    /// Target hosts.
+    /// The number of target hosts.
     pub targets: u8,
 }
 
-/// All namespaces with their wires, in place. Dropping it removes them.
+/// All namespaces and their links, which are removed on drop.
 ///
 /// ```text
 ///   client            m1   m2   m3                t1   t2   t3
@@ -122,7 +125,7 @@ pub struct Size {
 /// ```
 #[derive(Debug)]
 pub struct Topology {
-    /// The bridges and the far end of every link: where captures are taken.
+    /// The namespace that holds the bridges and the far end of every link. Captures are taken here.
     pub wires: Namespace,
     /// The IPsec client.
     pub client: Namespace,
@@ -133,13 +136,14 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Builds everything under `prefix`.
+    /// Creates all namespaces and links, with namespace names that start with `prefix`.
     ///
     /// # Errors
-    /// When the machine refuses; what was made so far is removed again.
+    /// Fails if a system operation fails. Everything created so far is then removed.
     pub fn build(prefix: &str, size: Size) -> Result<Self, BedError> {
         let create = |name: String| Namespace::create(&format!("{prefix}{name}"));
-        // The first namespace is created alone, because that may have to set up the directory of all namespaces.
+        // The first namespace is created alone, because that may have to set up the directory of
+        // all namespaces.
         let wires = create("wires".to_owned())?;
         let topology = Self {
             wires,
@@ -154,27 +158,27 @@ impl Topology {
         Ok(topology)
     }
 
-    /// The namespace of member `number` (from 1).
+    /// Returns the namespace of member `number` (from 1).
     ///
     /// # Errors
-    /// When there is no such member.
+    /// Fails if there is no such member.
     pub fn member(&self, number: u8) -> Result<&Namespace, BedError> {
         nth(&self.members, number, "member")
     }
 
-    /// The namespace of target `number` (from 1).
+    /// Returns the namespace of target `number` (from 1).
     ///
     /// # Errors
-    /// When there is no such target.
+    /// Fails if there is no such target.
     pub fn target(&self, number: u8) -> Result<&Namespace, BedError> {
         nth(&self.targets, number, "target")
     }
 
-    /// Connects a further host, `name`, with `address` to the outside wire. Its link ends as
-    /// `name-out` among the wires.
+    /// Attaches a new host `name` with `address` to the outside network. The far end of its link is
+    /// `name-out`.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if the namespace or link cannot be created.
     pub fn join_outside(
         &self,
         name: &str,
@@ -184,10 +188,11 @@ impl Topology {
         self.join("outside", &format!("{name}-out"), name, address, mac)
     }
 
-    /// Connects a further host, `name`, with `address` to the inside wire. Its link ends as `name-in` among the wires.
+    /// Attaches a new host `name` with `address` to the inside network. The far end of its link is
+    /// `name-in`.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if the namespace or link cannot be created.
     pub fn join_inside(
         &self,
         name: &str,
@@ -197,12 +202,12 @@ impl Topology {
         self.join("inside", &format!("{name}-in"), name, address, mac)
     }
 
-    /// Connects a device `tap` to the outside wire, for a guest that brings a kernel of its own: directly,
-    /// or behind a NAT that has the address `nat` there and is [`PRIVATE_GATEWAY`] to the guest. The link
-    /// ends as `name-out` among the wires.
+    /// Attaches the TAP device `tap` of a guest with its own kernel to the outside network. If
+    /// `nat` is set, the guest is behind a NAT with that outside address and the inside address
+    /// [`PRIVATE_GATEWAY`]; otherwise it is bridged. The far end of the link is `name-out`.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if the namespace or links cannot be created.
     pub fn join_guest(
         &self,
         name: &str,
@@ -229,11 +234,12 @@ impl Topology {
         Ok(namespace)
     }
 
-    /// Puts a machine in the place of member `number`: its cards are devices of the member's namespace, from
-    /// where it is reached by [`visitor`]. They are `mgmt-card` and `cards`, each with the wire it is on.
+    /// Prepares the namespace of member `number` for a virtual machine. Creates the TAP device
+    /// `mgmt-card`, and one for each `(network, device)` in `cards`. The namespace reaches the VM
+    /// from the [`visitor`] address.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if the devices cannot be created.
     pub(crate) fn join_machine(
         &self,
         number: u8,
@@ -260,7 +266,7 @@ impl Topology {
         namespace.links(&batch)
     }
 
-    /// What the names of the bed's namespaces begin with.
+    /// Returns the common prefix of the namespace names.
     fn prefix(&self) -> &str {
         let wires = self.wires.name();
         wires.strip_suffix("wires").unwrap_or(wires)
@@ -293,7 +299,8 @@ impl Topology {
         long_segments_off(&self.client, "outside")
     }
 
-    /// Members get ports without addresses: whatever speaks there is Holdfast, never the kernel.
+    /// Connects a member. Its data ports have no IP addresses, so all traffic on them comes from
+    /// Holdfast and not from the kernel.
     fn connect_member(&self, number: u8) -> Result<(), BedError> {
         let namespace = self.member(number)?;
         let ends = ["out", "in", "mgmt"].map(|end| format!("m{number}-{end}"));
@@ -311,8 +318,8 @@ impl Topology {
         self.plug(mgmt, "management")
     }
 
-    /// Targets hold the common address on their loopback, never announce it, and send what goes
-    /// to the clients' inner network through the inside address.
+    /// Connects a target. It holds the common address on its loopback interface without answering
+    /// ARP for it, and routes the clients' inner network via the inside address.
     fn connect_target(&self, number: u8) -> Result<(), BedError> {
         let namespace = self.target(number)?;
         let end = format!("t{number}-in");
@@ -336,14 +343,14 @@ impl Topology {
         long_segments_off(namespace, "inside")
     }
 
-    /// Makes the host of member `number` one that can be a target as well: an interface of its own to
-    /// the inside wire, the common address, and the way between it and the member.
+    /// Lets the host of member `number` also act as a target. Adds a separate inside interface, the
+    /// common address, and a veth pair between the host and the member.
     ///
-    /// The member's ports are seen by the kernel, too, as real network cards would not be: it must
-    /// not answer for the common address there.
+    /// Unlike real NICs under DPDK, the member's ports are also visible to the kernel, which must
+    /// not answer for the common address on them.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if a system operation fails.
     pub fn add_member_target(&self, number: u8) -> Result<(), BedError> {
         let namespace = self.member(number)?;
         namespace.run(&[
@@ -372,7 +379,8 @@ impl Topology {
         offloads_off(namespace, host)
     }
 
-    /// Commands that make `device` with its far end `end` among the wires.
+    /// Returns the `ip` commands that create the veth `device`, with its far end `end` in the
+    /// `wires` namespace.
     fn link(&self, device: &str, mac: [u8; 6], end: &str) -> String {
         let [a, b, c, d, e, f] = mac;
         let wires = self.wires.name();
@@ -387,11 +395,11 @@ impl Topology {
     }
 }
 
-/// Everything that leaves has the address of the NAT.
+/// The nftables rule that masquerades outgoing packets with the NAT's address.
 const TRANSLATION: &str = "table ip bed { chain nat { type nat hook postrouting priority 100; \
                            oifname outside masquerade; }; }";
 
-/// What arrives at a member's ports is the member's alone.
+/// The nftables rule that keeps the kernel from processing packets on a member's data ports.
 const QUIET_PORTS: &str = "table inet bed { chain ports { type filter hook prerouting priority -400; \
                            iifname { outside, inside } drop; }; }";
 
@@ -406,21 +414,22 @@ fn bridges() -> String {
         .concat()
 }
 
-/// Frames with checksums left to a network card that does not exist would be dropped by DPDK's
-/// virtual ports: pings pass, TCP does not.
+/// Disables checksum and segmentation offloads. There is no NIC to finish the checksums, so DPDK's
+/// virtual ports would drop the frames: ping would work, but TCP would not.
 fn offloads_off(namespace: &Namespace, device: &str) -> Result<(), BedError> {
     namespace.run(&["ethtool", "-K", device, "tx", "off", "tso", "off", "gso", "off"]).map(drop)
 }
 
-/// For hosts whose checksums are left to a card that does not exist, as on any virtual network: members
-/// finish them. Segments longer than a frame nobody could.
+/// Disables only segmentation offloads. Members finish offloaded checksums, as they must on any
+/// virtual network, but cannot handle segments larger than a frame.
 fn long_segments_off(namespace: &Namespace, device: &str) -> Result<(), BedError> {
     namespace.run(&["ethtool", "-K", device, "tso", "off", "gso", "off"]).map(drop)
 }
 
-/// Gives a port a queue, as a real network card has one. Without it a frame the link refuses stays in
-/// the ring of its sender, which offers it again and again (a capture at that end sees each offer),
-/// and all that gathered behind it leaves when the link comes back, whoever owns the addresses then.
+/// Gives a port a transmit queue, like a real NIC. Without a queue, a frame that the link rejects
+/// stays in the sender's ring and is retried, and a capture at that end sees every attempt. The
+/// frames behind it would then be sent when the link returns, even if another member is the owner
+/// by then.
 fn queue_like_a_card(namespace: &Namespace, device: &str) -> Result<(), BedError> {
     namespace.run(&["tc", "qdisc", "add", "dev", device, "root", "pfifo"]).map(drop)
 }

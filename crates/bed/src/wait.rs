@@ -1,4 +1,4 @@
-//! Waiting for conditions, and stopping when the user asks.
+//! Polls for conditions, and stops early when the user interrupts.
 
 use crate::error::BedError;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Pause between two looks at a condition.
+/// The minimum polling interval.
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
-/// What lasts is looked at less often, after a hundredth of the time that it has taken and no more than this: a look
-/// may start a program, or ask a machine that is busy enough.
+/// The maximum polling interval. The interval grows to 1% of the time waited, because a poll may
+/// start a program or query a busy machine.
 const LOOK_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// How long to pause after so long a wait.
+/// Returns the polling interval to use after waiting for `waited`.
 fn pause_after(waited: Duration) -> Duration {
     (waited / 100).clamp(LOOK_PAUSE, LOOK_PAUSE_MAX)
 }
@@ -28,7 +28,7 @@ fn interrupt_flag() -> &'static Arc<AtomicBool> {
 /// everything unwinds and every guard runs.
 ///
 /// # Errors
-/// When a handler cannot be installed.
+/// Fails if a handler cannot be installed.
 pub fn catch_signals() -> Result<(), BedError> {
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(interrupt_flag()))
@@ -45,10 +45,11 @@ pub fn check_interrupt() -> Result<(), BedError> {
     if interrupt_flag().load(Ordering::Relaxed) { Err(BedError::Interrupted) } else { Ok(()) }
 }
 
-/// Looks at `condition` until it yields something, for at most `limit`.
+/// Polls `condition` until it returns a value, for at most `limit`.
 ///
 /// # Errors
-/// [`BedError::Timeout`] naming `what`, [`BedError::Interrupted`], or the condition's own error.
+/// Returns [`BedError::Timeout`] naming `what`, [`BedError::Interrupted`], or the condition's own
+/// error.
 pub fn wait_until<T>(
     what: &str,
     limit: Duration,
@@ -72,10 +73,10 @@ pub fn wait_until<T>(
     }
 }
 
-/// Lets `duration` pass, for instance to measure a baseline.
+/// Sleeps for `duration`, for example to measure a baseline.
 ///
 /// # Errors
-/// [`BedError::Interrupted`].
+/// Returns [`BedError::Interrupted`] if the user interrupts.
 pub fn let_pass(duration: Duration) -> Result<(), BedError> {
     let end = Instant::now() + duration;
     while Instant::now() < end {

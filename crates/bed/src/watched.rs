@@ -1,8 +1,9 @@
-//! A cluster to look at: many connections, a little traffic, an owner that failed, and an exporter for each member.
+//! A sample cluster for monitoring, with many connections, some traffic, a failover, and a metrics
+//! exporter for each member.
 //!
 //! ```text
 //!   strongSwan clients   downloads, short connections --> 3 members <-- sockets -- 3 exporters on one loopback
-//!   the swarm            as many tunnels as wanted   -->                             ^  whoever looks
+//!   the swarm            any number of tunnels       -->                             ^  metrics clients
 //! ```
 
 use crate::bed::{Bed, BedOptions};
@@ -18,33 +19,35 @@ use crate::topology::Size;
 use crate::wait::{let_pass, wait_until};
 use std::time::{Duration, Instant};
 
-/// Clients with traffic; the page has a curve for each of so many connections.
+/// The number of clients with traffic, which is the number of per-connection curves on the
+/// monitoring page.
 const CLIENTS: u8 = 4;
-/// Connections that nobody comes to.
+/// The number of configured connections that no peer uses.
 const SILENT: usize = 2;
-/// What one of them downloads at a time, and how fast.
+/// The size and rate of each download.
 const FILE_BYTES: u64 = 24 << 20;
 const PACE_BYTES_PER_S: u64 = 1 << 20;
-/// Anything that takes longer has failed.
+/// The timeout for each step.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The first exporter's port; the others follow.
+/// The first exporter's port. The other exporters use the following ports.
 const FIRST_PORT: u16 = 9181;
 
-/// What there is to look at.
+/// Options for the sample cluster.
 #[derive(Debug, Clone)]
 pub struct WatchedOptions {
-    /// The product.
+    /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing.
+    /// The members' timing profile.
     pub profile: Profile,
-    /// Connections with a tunnel each, beside those with traffic.
+    /// The number of idle connections with one tunnel each, in addition to the clients with
+    /// traffic.
     pub tunnels: usize,
 }
 
-/// The cluster with all that looks at it.
+/// The sample cluster with its clients and exporters.
 #[derive(Debug)]
 pub struct Watched {
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Drop order matters: processes must stop before their namespaces are removed.
     exporters: Vec<Process>,
     downloads: Vec<Option<Download>>,
     client: StrongSwan,
@@ -52,15 +55,15 @@ pub struct Watched {
     swarm: Swarm,
     /// The members.
     pub cluster: Cluster,
-    /// Where all of it is.
+    /// The testbed that everything runs on.
     pub bed: Bed,
 }
 
 impl Watched {
-    /// Builds it; every tunnel is up and every member fit when this returns.
+    /// Builds the cluster, and waits until every tunnel is up and every member is healthy.
     ///
     /// # Errors
-    /// When the machine refuses, or something does not come up.
+    /// Fails if a system operation fails or a component does not start.
     pub fn build(options: &WatchedOptions) -> Result<Self, BedError> {
         let bed = Bed::build(&BedOptions {
             size: Size { members: 3, targets: 3 },
@@ -100,29 +103,30 @@ impl Watched {
         Ok(Self { exporters, downloads, client, peers, swarm, cluster, bed })
     }
 
-    /// Where the exporters answer, and only there.
+    /// Returns the only namespace from which the exporters are reachable.
     ///
     /// # Errors
-    /// When there is no such place.
+    /// Fails if that namespace does not exist.
     pub fn place(&self) -> Result<&Namespace, BedError> {
         self.bed.topology.member(1)
     }
 
-    /// Where the exporter of member `number` answers.
+    /// Returns the listen address of the exporter for member `number`.
     pub fn address(&self, number: u8) -> String {
         format!("127.0.0.1:{}", port(number))
     }
 
-    /// Has clients download and connect for `time`, each in turns of its own.
+    /// Generates downloads and short connections for `time`, with a different schedule for each
+    /// client.
     ///
     /// # Errors
-    /// When a download cannot start, or something that should run has ended.
+    /// Fails if a download cannot start or an exporter has exited.
     pub fn be_busy(&mut self, time: Duration) -> Result<(), BedError> {
         let begun = Instant::now();
         while begun.elapsed() < time {
             let second = begun.elapsed().as_secs();
             for (number, download) in (0u8..).zip(&mut self.downloads) {
-                // Some rest longer than others.
+                // Clients with higher numbers pause longer.
                 let is_its_turn = second % (u64::from(number) * 20 + 30) < 30;
                 if download.as_ref().is_none_or(Download::is_done) && is_its_turn {
                     let peer = self.peers.iter().find(|peer| peer.number == number + 1);
@@ -138,10 +142,10 @@ impl Watched {
         Ok(())
     }
 
-    /// Kills the owner and starts it again; yields the new owner once every member is fit.
+    /// Kills and restarts the owner. Returns the new owner once every member is healthy.
     ///
     /// # Errors
-    /// When nobody takes over, or the killed one does not come back.
+    /// Fails if no member takes over or the killed member does not rejoin.
     pub fn fail_owner(&mut self) -> Result<u8, BedError> {
         let killed = self.cluster.wait_until_warm(PATIENCE)?;
         self.cluster.kill(killed)?;
@@ -155,7 +159,7 @@ impl Watched {
         self.cluster.wait_until_warm(PATIENCE)
     }
 
-    /// What clients and members said last.
+    /// Returns the last log lines of the first client and the members.
     pub fn last_words(&self) -> String {
         let tunnels = self.swarm.established();
         let (client, members) = (self.client.last_words(10), self.cluster.last_words(20));
@@ -167,7 +171,7 @@ const fn port(number: u8) -> u16 {
     FIRST_PORT - 1 + number as u16
 }
 
-/// The bed's own names say nothing to whoever looks.
+/// Replaces the testbed's connection names with site names that look realistic on a dashboard.
 fn with_names(settings: &str) -> String {
     let names =
         [("bed", "hamburg"), ("client2", "lyon"), ("client3", "porto"), ("client4", "turku")];

@@ -1,4 +1,4 @@
-//! The targets' services: a real web server each, and a UDP echo.
+//! The services on each target: an nginx web server and a UDP echo server.
 
 use crate::error::BedError;
 use crate::namespace::Namespace;
@@ -19,23 +19,23 @@ use std::time::Duration;
 
 /// Name of the large file every target serves.
 pub const LARGE_FILE: &str = "large";
-/// Path that answers with the serving target's name.
+/// The URL path that returns the name of the serving target.
 pub const WHO: &str = "/who";
 
-/// What the large file holds.
+/// The size and checksum of the large file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Content {
-    /// Its length.
+    /// The file's size.
     pub bytes: u64,
-    /// Its SHA-256 in hexadecimal.
+    /// The file's SHA-256 in hexadecimal.
     pub sha256: String,
 }
 
 impl Content {
-    /// Writes `bytes` bytes of reproducible noise into `folder`.
+    /// Writes the large file into `folder`, with `bytes` bytes of reproducible pseudorandom data.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn generate(folder: &Path, bytes: u64) -> Result<Self, BedError> {
         let path = folder.join(LARGE_FILE);
         let sha256 = write_noise(&path, bytes).map_err(|e| BedError::file("write", &path, e))?;
@@ -66,26 +66,27 @@ fn write_noise(path: &Path, bytes: u64) -> io::Result<String> {
     Ok(hexadecimal(&digest.finalize()))
 }
 
-/// Lower-case hexadecimal.
+/// Formats `bytes` as lower-case hexadecimal.
 pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// nginx and the echo of one target.
+/// The nginx and UDP echo servers of one target.
 #[derive(Debug)]
 pub struct Target {
-    /// Its name, which `/who` and the header `Holdfast-Target` tell.
+    /// The target's name, as returned by `/who` and in the `Holdfast-Target` header.
     pub name: String,
     nginx: Process,
     echo: Echo,
 }
 
 impl Target {
-    /// Starts both services of target `number` in `namespace`. `files` is served, `limit` paces
-    /// each download of the large file (bytes a second), `folder` takes configuration and logs.
+    /// Starts both services of target `number` in `namespace`. nginx serves the directory `files`,
+    /// limits each download of the large file to `limit_bytes_per_s`, and keeps its configuration
+    /// and logs in `folder`.
     ///
     /// # Errors
-    /// When a service does not come up.
+    /// Fails if a service does not start.
     pub fn start(
         namespace: &Namespace,
         number: u8,
@@ -132,7 +133,7 @@ impl Target {
 }
 
 impl Drop for Target {
-    /// In order, so that the server's workers end with it.
+    /// Stops nginx gracefully, so that its workers exit too.
     fn drop(&mut self) {
         self.stop();
     }
@@ -140,7 +141,7 @@ impl Drop for Target {
 
 fn nginx_configuration(name: &str, files: &Path, folder: &Path, limit: u64) -> String {
     let (files, folder) = (files.display(), folder.display());
-    // For tests that give targets addresses of IPv6. Not every machine has it.
+    // Listen on IPv6 for tests that need it, if the machine supports IPv6.
     let has_ipv6 = Path::new("/proc/net/if_inet6").exists();
     let ipv6 =
         if has_ipv6 { format!("listen [::]:{HTTP_PORT} ipv6only=on;") } else { String::new() };
@@ -179,7 +180,7 @@ http {{
     )
 }
 
-/// A UDP echo server: a thread of the bed with its socket in the target's namespace.
+/// A UDP echo server that runs as a thread in the target's namespace.
 #[derive(Debug)]
 pub struct Echo {
     stop: Arc<AtomicBool>,
@@ -187,10 +188,10 @@ pub struct Echo {
 }
 
 impl Echo {
-    /// Starts echoing what reaches `address` in `namespace`.
+    /// Starts echoing the datagrams sent to `address` in `namespace`.
     ///
     /// # Errors
-    /// When the thread cannot start. An address that cannot be had ends it.
+    /// Fails if the thread cannot start. If the address cannot be bound, the thread exits.
     pub fn start(namespace: &Namespace, address: SocketAddrV4) -> Result<Self, BedError> {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -212,7 +213,8 @@ impl Drop for Echo {
     }
 }
 
-/// One datagram there and back, from within the target's namespace.
+/// Sends one datagram to the echo server and waits for the reply. Must run in the target's
+/// namespace.
 fn echoes() -> io::Result<()> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.connect(SocketAddrV4::new(COMMON, ECHO_PORT))?;
@@ -243,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_is_reproducible_and_its_digest_true() {
+    fn generated_file_is_reproducible_and_matches_its_sha256() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let first = Content::generate(folder.path(), 100_001).expect("a file");
         let written = fs::read(folder.path().join(LARGE_FILE)).expect("the file");

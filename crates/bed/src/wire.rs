@@ -1,6 +1,6 @@
-//! What the captures prove: who spoke, about what, and what must never happen.
+//! Analyses packet captures: which host sent what, and whether any invariant was violated.
 //!
-//! Pure: frames in, findings out.
+//! The analysis depends on the captured frames alone.
 
 mod repeats;
 
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 
-/// Who sent a frame, known by the port it entered the wire through.
+/// The sender of a frame, identified by the port on which the frame entered the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sender {
     /// The IPsec client.
@@ -36,67 +36,68 @@ impl fmt::Display for Sender {
     }
 }
 
-/// A capture and whose frames it holds.
+/// A capture file and the sender of its frames.
 #[derive(Debug, Clone)]
 pub struct Tap {
-    /// Whose frames.
+    /// The sender of the frames.
     pub sender: Sender,
     /// The capture.
     pub file: CaptureFile,
 }
 
-/// An unasked announcement of the common address on the outside wire.
+/// A gratuitous ARP for the common address on the outside network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Announcement {
-    /// When.
+    /// The capture time.
     pub at: Wall,
-    /// By which member.
+    /// The announcing member.
     pub member: u8,
 }
 
-/// An IKE message on the outside wire.
+/// An IKE message on the outside network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IkeMessage {
-    /// When.
+    /// The capture time.
     pub at: Wall,
-    /// From whom.
+    /// The sender.
     pub sender: Sender,
-    /// The end that is not the common address: which peer it is about.
+    /// The peer's address: the endpoint that is not the common address.
     pub peer: Ipv4Addr,
-    /// Its header.
+    /// The IKE header.
     pub header: Ike,
 }
 
-/// Findings about the outside wire.
+/// The analysis of the outside network's captures.
 #[derive(Debug, Default)]
 pub struct OutsideWire {
-    /// ESP packets that repeat an SPI with a sequence number or an IV.
+    /// ESP packets that reuse a sequence number or an IV under the same SPI.
     pub repeats: Repeats,
     /// Packets that should have been inside the tunnel.
     pub clear_packets: u64,
-    /// Of these, sent by members.
+    /// Cleartext packets that members sent.
     pub clear_packets_of_members: u64,
-    /// Packets of targets.
+    /// Packets sent by targets.
     pub target_packets: u64,
-    /// Every IKE message, in order of time.
+    /// Every IKE message, in time order.
     pub ike: Vec<IkeMessage>,
-    /// Every announcement of the common address, in order of time.
+    /// Every announcement of the common address, in time order.
     pub announcements: Vec<Announcement>,
     /// Times of each member's ESP packets, ascending.
     pub esp_of_member: BTreeMap<u8, Vec<Wall>>,
-    /// ESP packets of the client.
+    /// The number of ESP packets that clients sent.
     pub esp_of_client: u64,
-    /// Frames a member passed on to another during a handover: somebody else's, and seen before.
+    /// Frames that one member forwarded to another during a switchover. They originate elsewhere
+    /// and were already captured once.
     pub passed_on: u64,
     /// Frames seen.
     pub frames: u64,
 }
 
 impl OutsideWire {
-    /// Reads the captures of every port of the outside wire.
+    /// Reads the captures of every port of the outside network.
     ///
     /// # Errors
-    /// When a file cannot be read.
+    /// Fails if a file cannot be read.
     pub fn read(taps: &[Tap]) -> Result<Self, BedError> {
         let mut wire = Self::default();
         for tap in taps {
@@ -106,7 +107,7 @@ impl OutsideWire {
         Ok(wire)
     }
 
-    /// Takes one frame.
+    /// Records one frame.
     pub fn take(&mut self, at: Wall, sender: Sender, frame: &[u8]) {
         self.frames += 1;
         match parse_ethernet(frame) {
@@ -121,7 +122,7 @@ impl OutsideWire {
         }
     }
 
-    /// Brings what came from several files into the order of time.
+    /// Sorts the events from different capture files by time.
     pub fn sort(&mut self) {
         self.ike.sort();
         self.announcements.sort();
@@ -155,13 +156,13 @@ impl OutsideWire {
         }
     }
 
-    /// Who owned the common address at `at`, by the announcements on the wire.
+    /// Returns the owner of the common address at `at`, according to the captured announcements.
     pub fn owner_at(&self, at: Wall) -> Option<u8> {
         let after = self.announcements.partition_point(|a| a.at <= at);
         after.checked_sub(1).and_then(|i| self.announcements.get(i)).map(|a| a.member)
     }
 
-    /// The changes of ownership: the first announcement of each new owner.
+    /// Returns the ownership changes: the first announcement of each new owner.
     pub fn ownership(&self) -> Vec<Announcement> {
         let mut changes: Vec<Announcement> = Vec::new();
         for announcement in &self.announcements {
@@ -172,7 +173,7 @@ impl OutsideWire {
         changes
     }
 
-    /// IKE messages of members that did not own the common address at that moment.
+    /// Counts the IKE messages that members sent while they were not the owner.
     pub fn ike_from_non_owner(&self) -> u64 {
         let foreign = self.ike.iter().filter(|message| match message.sender {
             Sender::Member(member) => self.owner_at(message.at) != Some(member),
@@ -181,7 +182,7 @@ impl OutsideWire {
         foreign.count() as u64
     }
 
-    /// ESP packets of members that did not own the common address at that moment.
+    /// Counts the ESP packets that members sent while they were not the owner.
     pub fn esp_from_non_owner(&self) -> u64 {
         let foreign = self.esp_of_member.iter().map(|(&member, times)| {
             times.iter().filter(|&&at| self.owner_at(at) != Some(member)).count() as u64
@@ -189,7 +190,7 @@ impl OutsideWire {
         foreign.sum()
     }
 
-    /// IKE_SA_INIT and IKE_AUTH exchanges with a message in the window, from whomever.
+    /// Counts the IKE_SA_INIT and IKE_AUTH exchanges with a message in the window, from any sender.
     pub fn negotiations(&self, from: Wall, to: Wall) -> u64 {
         let fresh = self
             .window(from, to)
@@ -200,7 +201,8 @@ impl OutsideWire {
         exchanges.len() as u64
     }
 
-    /// CREATE_CHILD_SA exchanges that `member` began in the window. Retransmissions count once.
+    /// Counts the CREATE_CHILD_SA exchanges that `member` initiated in the window. Retransmissions
+    /// count once.
     pub fn renewals(&self, member: u8, from: Wall, to: Wall) -> u64 {
         let requests = self.window(from, to).filter(|message| {
             message.sender == Sender::Member(member)
@@ -213,7 +215,7 @@ impl OutsideWire {
         exchanges.len() as u64
     }
 
-    /// CREATE_CHILD_SA exchanges in all, whoever began them.
+    /// Counts all CREATE_CHILD_SA exchanges, whichever side initiated them.
     pub fn rekeys(&self) -> u64 {
         let requests = self.ike.iter().filter(|message| {
             message.header.exchange == Ike::CREATE_CHILD_SA && !message.header.response
@@ -227,26 +229,26 @@ impl OutsideWire {
         exchanges.len() as u64
     }
 
-    /// The first ESP packet of `member` after `at`.
+    /// Returns the time of the first ESP packet that `member` sent after `at`.
     pub fn first_esp_after(&self, member: u8, at: Wall) -> Option<Wall> {
         let times = self.esp_of_member.get(&member)?;
         times.get(times.partition_point(|&time| time < at)).copied()
     }
 
-    /// IKE messages in a window.
+    /// Returns the IKE messages in a time window.
     pub fn window(&self, from: Wall, to: Wall) -> impl Iterator<Item = &IkeMessage> {
         self.ike.iter().filter(move |message| message.at >= from && message.at <= to)
     }
 }
 
-/// Whether a frame goes from one member's port to another's.
+/// Returns whether a frame goes from one member's port to another member's port.
 fn is_passed_on(sender: Sender, frame: &[u8]) -> bool {
     let to_member = frame.first_chunk().is_some_and(is_member_mac);
     matches!(sender, Sender::Member(_)) && to_member
 }
 
-/// Whether a packet shows on the outside wire what belongs into the tunnel: an address of the
-/// inner or the inside network, or a service of the common address without ESP around it.
+/// Returns whether an outside packet leaks tunnel traffic: it has an address of the inner or inside
+/// network, or it is plain TCP or UDP to or from the common address.
 fn is_clear(packet: &Ipv4) -> bool {
     let hidden = |address: Ipv4Addr| {
         let octets = address.octets();
@@ -257,22 +259,23 @@ fn is_clear(packet: &Ipv4) -> bool {
     hidden(packet.source) || hidden(packet.destination) || (bare_service && with_common)
 }
 
-/// Whether a target speaks on the outside wire: from its own port, with an address of the inside
-/// network, or as the common address through no member's port.
+/// Returns whether an outside packet comes from a target: it entered on a target's port, has an
+/// inside source address, or has the common address as its source without coming from a member's
+/// port.
 fn is_from_target(packet: &Ipv4, sender: Sender) -> bool {
     let inside_source = packet.source.octets().starts_with(&[192, 0, 2]);
     let as_common = packet.source == COMMON && !matches!(sender, Sender::Member(_));
     matches!(sender, Sender::Target(_)) || inside_source || as_common
 }
 
-/// Findings about what the targets send.
+/// The analysis of the packets that the targets send.
 #[derive(Debug, Default)]
 pub struct InsideWire {
     /// Packets to the clients' inner network.
     pub answers: u64,
-    /// Of these, addressed to no member's port: a way around the owner.
+    /// Replies that were not addressed to a member's port, and so bypassed the owner.
     pub answers_around_members: u64,
-    /// Answers of each target.
+    /// The number of replies from each target.
     pub answers_of_target: BTreeMap<u8, u64>,
 }
 
@@ -280,7 +283,7 @@ impl InsideWire {
     /// Reads the captures of the targets' ports.
     ///
     /// # Errors
-    /// When a file cannot be read.
+    /// Fails if a file cannot be read.
     pub fn read(taps: &[Tap], members: u8) -> Result<Self, BedError> {
         let mut wire = Self::default();
         for tap in taps {
@@ -289,7 +292,7 @@ impl InsideWire {
         Ok(wire)
     }
 
-    /// Takes one frame.
+    /// Records one frame.
     pub fn take(&mut self, sender: Sender, frame: &[u8], members: u8) {
         let Some(Frame::Ipv4(packet)) = parse_ethernet(frame) else { return };
         if !packet.destination.octets().starts_with(&[10, 77]) || packet.source == INSIDE {
@@ -305,10 +308,10 @@ impl InsideWire {
     }
 }
 
-/// TCP resets in a capture of the client's tunnel device.
+/// Counts the TCP resets in a capture of the client's tunnel device.
 ///
 /// # Errors
-/// When the file cannot be read.
+/// Fails if the file cannot be read.
 pub fn tcp_resets(file: &CaptureFile) -> Result<u64, BedError> {
     let mut resets = 0;
     read_frames(&file.path, |_, packet| {

@@ -1,7 +1,7 @@
-//! Keys of AEADs with a 16-octet ICV, and what they do to one packet at a time.
+//! Keys for AEAD algorithms, and encryption and decryption of single packets with a 16-byte ICV.
 //!
-//! AES-GCM and ChaCha20-Poly1305 are what [bursts](crate::AeadBurst) are made fast for; AES-GMAC has the same shape and
-//! runs packet by packet.
+//! AES-GCM and ChaCha20-Poly1305 are optimized for [bursts](crate::AeadBurst) of packets. AES-GMAC
+//! has the same interface, but is processed one packet at a time.
 
 use std::fmt;
 
@@ -21,8 +21,9 @@ use crate::{CryptoError, Level};
 
 type Aes192Gcm = AesGcm<aes::Aes192, U12>;
 
-/// An expanded key, of AES-GCM round keys and GHASH powers, wiped when dropped. It is a handle: the
-/// keys themselves lie where they were made.
+/// An expanded key for an [`AeadAlgorithm`], wiped when dropped. For AES-GCM it holds the round
+/// keys and the powers of the GHASH key. The key material is on the heap, so moving this handle
+/// does not copy it.
 pub struct AeadKey(Cipher);
 
 enum Cipher {
@@ -36,18 +37,19 @@ enum Cipher {
     ChaCha20(Box<ChaCha20Poly1305>),
     Gmac(Box<Gmac>),
     Composed(Box<ComposedKey>),
-    /// No key: authenticates nothing.
+    /// A placeholder without a key, which rejects every packet.
     Refusing,
 }
 
 const _: () = assert!(size_of::<AeadKey>() == 16);
 
 impl AeadKey {
-    /// Expands a key for a level of one's own choice, as tests and benches do.
+    /// Expands a key for the given implementation instead of the process-wide one. Tests and
+    /// benchmarks use this.
     ///
     /// # Errors
-    /// [`CryptoError::KeyLength`] unless `key` has the algorithm's length (the salt is no part of it),
-    /// [`CryptoError::LevelUnavailable`] if this processor lacks the instructions.
+    /// Returns [`CryptoError::KeyLength`] unless `key` has the algorithm's key length (without the
+    /// salt), and [`CryptoError::LevelUnavailable`] if this CPU lacks the required instructions.
     pub fn with_level(
         level: Level,
         algorithm: AeadAlgorithm,
@@ -58,7 +60,8 @@ impl AeadKey {
             return Err(error);
         }
         let cipher = match level {
-            // What there is one implementation of has it at every level.
+            // Algorithms other than AES-GCM fall back to portable code, so they work at every
+            // level.
             _ if !AeadAlgorithm::GCM.contains(&algorithm) => {
                 return Cipher::portable(level, algorithm, key).map(Self).ok_or(error);
             }
@@ -79,15 +82,18 @@ impl AeadKey {
         cipher.map(Self).ok_or(CryptoError::LevelUnavailable(level.name()))
     }
 
-    /// No key at all: refuses to seal, and finds nothing authentic. For callers that cannot fail, in
-    /// place of a key of the wrong length.
+    /// Returns a placeholder that refuses to encrypt and rejects every packet as not authentic.
+    /// Callers that cannot return an error use it in place of a key of the wrong length.
     #[must_use]
     pub const fn refusing() -> Self {
         Self(Cipher::Refusing)
     }
 
-    /// Keeps a key of AES-GCM in 384 octets instead of 768, at [`Level::Vaes512`]; other keys stay as they are. For one
-    /// of so many that it is seldom in a cache: packets of more than 96 octets work out what is left away.
+    /// Shrinks an AES-GCM key at [`Level::Vaes512`] from 768 to 384 bytes. Other keys are
+    /// unchanged.
+    ///
+    /// Use this when there are so many keys that they are rarely cached. The dropped GHASH powers
+    /// are recomputed for packets of more than 96 bytes.
     pub fn halve(&mut self) {
         #[cfg(target_arch = "x86_64")]
         if let Cipher::Vectors(key) = &mut self.0 {
@@ -95,7 +101,7 @@ impl AeadKey {
         }
     }
 
-    /// The algorithm this key is for.
+    /// Returns the algorithm that this key is for.
     #[must_use]
     pub const fn algorithm(&self) -> AeadAlgorithm {
         match &self.0 {
@@ -112,7 +118,8 @@ impl AeadKey {
         }
     }
 
-    /// The level this key was expanded for, if it is one of AES-GCM; [`Level::Portable`] for all others.
+    /// Returns the implementation that an AES-GCM key was expanded for, or [`Level::Portable`] for
+    /// all other algorithms.
     #[must_use]
     pub const fn level(&self) -> Level {
         match &self.0 {
@@ -122,7 +129,8 @@ impl AeadKey {
         }
     }
 
-    /// The keys of a composition, for a [`ComposedPacket`](crate::ComposedPacket).
+    /// Returns the cipher and HMAC keys for a [`ComposedPacket`](crate::ComposedPacket), or `None`
+    /// unless this is an encrypt-then-MAC key.
     #[must_use]
     pub const fn composed(&self) -> Option<&ComposedKey> {
         match &self.0 {
@@ -131,9 +139,11 @@ impl AeadKey {
         }
     }
 
-    /// Has what a short packet needs of the key brought nearer: for keys of many packets that will be sealed
-    /// or opened in one go, so that the misses overlap. Best between other work: a processor waits for only so many lines at
-    /// a time, and stands still where it is asked for more. Changes nothing else.
+    /// Prefetches the part of the key that a short packet needs, so that the cache misses for the
+    /// keys of a burst overlap.
+    ///
+    /// Call this between other work: a CPU has a limited number of prefetches in flight, and stalls
+    /// on further ones.
     #[inline]
     pub fn approach(&self) {
         #[cfg(target_arch = "x86_64")]
@@ -145,8 +155,9 @@ impl AeadKey {
     /// Encrypts `data` in place and returns the tag. The nonce must never repeat under this key.
     ///
     /// # Errors
-    /// [`CryptoError::OutputTooLong`] above [`DATA_LEN_MAX`], [`CryptoError::KeyLength`] without a
-    /// key for this: a composition's packets have another shape.
+    /// Returns [`CryptoError::OutputTooLong`] if `data` is longer than [`DATA_LEN_MAX`]. Returns
+    /// [`CryptoError::KeyLength`] for a placeholder key, and for an encrypt-then-MAC key, whose
+    /// packets have a different format.
     pub fn seal_one(
         &self,
         nonce: &[u8; NONCE_LEN],
@@ -175,7 +186,7 @@ impl AeadKey {
     /// Verifies the tag and decrypts `data` in place.
     ///
     /// # Errors
-    /// [`CryptoError::NotAuthentic`]; `data` is then all zeroes.
+    /// Returns [`CryptoError::NotAuthentic`] and zeroes `data` if verification fails.
     pub fn open_one(
         &self,
         nonce: &[u8; NONCE_LEN],
@@ -225,7 +236,8 @@ fn opens<A: AeadInOut<NonceSize = U12, TagSize = U16>>(
 }
 
 impl Cipher {
-    /// For the crates that run everywhere, but for what is composed; `None` when the key's length is wrong.
+    /// Creates a cipher from the portable crates. ChaCha20-Poly1305 and encrypt-then-MAC keys use
+    /// the SIMD kernels if `level` and the CPU allow. Returns `None` if the key length is wrong.
     fn portable(level: Level, algorithm: AeadAlgorithm, key: &[u8]) -> Option<Self> {
         Some(match algorithm {
             AeadAlgorithm::Aes128Gcm16 => {

@@ -1,40 +1,42 @@
-//! AEADs by name, and the lengths that they have in common: words for kernels, keys and jobs alike.
+//! AEAD algorithm identifiers and the length constants that keys, jobs and SIMD kernels share.
 
 use crate::composition::Composition;
 
-/// Octets of a nonce: 4 of salt and 8 of IV in ESP (RFC 4106 section 4, RFC 7634 section 2, RFC 4543
-/// section 3.2) and IKE (RFC 5282 section 4).
+/// The nonce length in bytes: a 4-byte salt and an 8-byte IV, both in ESP (RFC 4106 section 4, RFC
+/// 7634 section 2, RFC 4543 section 3.2) and in IKE (RFC 5282 section 4).
 pub const NONCE_LEN: usize = 12;
-/// Octets of the ICV, the full-length authentication tag (RFC 4106 section 6).
+/// The length in bytes of the ICV, which is the untruncated authentication tag (RFC 4106 section
+/// 6).
 pub const TAG_LEN: usize = 16;
 
-/// Octets of data that one packet may have: GCM's limit (SP 800-38D, section 5.2.1.1).
+/// The maximum data length of one packet in bytes, which is GCM's limit (SP 800-38D, section
+/// 5.2.1.1).
 pub const DATA_LEN_MAX: u64 = (1 << 36) - 32;
 
-/// An authenticated cipher, named as its IKEv2 transform.
+/// An authenticated cipher, named after its IKEv2 transform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AeadAlgorithm {
-    /// AES-GCM with a 128-bit key and a 16-octet ICV.
+    /// AES-GCM with a 128-bit key and a 16-byte ICV.
     Aes128Gcm16,
-    /// AES-GCM with a 192-bit key and a 16-octet ICV.
+    /// AES-GCM with a 192-bit key and a 16-byte ICV.
     Aes192Gcm16,
-    /// AES-GCM with a 256-bit key and a 16-octet ICV.
+    /// AES-GCM with a 256-bit key and a 16-byte ICV.
     Aes256Gcm16,
     /// ChaCha20 and Poly1305 (RFC 7634).
     ChaCha20Poly1305,
-    /// Nothing encrypted, AES-GMAC with a 128-bit key over everything (RFC 4543).
+    /// AES-GMAC with a 128-bit key: authentication without encryption (RFC 4543).
     Aes128Gmac,
-    /// Nothing encrypted, AES-GMAC with a 192-bit key over everything (RFC 4543).
+    /// AES-GMAC with a 192-bit key: authentication without encryption (RFC 4543).
     Aes192Gmac,
-    /// Nothing encrypted, AES-GMAC with a 256-bit key over everything (RFC 4543).
+    /// AES-GMAC with a 256-bit key: authentication without encryption (RFC 4543).
     Aes256Gmac,
-    /// A cipher and an integrity algorithm: no single transform. Its packets have a shape of their own,
-    /// and jobs of their own: [`ComposedPacket`](crate::ComposedPacket).
+    /// Encrypt-then-MAC with separate cipher and integrity transforms. These packets have their own
+    /// format and job type, [`ComposedPacket`](crate::ComposedPacket).
     Composed(Composition),
 }
 
 impl AeadAlgorithm {
-    /// Every algorithm that is one transform: those with a 16-octet ICV, an IV of eight and a salt.
+    /// All algorithms that are a single transform. Each has a 16-byte ICV, an 8-byte IV and a salt.
     pub const ALL: &[Self] = &[
         Self::Aes128Gcm16,
         Self::Aes192Gcm16,
@@ -44,15 +46,16 @@ impl AeadAlgorithm {
         Self::Aes192Gmac,
         Self::Aes256Gmac,
     ];
-    /// AES-GCM with each length of key: what each [`Level`](crate::Level) has kernels of its own for.
+    /// AES-GCM in all key sizes. Each [`Level`](crate::Level) has its own implementation of these
+    /// algorithms.
     pub const GCM: &[Self] = &[Self::Aes128Gcm16, Self::Aes192Gcm16, Self::Aes256Gcm16];
 
-    /// Every algorithm, compositions included.
+    /// Returns all algorithms, including the encrypt-then-MAC combinations.
     pub fn every() -> impl Iterator<Item = Self> {
         Self::ALL.iter().copied().chain(Composition::all().map(Self::Composed))
     }
 
-    /// Octets of the key, without any salt but AES-CTR's, which is inside.
+    /// Returns the key length in bytes. It excludes the salt, but includes the nonce of AES-CTR.
     #[must_use]
     pub const fn key_len(self) -> usize {
         match self {
@@ -63,7 +66,7 @@ impl AeadAlgorithm {
         }
     }
 
-    /// What to call it in reports.
+    /// Returns the algorithm's name for reports.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -79,7 +82,7 @@ impl AeadAlgorithm {
         }
     }
 
-    /// Whether data is encrypted at all, or only authenticated.
+    /// Returns whether the algorithm encrypts data, rather than only authenticating it.
     #[must_use]
     pub const fn encrypts(self) -> bool {
         !matches!(self, Self::Aes128Gmac | Self::Aes192Gmac | Self::Aes256Gmac)

@@ -1,9 +1,9 @@
-//! AES on single blocks, whatever the length of its key.
+//! AES encryption of single blocks, for all key sizes.
 
 use aes::cipher::{Block, BlockCipherEncrypt, KeyInit};
 use aes::{Aes128, Aes192, Aes256};
 
-/// Octets of a block.
+/// The AES block size in bytes.
 pub(crate) const BLOCK_LEN: usize = 16;
 
 /// An expanded key, wiped when dropped.
@@ -15,7 +15,7 @@ pub(crate) enum BlockCipher {
 }
 
 impl BlockCipher {
-    /// Expands a key of 16, 24 or 32 octets; `None` for any other length.
+    /// Expands a key of 16, 24 or 32 bytes. Returns `None` for any other length.
     pub(crate) fn new(key: &[u8]) -> Option<Self> {
         Some(match key.len() {
             16 => Self::Aes128(Aes128::new_from_slice(key).ok()?),
@@ -25,7 +25,7 @@ impl BlockCipher {
         })
     }
 
-    /// One block encrypted.
+    /// Encrypts one block.
     pub(crate) fn encrypt(&self, block: [u8; BLOCK_LEN]) -> [u8; BLOCK_LEN] {
         let mut block: Block<Aes128> = block.into();
         match self {
@@ -36,7 +36,8 @@ impl BlockCipher {
         block.into()
     }
 
-    /// GCM's counter block for a 12-octet nonce; 1 masks the tag, 2 and on encrypt.
+    /// Returns GCM's encrypted counter block for a 12-byte nonce. Counter 1 masks the tag, and
+    /// counters from 2 on encrypt the data.
     pub(crate) fn counter_block(&self, nonce: &[u8; 12], counter: u32) -> [u8; BLOCK_LEN] {
         let mut block = [0; BLOCK_LEN];
         for (octet, value) in block.iter_mut().zip(nonce.iter().chain(&counter.to_be_bytes())) {
@@ -45,7 +46,7 @@ impl BlockCipher {
         self.encrypt(block)
     }
 
-    /// GCM's hash subkey: the zero block encrypted.
+    /// Returns GCM's hash subkey, which is the encrypted zero block.
     pub(crate) fn hash_subkey(&self) -> zeroize::Zeroizing<[u8; BLOCK_LEN]> {
         zeroize::Zeroizing::new(self.encrypt([0; BLOCK_LEN]))
     }

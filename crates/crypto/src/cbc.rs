@@ -1,4 +1,4 @@
-//! AES in CBC mode (RFC 3602), without padding: IKE pads by itself (RFC 7296 section 3.14).
+//! AES in CBC mode (RFC 3602), without padding, because IKE adds its own (RFC 7296 section 3.14).
 
 use std::fmt;
 
@@ -8,7 +8,8 @@ use zeroize::Zeroizing;
 
 use crate::CryptoError;
 
-/// Octets of an AES block, of the IV, and what the data must be a multiple of.
+/// The size in bytes of an AES block and of the IV. The data length must be a multiple of this
+/// size.
 pub const BLOCK_LEN: usize = 16;
 
 /// An AES key for CBC, wiped when dropped.
@@ -23,10 +24,10 @@ enum Key {
 }
 
 impl CbcKey {
-    /// Takes a key of 16, 24 or 32 octets.
+    /// Creates a key from 16, 24 or 32 bytes.
     ///
     /// # Errors
-    /// [`CryptoError::KeyLength`] for any other length.
+    /// Returns [`CryptoError::KeyLength`] for any other length.
     pub fn new(key: &[u8]) -> Result<Self, CryptoError> {
         if let Ok(key) = <[u8; 16]>::try_from(key) {
             return Ok(Self(Key::Aes128(Zeroizing::new(key))));
@@ -43,8 +44,8 @@ impl CbcKey {
     /// Encrypts `data` in place. The IV must be unpredictable (RFC 3602 section 3).
     ///
     /// # Errors
-    /// [`CryptoError::BlockLength`] unless `data` is a whole number of blocks; nothing is changed
-    /// then.
+    /// Returns [`CryptoError::BlockLength`] and leaves `data` unchanged unless it is a whole number
+    /// of blocks.
     pub fn encrypt(&self, iv: &[u8; BLOCK_LEN], data: &mut [u8]) -> Result<(), CryptoError> {
         match &self.0 {
             Key::Aes128(key) => {
@@ -59,11 +60,12 @@ impl CbcKey {
         }
     }
 
-    /// Decrypts `data` in place. Authenticate the ciphertext first: CBC itself proves nothing.
+    /// Decrypts `data` in place. Authenticate the ciphertext first, because CBC does not protect
+    /// integrity.
     ///
     /// # Errors
-    /// [`CryptoError::BlockLength`] unless `data` is a whole number of blocks; nothing is changed
-    /// then.
+    /// Returns [`CryptoError::BlockLength`] and leaves `data` unchanged unless it is a whole number
+    /// of blocks.
     pub fn decrypt(&self, iv: &[u8; BLOCK_LEN], data: &mut [u8]) -> Result<(), CryptoError> {
         match &self.0 {
             Key::Aes128(key) => {

@@ -1,4 +1,5 @@
-//! What this process uses: the level that its keys are expanded for, chosen once and never before it was tested.
+//! Process-wide selection of the cipher implementation ([`Level`]). The level is selected once,
+//! after a self-test.
 
 use std::sync::OnceLock;
 
@@ -10,13 +11,14 @@ use crate::self_test::level_works;
 use crate::simd::{Narrow, Single, Wide, Width};
 use crate::{CryptoError, Level};
 
-/// What keys are expanded for from the first one on.
+/// The level that all keys are expanded for. It is fixed when the first key is created, at the
+/// latest.
 static CHOSEN: OnceLock<Level> = OnceLock::new();
-/// What gives wrong answers here.
+/// The levels that fail the self-test on this machine, with their errors.
 static BROKEN: OnceLock<Vec<(Level, CryptoError)>> = OnceLock::new();
 
 impl Level {
-    /// Whether this processor can run it.
+    /// Returns whether this CPU has the instructions that this level needs.
     #[must_use]
     pub fn is_available(self) -> bool {
         match self {
@@ -32,11 +34,11 @@ impl Level {
         }
     }
 
-    /// Whether it gives the known answers here.
+    /// Runs the self-test for this level.
     ///
     /// # Errors
-    /// [`CryptoError::LevelUnavailable`] on a processor without its instructions,
-    /// [`CryptoError::SelfTest`] with the first thing that is wrong.
+    /// Returns [`CryptoError::LevelUnavailable`] if the CPU lacks the required instructions, and
+    /// [`CryptoError::SelfTest`] with the first check that fails.
     pub fn test(self) -> Result<(), CryptoError> {
         if !self.is_available() {
             return Err(CryptoError::LevelUnavailable(self.name()));
@@ -44,31 +46,32 @@ impl Level {
         level_works(self)
     }
 
-    /// The level that keys are expanded for: the one that [`choose`](Self::choose) was called with,
-    /// or else the fastest that works here.
+    /// Returns the level that keys are expanded for: the level set by [`choose`](Self::choose), or
+    /// else the fastest level that passes the self-test.
     #[must_use]
     pub fn chosen() -> Self {
         *CHOSEN.get_or_init(|| Self::fastest().0)
     }
 
-    /// The fastest level that works here, and the faster ones that this processor has the
-    /// instructions for and that give wrong answers all the same, with what is wrong.
+    /// Returns the fastest level that passes the self-test. Also returns the faster levels that
+    /// this CPU supports but that fail the test, with their errors.
     #[must_use]
     pub fn fastest() -> (Self, Vec<(Self, CryptoError)>) {
         first_that_works(Self::ALL.iter().copied().filter(|level| level.is_available()), Self::test)
     }
 
-    /// The faster levels of which [`fastest`](Self::fastest) says that they give wrong answers; it is
-    /// asked once.
+    /// Returns the levels that [`fastest`](Self::fastest) reports as failing the self-test. The
+    /// result is computed once and cached.
     pub fn broken() -> &'static [(Self, CryptoError)] {
         BROKEN.get_or_init(|| Self::fastest().1)
     }
 
-    /// Sets the level for the whole process, before the first key is expanded.
+    /// Sets the level for the whole process. Call this before the first key is expanded.
     ///
     /// # Errors
-    /// [`CryptoError::LevelUnavailable`] on a processor without its instructions, [`CryptoError::SelfTest`] with the
-    /// first thing that is wrong, [`CryptoError::LevelChosen`] when keys are being expanded for another level already.
+    /// Returns [`CryptoError::LevelUnavailable`] if the CPU lacks the required instructions,
+    /// [`CryptoError::SelfTest`] with the first check that fails, and [`CryptoError::LevelChosen`]
+    /// if another level is already in use.
     pub fn choose(self) -> Result<(), CryptoError> {
         self.test()?;
         let chosen = *CHOSEN.get_or_init(|| self);
@@ -77,32 +80,33 @@ impl Level {
 }
 
 impl AeadKey {
-    /// Expands a key for the [level](Level::chosen) of this process.
+    /// Expands a key for the [level](Level::chosen) that this process uses.
     ///
     /// # Errors
-    /// [`CryptoError::KeyLength`] unless `key` has the algorithm's length (the salt is no part of
-    /// it).
+    /// Returns [`CryptoError::KeyLength`] unless `key` has the algorithm's key length (without the
+    /// salt).
     pub fn new(algorithm: AeadAlgorithm, key: &[u8]) -> Result<Self, CryptoError> {
         Self::with_level(Level::chosen(), algorithm, key)
     }
 
-    /// Expands a 128-bit key.
+    /// Expands an AES-128-GCM key.
     #[must_use]
     pub fn aes_128(key: &[u8; 16]) -> Self {
-        // Its length is right, and the level was tested.
+        // This cannot fail: the key length is correct, and the level was tested.
         Self::new(AeadAlgorithm::Aes128Gcm16, key).unwrap_or(Self::refusing())
     }
 
-    /// Expands a 256-bit key.
+    /// Expands an AES-256-GCM key.
     #[must_use]
     pub fn aes_256(key: &[u8; 32]) -> Self {
-        // As above.
+        // This cannot fail, as in `aes_128`.
         Self::new(AeadAlgorithm::Aes256Gcm16, key).unwrap_or(Self::refusing())
     }
 }
 
-/// Each job through the level its key was expanded for: those of the vector kernels several at a
-/// time, in any order, others one after the other.
+/// The default [`AeadBurst`] implementation, which processes each job at the level that its key was
+/// expanded for. SIMD kernels process several jobs at a time, in any order. Other jobs run one by
+/// one.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Engine;
 
@@ -120,17 +124,18 @@ impl AeadBurst for Engine {
     }
 }
 
-/// Checks AES-GCM, ChaCha20-Poly1305, AES-CBC with HMAC, and their refusal of forgeries on this machine, at the level
-/// that is chosen. Takes about two milliseconds.
+/// Checks that AES-GCM, ChaCha20-Poly1305 and AES-CBC with HMAC give correct results and reject
+/// forged packets on this machine, at the selected level. Takes about two milliseconds.
 ///
 /// # Errors
-/// [`CryptoError::SelfTest`] names the first thing that is wrong; the daemon must not start then.
+/// Returns [`CryptoError::SelfTest`] with the first check that fails. The daemon must not start in
+/// that case.
 pub fn self_test() -> Result<(), CryptoError> {
     level_works(Level::chosen())
 }
 
-/// The first of some levels that passes a test, and those in front of it, with what is wrong with them.
-/// [`Level::Portable`] if none does.
+/// Returns the first of `levels` that passes `test`, or [`Level::Portable`] if none does, together
+/// with the levels that failed and their errors.
 fn first_that_works(
     levels: impl Iterator<Item = Level>,
     test: impl Fn(Level) -> Result<(), CryptoError>,
@@ -150,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_available_works_and_the_fastest_is_chosen() {
+    fn available_levels_pass_the_self_test_and_the_fastest_is_chosen() {
         for level in Level::ALL.iter().filter(|level| level.is_available()) {
             assert_eq!(level.test(), Ok(()), "{level}");
         }
@@ -160,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_gives_wrong_answers_is_passed_over() {
+    fn level_that_fails_the_self_test_is_skipped() {
         let wrong = CryptoError::SelfTest("AES-GCM decryption restores the plaintext");
         let levels = || Level::ALL.iter().copied();
         let choose = |broken: &[Level]| {
@@ -176,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_is_chosen_once() {
+    fn level_cannot_be_changed_once_chosen() {
         let chosen = Level::chosen();
         assert_eq!(chosen.choose(), Ok(()));
         for level in Level::ALL.iter().filter(|&&level| level != chosen && level.is_available()) {
@@ -185,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_passes() {
+    fn self_test_passes_on_this_machine() {
         self_test().expect("AES-GCM is sound here");
     }
 }

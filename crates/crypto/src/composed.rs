@@ -1,8 +1,8 @@
-//! A cipher and an integrity algorithm composed as ESP does it: encrypted first, then authenticated
-//! (RFC 4303 section 3.3.2.1), and opened the other way round.
+//! Encrypt-then-MAC with a separate cipher and integrity algorithm, as in ESP (RFC 4303 section
+//! 3.3.2.1). Incoming packets are verified first and then decrypted.
 //!
 //! ```text
-//!   before | IV | data | behind       authenticated, the ICV is a part of the hash (RFC 4868)
+//!   before | IV | data | behind       authenticated; the ICV is the truncated HMAC (RFC 4868)
 //!               '------'              encrypted: AES-CBC (RFC 3602) or AES-CTR (RFC 3686)
 //! ```
 
@@ -22,14 +22,14 @@ use crate::composition::{CTR_NONCE_LEN, Composition, Parts};
 use crate::simd;
 use crate::{CbcKey, CryptoError, IntegrityAlgorithm, Level, SecretBytes};
 
-/// What the key of CBC's IVs is derived for: shorter than anything ESP has authenticated, so that no
-/// packet can ask for it.
+/// The label for deriving the key that generates CBC IVs. It is shorter than any message that ESP
+/// authenticates, so no packet's ICV can reveal the derived key.
 const IV_KEY_LABEL: &[u8] = b"IVs of AES-CBC";
 
-/// One packet to seal or to open in place, with both its keys.
+/// An encrypt-then-MAC packet to encrypt or decrypt in place, with its cipher and HMAC keys.
 pub type ComposedPacket<'a> = crate::composition::ComposedPacket<'a, ComposedKey>;
 
-/// Both expanded keys, wiped when dropped.
+/// The expanded cipher and HMAC keys for encrypt-then-MAC, wiped when dropped.
 pub struct ComposedKey {
     composition: Composition,
     keys: Keys,
@@ -42,7 +42,7 @@ enum Keys {
 }
 
 enum Cipher {
-    /// The data's key, and one that makes IVs.
+    /// The key that encrypts the data, and the key that generates IVs.
     Cbc(CbcKey, Box<BlockCipher>),
     Ctr(SecretBytes, [u8; CTR_NONCE_LEN]),
 }
@@ -56,8 +56,8 @@ enum Authenticator {
 }
 
 impl ComposedKey {
-    /// Expands as many octets as [`Composition::key_len`] says; `None` when there are others. What this level has no
-    /// kernels for goes through the crates that run everywhere.
+    /// Expands `key`, or returns `None` unless its length is [`Composition::key_len`]. Uses the
+    /// portable crates if `level` has no SIMD kernels for the algorithms.
     pub(crate) fn new(level: Level, composition: Composition, key: &[u8]) -> Option<Self> {
         let Composition { mode, integrity } = composition;
         let (cipher_key, integrity_key) = key.split_at_checked(mode.key_len())?;
@@ -85,17 +85,19 @@ impl ComposedKey {
         Some(Self { composition, keys: Keys::Portable(cipher, Box::new(mac)) })
     }
 
-    /// What the key is for.
+    /// Returns the cipher and integrity algorithm that this key is for.
     #[must_use]
     pub const fn composition(&self) -> Composition {
         self.composition
     }
 }
 
-/// Writes the IV of each packet, encrypts its data in place and writes its ICV. A number must never repeat under a key.
+/// Writes each packet's IV, encrypts its data in place and writes its ICV. A packet's `number` must
+/// never repeat under a key.
 ///
-/// AES-CTR's IV is the number (RFC 3686 section 3.1: unique). AES-CBC's must be unpredictable (RFC 3602 section 3): it
-/// is the number encrypted, under a key of its own.
+/// For AES-CTR the IV is `number` itself, because it only has to be unique (RFC 3686 section 3.1).
+/// For AES-CBC the IV must be unpredictable (RFC 3602 section 3), so it is `number` encrypted under
+/// a separate key.
 pub(crate) fn seal(packets: &mut [ComposedPacket<'_>]) {
     #[cfg(target_arch = "x86_64")]
     simd::run_composed(packets, true);
@@ -111,7 +113,8 @@ pub(crate) fn open(packets: &mut [ComposedPacket<'_>]) {
     packets.iter_mut().for_each(|packet| run_alone(packet, false));
 }
 
-/// Does one packet by the crates that run everywhere; one of the wrong lengths is wiped.
+/// Encrypts or decrypts one packet with the portable crates. Wipes a packet that has an invalid
+/// length or is not authentic.
 fn run_alone(packet: &mut ComposedPacket<'_>, seals: bool) {
     let (key, number, behind) = (packet.key, packet.number, packet.behind);
     let behind = behind.as_ref().map_or(&[][..], |behind| behind);
@@ -210,7 +213,8 @@ impl fmt::Debug for ComposedKey {
     }
 }
 
-/// AES-CTR over the data: the counter block is nonce, IV and a counter from 1 (RFC 3686 section 4).
+/// Applies AES-CTR to `data`. The counter block consists of the nonce, the IV and a counter that
+/// starts at 1 (RFC 3686 section 4).
 fn count(
     key: &[u8],
     nonce: [u8; CTR_NONCE_LEN],
@@ -246,7 +250,8 @@ impl Authenticator {
         })
     }
 
-    /// Hands the whole MAC over the parts to `use_it`: nothing is allocated.
+    /// Computes the untruncated HMAC of `parts` and passes it to `use_it`, which avoids an
+    /// allocation.
     fn sign(&self, parts: &[&[u8]], use_it: impl FnOnce(&[u8])) {
         fn run<M: Mac + Clone>(mac: &M, parts: &[&[u8]], use_it: impl FnOnce(&[u8])) {
             let mut mac = mac.clone();

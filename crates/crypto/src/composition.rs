@@ -1,12 +1,12 @@
-//! Ciphers and integrity algorithms that are composed, by name, and a packet under them.
+//! Encrypt-then-MAC combinations of a cipher and an integrity algorithm, and their packet format.
 
 use crate::IntegrityAlgorithm;
 use crate::block::BLOCK_LEN;
 
-/// Octets of nonce behind the key of AES-CTR in KEYMAT (RFC 3686 section 5.1).
+/// The length in bytes of the nonce that follows the AES-CTR key in KEYMAT (RFC 3686 section 5.1).
 pub(crate) const CTR_NONCE_LEN: usize = 4;
 
-/// AES in a mode that encrypts and does not authenticate.
+/// An AES mode and key size that encrypts without authenticating.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BlockMode {
     /// AES-CBC with a 128-bit key.
@@ -24,7 +24,7 @@ pub enum BlockMode {
 }
 
 impl BlockMode {
-    /// Octets of AES's key.
+    /// Returns the AES key length in bytes.
     #[must_use]
     pub const fn aes_key_len(self) -> usize {
         match self {
@@ -34,29 +34,30 @@ impl BlockMode {
         }
     }
 
-    /// Whether it is the counter mode.
+    /// Returns whether this mode is AES-CTR.
     #[must_use]
     pub const fn is_ctr(self) -> bool {
         matches!(self, Self::Ctr128 | Self::Ctr192 | Self::Ctr256)
     }
 
-    /// Octets of key, and with AES-CTR the nonce behind it.
+    /// Returns the length of the key material in bytes, including the nonce for AES-CTR.
     pub(crate) const fn key_len(self) -> usize {
         self.aes_key_len() + if self.is_ctr() { CTR_NONCE_LEN } else { 0 }
     }
 }
 
-/// A cipher and what authenticates its ciphertext.
+/// An encrypt-then-MAC combination: a cipher, and the integrity algorithm that authenticates its
+/// ciphertext.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Composition {
-    /// What encrypts.
+    /// The cipher.
     pub mode: BlockMode,
-    /// What authenticates.
+    /// The integrity algorithm.
     pub integrity: IntegrityAlgorithm,
 }
 
 impl Composition {
-    /// Every pair.
+    /// Returns every combination of cipher and integrity algorithm.
     pub fn all() -> impl Iterator<Item = Self> {
         use BlockMode::{Cbc128, Cbc192, Cbc256, Ctr128, Ctr192, Ctr256};
         let modes = [Cbc128, Cbc192, Cbc256, Ctr128, Ctr192, Ctr256];
@@ -65,34 +66,34 @@ impl Composition {
         })
     }
 
-    /// Octets of key: the cipher's (with AES-CTR its nonce), then the integrity algorithm's (RFC 7296
-    /// section 2.17).
+    /// Returns the length of the key material in bytes. The cipher key (with the nonce for AES-CTR)
+    /// comes first, then the integrity key (RFC 7296 section 2.17).
     #[must_use]
     pub const fn key_len(self) -> usize {
         self.mode.key_len() + self.integrity.key_len()
     }
 
-    /// Octets of IV in each packet (RFC 3602 section 3, RFC 3686 section 3.1).
+    /// Returns the length in bytes of each packet's IV (RFC 3602 section 3, RFC 3686 section 3.1).
     #[must_use]
     pub const fn iv_len(self) -> usize {
         if self.mode.is_ctr() { 8 } else { BLOCK_LEN }
     }
 
-    /// What the length of the data is a multiple of: for AES-CTR, ESP's own boundary (RFC 3686 section
-    /// 3.2, RFC 4303 section 2.4).
+    /// Returns the size that the data length must be a multiple of: the block size for AES-CBC, and
+    /// ESP's 4-byte alignment for AES-CTR (RFC 3686 section 3.2, RFC 4303 section 2.4).
     #[must_use]
     pub const fn alignment(self) -> usize {
         if self.mode.is_ctr() { 4 } else { BLOCK_LEN }
     }
 
-    /// Octets of ICV.
+    /// Returns the ICV length in bytes.
     #[must_use]
     pub const fn icv_len(self) -> usize {
         self.integrity.icv_len()
     }
 }
 
-/// One packet under a composition, to seal or to open in place.
+/// An encrypt-then-MAC packet to encrypt or decrypt in place.
 ///
 /// ```text
 ///   octets    before | IV | data | ICV
@@ -100,21 +101,24 @@ impl Composition {
 /// ```
 #[derive(Debug)]
 pub struct ComposedPacket<'a, K> {
-    /// Key of the SA.
+    /// The SA's key.
     pub key: &'a K,
-    /// What the IV is made of when sealing, never used before under this key.
+    /// The number from which the IV is derived when encrypting. It must never repeat under this
+    /// key.
     pub number: u64,
-    /// All of the packet: what is only authenticated, room for the IV, the data, and room for the ICV.
+    /// The whole packet: the header that is only authenticated, space for the IV, the data, and
+    /// space for the ICV.
     pub octets: &'a mut [u8],
-    /// Octets in front of the IV.
+    /// The offset of the IV in `octets`.
     pub iv_at: usize,
-    /// Octets that are authenticated behind the data though the packet has them not.
+    /// Bytes that are authenticated after the data but are not part of the packet.
     pub behind: Option<[u8; 4]>,
-    /// Written by [`AeadBurst`](crate::AeadBurst): whether the packet is sealed, or authentic. Start with `false`.
+    /// Whether the packet was encrypted or, when decrypting, is authentic. Initialize it to
+    /// `false`; [`AeadBurst`](crate::AeadBurst) sets it.
     pub ok: bool,
 }
 
-/// A packet taken apart.
+/// A packet split into header, IV, data and ICV.
 pub(crate) struct Parts<'a> {
     pub(crate) before: &'a [u8],
     pub(crate) iv: &'a mut [u8],
@@ -123,14 +127,16 @@ pub(crate) struct Parts<'a> {
 }
 
 impl<K> ComposedPacket<'_, K> {
-    /// Octets of data; `None` when the packet has not the lengths of its composition.
+    /// Returns the data length in bytes, or `None` if the packet length is invalid for
+    /// `composition`.
     pub(crate) fn data_len(&self, composition: Composition) -> Option<usize> {
         let around = composition.iv_len() + composition.icv_len();
         let data = self.octets.len().checked_sub(self.iv_at)?.checked_sub(around)?;
         data.is_multiple_of(composition.alignment()).then_some(data)
     }
 
-    /// What the packet consists of, if it has the lengths of its composition.
+    /// Splits the packet into its parts, or returns `None` if its length is invalid for
+    /// `composition`.
     pub(crate) fn parts(&mut self, composition: Composition) -> Option<Parts<'_>> {
         let data_len = self.data_len(composition)?;
         let (before, rest) = self.octets.split_at_mut_checked(self.iv_at)?;
@@ -139,7 +145,7 @@ impl<K> ComposedPacket<'_, K> {
         Some(Parts { before, iv, data, icv })
     }
 
-    /// Wipes everything behind what was only authenticated: the packet is not to be used.
+    /// Marks the packet as rejected and zeroes everything from the IV on.
     pub(crate) fn refuse(&mut self) {
         self.ok = false;
         self.octets.get_mut(self.iv_at..).unwrap_or_default().fill(0);

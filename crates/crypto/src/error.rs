@@ -1,18 +1,18 @@
-//! What can go wrong, by who is at fault.
+//! Errors of cryptographic operations.
 
-/// Why a cryptographic operation was refused.
+/// The reason why a cryptographic operation failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CryptoError {
-    /// Our own caller handed over a key of a length the algorithm does not have.
+    /// The caller passed a key of the wrong length for the algorithm.
     #[error("the key length is {got}, but the algorithm needs a key of {wanted} bytes")]
     KeyLength {
-        /// Octets the algorithm takes.
+        /// The required length in bytes.
         wanted: usize,
-        /// Octets that were given.
+        /// The given length in bytes.
         got: usize,
     },
-    /// Our own caller asked for more output than the algorithm may give.
+    /// The caller requested more output than the algorithm can produce.
     #[error("more output was requested than the algorithm can produce")]
     OutputTooLong,
     /// Data to be encrypted or decrypted is not a whole number of cipher blocks (the peer's fault
@@ -22,27 +22,28 @@ pub enum CryptoError {
     /// The peer, or somebody on the path, sent data that does not authenticate.
     #[error("the data failed its integrity check")]
     NotAuthentic,
-    /// The peer's public value has the wrong length or is not a legal element of the group (RFC
+    /// The peer's public value has the wrong length or is not a valid element of the group (RFC
     /// 6989 section 2).
     #[error("the peer's public value is not valid for the key exchange group")]
     PublicValue,
-    /// A stored private value is not one of the group.
+    /// A stored private value is not valid for its group.
     #[error(
         "internal error: the stored Diffie-Hellman secret of a key exchange does not fit its group"
     )]
     PrivateValue,
-    /// Two implementations that must agree do not: this machine's arithmetic is not to be trusted.
+    /// Two implementations gave different results, so cryptography on this machine cannot be
+    /// trusted.
     #[error("the cryptographic self-test failed at the check \"{0}\"")]
     SelfTest(&'static str),
-    /// A level was asked for that this processor lacks the instructions of.
+    /// This CPU lacks the instructions for the requested implementation.
     #[error("this CPU lacks the instructions for the AES-GCM implementation \"{0}\"")]
     LevelUnavailable(&'static str),
-    /// Keys are being expanded for this level already.
+    /// The implementation cannot be changed, because the named one is already in use.
     #[error(
         "the AES-GCM implementation \"{0}\" is already in use and cannot be changed without a restart"
     )]
     LevelChosen(&'static str),
-    /// No level has this name.
+    /// No implementation has the given name.
     #[error("unknown AES-GCM implementation; choose vaes512, vaes256, aesni or portable")]
     NoSuchLevel,
 }

@@ -1,5 +1,5 @@
-//! Key exchange groups (RFC 7296 appendix B, RFC 3526, RFC 5903, RFC 8031), with the checks on the peer's value of RFC
-//! 6989.
+//! Key exchange groups (RFC 7296 appendix B, RFC 3526, RFC 5903, RFC 8031), with validation of the
+//! peer's public value according to RFC 6989.
 
 use std::fmt;
 
@@ -10,12 +10,12 @@ use zeroize::{Zeroize, Zeroizing};
 use crate::modp::{self, Modp};
 use crate::{CryptoError, SecretBytes};
 
-/// A Diffie-Hellman group; the number is its IKEv2 transform ID.
+/// A Diffie-Hellman group. The discriminant is its IKEv2 transform ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u16)]
 pub enum Group {
-    /// The 1024-bit MODP group (RFC 7296 appendix B.2). Too short to keep a secret: only for peers that have
-    /// no other.
+    /// The 1024-bit MODP group (RFC 7296 appendix B.2). It is insecure, and only for peers that
+    /// support no other group.
     Modp1024 = 2,
     /// The 2048-bit MODP group (RFC 3526 section 3).
     Modp2048 = 14,
@@ -34,7 +34,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// Every group this crate can do: those that cost least first, the weak one last.
+    /// All supported groups, with the cheapest first and the weak group last.
     pub const ALL: &[Self] = &[
         Self::Curve25519,
         Self::Ecp256,
@@ -45,37 +45,40 @@ impl Group {
         Self::Modp2048,
         Self::Modp1024,
     ];
-    /// Every group that is strong enough to be used unasked, in the same order.
+    /// The groups that are strong enough to be enabled by default, in the order of
+    /// [`ALL`](Self::ALL).
     pub const STRONG: &[Self] = match Self::ALL.split_last() {
         Some((_weak, strong)) => strong,
         None => &[],
     };
 
-    /// Whether it is too weak to be used unless somebody names it (RFC 8247 section 2.4).
+    /// Returns whether the group is too weak to be used unless explicitly configured (RFC 8247
+    /// section 2.4).
     #[must_use]
     pub const fn is_weak(self) -> bool {
         matches!(self, Self::Modp1024)
     }
 
-    /// Whether an exchange costs several times what one in an elliptic curve does.
+    /// Returns whether an exchange takes several times as much CPU time as an elliptic-curve
+    /// exchange.
     #[must_use]
     pub const fn is_costly(self) -> bool {
         matches!(self, Self::Modp3072 | Self::Modp4096)
     }
 
-    /// The IKEv2 transform ID.
+    /// Returns the IKEv2 transform ID.
     #[must_use]
     pub const fn transform_id(self) -> u16 {
         self as u16
     }
 
-    /// The group of a transform ID, when this crate can do it.
+    /// Returns the group with this transform ID, or `None` if it is not supported.
     #[must_use]
     pub fn from_transform_id(id: u16) -> Option<Self> {
         Self::ALL.iter().copied().find(|group| group.transform_id() == id)
     }
 
-    /// Octets of a public value in a KE payload.
+    /// Returns the length in bytes of a public value in a KE payload.
     #[must_use]
     pub const fn public_len(self) -> usize {
         match self {
@@ -90,7 +93,7 @@ impl Group {
         }
     }
 
-    /// Octets of a private value as [`PrivateKey::to_bytes`] gives it.
+    /// Returns the length in bytes of a private value as serialized by [`PrivateKey::to_bytes`].
     const fn private_len(self) -> usize {
         match self {
             Self::Modp1024 | Self::Modp2048 | Self::Modp3072 | Self::Modp4096 => modp::EXPONENT_LEN,
@@ -101,11 +104,11 @@ impl Group {
     }
 }
 
-/// The secret both sides arrive at: g^ir of RFC 7296 section 2.14, in the encoding the key
-/// derivation takes.
+/// The shared secret of a key exchange (g^ir in RFC 7296 section 2.14), encoded for key derivation.
 pub type SharedSecret = SecretBytes;
 
-/// One exchange's private value, wiped when dropped. Draw a fresh one for each exchange.
+/// The private value of one key exchange, wiped when dropped. Generate a new value for each
+/// exchange.
 pub struct PrivateKey(Secret);
 
 enum Secret {
@@ -117,7 +120,7 @@ enum Secret {
 }
 
 impl PrivateKey {
-    /// Draws a private value.
+    /// Generates a random private value.
     #[must_use]
     pub fn generate(group: Group, random: &mut impl CryptoRng) -> Self {
         use p256::elliptic_curve::Generate;
@@ -140,11 +143,12 @@ impl PrivateKey {
         })
     }
 
-    /// Takes up a private value that [`to_bytes`](Self::to_bytes) wrote, so that a successor can
-    /// complete an exchange its predecessor began.
+    /// Restores a private value from the output of [`to_bytes`](Self::to_bytes), so that a pending
+    /// exchange can be completed after a failover.
     ///
     /// # Errors
-    /// [`CryptoError::PrivateValue`] when the octets are none of the group's private values.
+    /// Returns [`CryptoError::PrivateValue`] if the bytes are not a valid private value for the
+    /// group.
     pub fn from_bytes(group: Group, octets: &[u8]) -> Result<Self, CryptoError> {
         if octets.len() != group.private_len() {
             return Err(CryptoError::PrivateValue);
@@ -172,7 +176,7 @@ impl PrivateKey {
         }))
     }
 
-    /// The private value, for the replicated record of an exchange under way.
+    /// Serializes the private value, so that a pending exchange can be replicated to other nodes.
     #[must_use]
     pub fn to_bytes(&self) -> SecretBytes {
         match &self.0 {
@@ -184,7 +188,7 @@ impl PrivateKey {
         }
     }
 
-    /// The group this value belongs to.
+    /// Returns the group that this value belongs to.
     #[must_use]
     pub const fn group(&self) -> Group {
         match self.0 {
@@ -199,8 +203,9 @@ impl PrivateKey {
         }
     }
 
-    /// The public value as a KE payload carries it: padded to the prime's length (RFC 7296 section
-    /// 3.4), x and y joined (RFC 5903 section 7), or 32 octets (RFC 8031 section 3.1).
+    /// Returns the public value as encoded in a KE payload: padded to the prime's length for MODP
+    /// (RFC 7296 section 3.4), x followed by y for ECP (RFC 5903 section 7), or 32 bytes for
+    /// Curve25519 (RFC 8031 section 3.1).
     #[must_use]
     pub fn public_bytes(&self) -> Vec<u8> {
         match &self.0 {
@@ -249,7 +254,7 @@ impl PrivateKey {
                 let peer: [u8; 32] =
                     peer_public.try_into().map_err(|_| CryptoError::PublicValue)?;
                 let shared = secret.diffie_hellman(&x25519_dalek::PublicKey::from(peer));
-                // A point of small order would make the secret one the whole world knows.
+                // A point of small order would yield a predictable secret.
                 if !shared.was_contributory() {
                     return Err(CryptoError::PublicValue);
                 }
@@ -265,7 +270,7 @@ impl fmt::Debug for PrivateKey {
     }
 }
 
-/// SEC 1's first octet of an uncompressed point, which IKE leaves out.
+/// The first byte of an uncompressed point in SEC 1 encoding, which IKE omits.
 const UNCOMPRESSED: u8 = 4;
 
 fn uncompressed(coordinates: &[u8]) -> Vec<u8> {

@@ -1,8 +1,8 @@
-//! AES-GMAC as ESP uses it: nothing is encrypted, everything is authenticated (RFC 4543).
+//! AES-GMAC for ESP: authentication without encryption (RFC 4543).
 //!
-//! GHASH comes from the `ghash` crate, AES from the `aes` crate; what is here is the order of the
-//! parts (RFC 4543 section 3.3): the AAD of AES-GCM, the IV, which is the end of the nonce, and the
-//! data, one behind the other without padding between.
+//! GHASH comes from the `ghash` crate and AES from the `aes` crate. This module assembles the input
+//! (RFC 4543 section 3.3): the AAD as for AES-GCM, the IV (the end of the nonce) and the data,
+//! concatenated without padding.
 
 use ghash::GHash;
 use ghash::universal_hash::UniversalHash;
@@ -10,7 +10,7 @@ use ghash::universal_hash::UniversalHash;
 use crate::algorithm::{AeadAlgorithm, NONCE_LEN, TAG_LEN};
 use crate::block::{BLOCK_LEN, BlockCipher};
 
-/// Octets of salt in front of the IV in the nonce (RFC 4543 section 3.2).
+/// The length in bytes of the salt that precedes the IV in the nonce (RFC 4543 section 3.2).
 const SALT_LEN: usize = 4;
 
 /// An expanded key, wiped when dropped.
@@ -20,14 +20,14 @@ pub(crate) struct Gmac {
 }
 
 impl Gmac {
-    /// Expands a key of 16, 24 or 32 octets; `None` for any other length.
+    /// Expands a key of 16, 24 or 32 bytes. Returns `None` for any other length.
     pub(crate) fn new(key: &[u8]) -> Option<Self> {
         let cipher = BlockCipher::new(key)?;
         let hash = GHash::new((&*cipher.hash_subkey()).into());
         Some(Self { cipher, hash })
     }
 
-    /// The algorithm the key is for.
+    /// Returns the algorithm that this key is for.
     pub(crate) const fn algorithm(&self) -> AeadAlgorithm {
         match self.cipher {
             BlockCipher::Aes128(_) => AeadAlgorithm::Aes128Gmac,
@@ -36,7 +36,7 @@ impl Gmac {
         }
     }
 
-    /// The tag over AAD, IV and data.
+    /// Computes the tag over the AAD, the IV and the data.
     pub(crate) fn tag(&self, nonce: &[u8; NONCE_LEN], aad: &[u8], data: &[u8]) -> [u8; TAG_LEN] {
         let mut joined = Joined { hash: self.hash.clone(), block: [0; BLOCK_LEN], filled: 0 };
         let iv = nonce.get(SALT_LEN..).unwrap_or_default();
@@ -53,11 +53,11 @@ impl Gmac {
     }
 }
 
-/// GHASH of parts that do not end with blocks.
+/// Incremental GHASH over parts that need not end on a block boundary.
 struct Joined {
     hash: GHash,
     block: [u8; BLOCK_LEN],
-    /// Octets of the block that are taken, less than all.
+    /// The number of bytes buffered in `block`, always less than a whole block.
     filled: usize,
 }
 
@@ -78,7 +78,7 @@ impl Joined {
         }
     }
 
-    /// All of it is AAD to GCM, and there is no ciphertext.
+    /// Returns the hash. All `len` bytes count as GCM's AAD, and the ciphertext is empty.
     fn finish(mut self, len: u64) -> [u8; TAG_LEN] {
         if self.filled > 0 {
             if let Some(rest) = self.block.get_mut(self.filled..) {
@@ -96,9 +96,9 @@ impl Joined {
 mod tests {
     use crate::{AeadAlgorithm, AeadKey};
 
-    /// RFC 4543 section 3.5: to GCM, all of it is AAD.
+    /// RFC 4543 section 3.5: GMAC is GCM with the whole input as AAD.
     #[test]
-    fn the_tag_is_that_of_gcm_without_data() {
+    fn gmac_tag_equals_gcm_tag_with_all_input_as_aad() {
         let nonce = *b"saltinitvect";
         let pairs = [
             (AeadAlgorithm::Aes128Gmac, AeadAlgorithm::Aes128Gcm16),

@@ -1,4 +1,4 @@
-//! Integrity algorithms of what is not protected by an AEAD (RFC 4868; RFC 8221 section 6).
+//! Integrity algorithms for use with non-AEAD ciphers (RFC 4868; RFC 8221 section 6).
 
 use hmac::Hmac;
 use sha1::Sha1;
@@ -8,7 +8,7 @@ use subtle::ConstantTimeEq;
 use crate::CryptoError;
 use crate::prf::hmac;
 
-/// An integrity algorithm, named as its IKEv2 transform.
+/// An integrity algorithm, named after its IKEv2 transform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IntegrityAlgorithm {
     /// AUTH-HMAC-SHA-256-128.
@@ -17,22 +17,24 @@ pub enum IntegrityAlgorithm {
     HmacSha384_192,
     /// AUTH-HMAC-SHA-512-256.
     HmacSha512_256,
-    /// AUTH-HMAC-SHA1-96, for peers that have no other.
+    /// AUTH-HMAC-SHA1-96, for peers that support no other algorithm.
     HmacSha1_96,
 }
 
 impl IntegrityAlgorithm {
-    /// Every algorithm.
+    /// All supported integrity algorithms.
     pub const ALL: &[Self] =
         &[Self::HmacSha256_128, Self::HmacSha384_192, Self::HmacSha512_256, Self::HmacSha1_96];
 
-    /// Whether it is used only where somebody names it (RFC 8247 section 2.3, RFC 8221 section 6).
+    /// Returns whether the algorithm is too weak to be used unless explicitly configured (RFC 8247
+    /// section 2.3, RFC 8221 section 6).
     #[must_use]
     pub const fn is_weak(self) -> bool {
         matches!(self, Self::HmacSha1_96)
     }
 
-    /// Octets of the key: the hash's output length (RFC 4868 section 2.1.1).
+    /// Returns the key length in bytes, which equals the hash's output length (RFC 4868 section
+    /// 2.1.1).
     #[must_use]
     pub const fn key_len(self) -> usize {
         match self {
@@ -43,8 +45,8 @@ impl IntegrityAlgorithm {
         }
     }
 
-    /// Octets of the ICV: half of the hash's output (RFC 4868 section 2.3), with SHA-1 what its
-    /// name says.
+    /// Returns the ICV length in bytes: half of the hash's output (RFC 4868 section 2.3), or 12 for
+    /// HMAC-SHA1-96.
     #[must_use]
     pub const fn icv_len(self) -> usize {
         match self {
@@ -53,7 +55,7 @@ impl IntegrityAlgorithm {
         }
     }
 
-    /// The ICV over the parts joined.
+    /// Computes the ICV over the concatenation of `parts`.
     #[must_use]
     pub fn sign(self, key: &[u8], parts: &[&[u8]]) -> Vec<u8> {
         let mut icv = self.whole(key, parts);
@@ -61,7 +63,7 @@ impl IntegrityAlgorithm {
         icv
     }
 
-    /// The MAC that the ICV is the beginning of.
+    /// Computes the untruncated HMAC, of which the ICV is a prefix.
     pub(crate) fn whole(self, key: &[u8], parts: &[&[u8]]) -> Vec<u8> {
         match self {
             Self::HmacSha256_128 => hmac::<Hmac<Sha256>>(key, parts),
@@ -71,10 +73,10 @@ impl IntegrityAlgorithm {
         }
     }
 
-    /// Checks an ICV in constant time.
+    /// Verifies an ICV in constant time.
     ///
     /// # Errors
-    /// [`CryptoError::NotAuthentic`], also for an ICV of the wrong length.
+    /// Returns [`CryptoError::NotAuthentic`] if the ICV does not match or has the wrong length.
     pub fn verify(self, key: &[u8], parts: &[&[u8]], icv: &[u8]) -> Result<(), CryptoError> {
         let authentic: bool =
             icv.len() == self.icv_len() && self.sign(key, parts).ct_eq(icv).into();

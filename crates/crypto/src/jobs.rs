@@ -1,5 +1,6 @@
-//! Bursts of packets: the seam between the data plane and an implementation. A job per packet, any mixture of keys,
-//! in place.
+//! The interface between the data plane and the cipher implementations. A burst has one job per
+//! packet, may mix keys freely, and is processed in place. To "seal" is to encrypt and
+//! authenticate; to "open" is to verify and decrypt.
 
 #[cfg(target_arch = "x86_64")]
 mod vectors;
@@ -12,18 +13,18 @@ use crate::composed::{self, ComposedPacket};
 #[cfg(target_arch = "x86_64")]
 use crate::simd;
 
-/// One packet to seal in place.
+/// A packet to encrypt and authenticate in place.
 #[derive(Debug)]
 pub struct SealJob<'a> {
-    /// Key of the SA.
+    /// The SA's key.
     pub key: &'a AeadKey,
-    /// Nonce, never used before under this key.
+    /// The nonce, which must never repeat under this key.
     pub nonce: [u8; NONCE_LEN],
-    /// Octets that are authenticated but not encrypted.
+    /// Bytes that are authenticated but not encrypted.
     pub aad: &'a [u8],
-    /// Plaintext, becomes ciphertext.
+    /// The plaintext, which is replaced by the ciphertext.
     pub data: &'a mut [u8],
-    /// Where the tag goes.
+    /// The buffer that receives the authentication tag.
     pub tag: &'a mut [u8; TAG_LEN],
 }
 
@@ -31,8 +32,8 @@ impl SealJob<'_> {
     fn run(&mut self) {
         match self.key.seal_one(&self.nonce, self.aad, self.data) {
             Ok(tag) => *self.tag = tag,
-            // Longer than GCM's 64 GiB: no packet is, but plaintext must not leave whatever
-            // happens.
+            // The key is unusable, or the data exceeds GCM's limit of 64 GiB. Plaintext must never
+            // be sent, so wipe it.
             Err(_) => {
                 self.data.zeroize();
                 self.tag.zeroize();
@@ -41,20 +42,20 @@ impl SealJob<'_> {
     }
 }
 
-/// One packet to open in place.
+/// A packet to verify and decrypt in place.
 #[derive(Debug)]
 pub struct OpenJob<'a> {
-    /// Key of the SA.
+    /// The SA's key.
     pub key: &'a AeadKey,
-    /// Nonce the packet was sealed under.
+    /// The nonce that the packet was encrypted with.
     pub nonce: [u8; NONCE_LEN],
-    /// Octets that are authenticated but not encrypted.
+    /// Bytes that are authenticated but not encrypted.
     pub aad: &'a [u8],
-    /// Ciphertext; becomes plaintext, or zeroes when the packet does not authenticate.
+    /// The ciphertext, which is replaced by the plaintext, or by zeroes if authentication fails.
     pub data: &'a mut [u8],
     /// The tag that came with the packet.
     pub tag: &'a [u8; TAG_LEN],
-    /// Written by [`AeadBurst::open`]: whether the packet is authentic. Start with `false`.
+    /// Whether the packet is authentic. Initialize it to `false`; [`AeadBurst::open`] sets it.
     pub ok: bool,
 }
 
@@ -69,23 +70,26 @@ impl OpenJob<'_> {
 /// Jobs are independent of each other; an implementation may run them in any order and interleave
 /// them. After [`open`](Self::open) each job's `ok` is set and the data of a refused job is zeroed.
 pub trait AeadBurst: Send {
-    /// Seals every job in place.
+    /// Encrypts and authenticates every job in place.
     fn seal(&self, jobs: &mut [SealJob<'_>]);
-    /// Opens every job in place.
+    /// Verifies and decrypts every job in place.
     fn open(&self, jobs: &mut [OpenJob<'_>]);
-    /// Seals every packet in place; says in its `ok` whether it had the right lengths, and wipes it if not.
+    /// Encrypts and authenticates encrypt-then-MAC packets in place. Sets `ok` for each packet of
+    /// valid length, and wipes the other packets.
     fn seal_composed(&self, packets: &mut [ComposedPacket<'_>]) {
         composed::seal(packets);
     }
-    /// Opens every packet in place; says in its `ok` whether it is authentic, and wipes it if not.
+    /// Verifies and decrypts encrypt-then-MAC packets in place. Sets `ok` for each authentic
+    /// packet, and wipes the other packets.
     fn open_composed(&self, packets: &mut [ComposedPacket<'_>]) {
         composed::open(packets);
     }
-    /// What to call this implementation in logs and benchmarks.
+    /// Returns the implementation's name for logs and benchmarks.
     fn name(&self) -> &'static str;
 }
 
-/// The jobs one after the other, each as [`AeadKey::seal_one`] and [`AeadKey::open_one`] do it.
+/// An [`AeadBurst`] that processes jobs one by one, with [`AeadKey::seal_one`] and
+/// [`AeadKey::open_one`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Portable;
 
@@ -103,8 +107,8 @@ impl AeadBurst for Portable {
     }
 }
 
-/// Seals each job through the level its key was expanded for: those of the vector kernels several at a time, in any
-/// order, others one after the other.
+/// Encrypts each job at the level that its key was expanded for. SIMD kernels process several jobs
+/// at a time, in any order. Other jobs run one by one.
 pub(crate) fn seal(jobs: &mut [SealJob<'_>]) {
     #[cfg(target_arch = "x86_64")]
     simd::run(jobs);
@@ -112,7 +116,7 @@ pub(crate) fn seal(jobs: &mut [SealJob<'_>]) {
     Portable.seal(jobs);
 }
 
-/// Opens jobs as [`seal`] seals them.
+/// Verifies and decrypts each job, choosing the implementation as [`seal`] does.
 pub(crate) fn open(jobs: &mut [OpenJob<'_>]) {
     #[cfg(target_arch = "x86_64")]
     simd::run(jobs);

@@ -1,6 +1,6 @@
-//! Known answers: RFC 4868 section 2.7 (HMAC), RFC 3602 section 4 (AES-CBC), RFC 5903 section 8 and
-//! RFC 8031 appendix A (key exchange). The answers of the MODP groups and of HMAC-SHA1 were computed with
-//! other implementations.
+//! Known-answer tests from RFC 4868 section 2.7 (HMAC), RFC 3602 section 4 (AES-CBC), RFC 5903
+//! section 8 and RFC 8031 appendix A (key exchange). The expected values for the MODP groups and
+//! HMAC-SHA1 were computed with other implementations.
 
 use crate::{CbcKey, Group, IntegrityAlgorithm, PrfAlgorithm, PrivateKey};
 
@@ -87,7 +87,7 @@ const PRF: &[[&str; 5]] = &[
     ],
 ];
 
-/// Key, data, the whole output and the ICV.
+/// Key, data, the untruncated HMAC and the ICV.
 const INTEGRITY: &[(IntegrityAlgorithm, PrfAlgorithm, [&str; 4])] = &[
     // AUTH256-1
     (
@@ -229,7 +229,7 @@ const INTEGRITY: &[(IntegrityAlgorithm, PrfAlgorithm, [&str; 4])] = &[
             "2ee7acd783624ca9398710f3ee05ae41b9f9b0510c87e49e586cc9bf961733d8",
         ],
     ),
-    // AUTH512-4; the RFC prints 16 octets of key too many, the first ones.
+    // AUTH512-4. The key printed in the RFC has 16 extra bytes at the start.
     (
         IntegrityAlgorithm::HmacSha512_256,
         PrfAlgorithm::HmacSha512,
@@ -267,7 +267,7 @@ const INTEGRITY: &[(IntegrityAlgorithm, PrfAlgorithm, [&str; 4])] = &[
 ];
 
 #[test]
-fn prf_answers_as_rfc_4868_says() {
+fn prf_matches_rfc_4868_vectors() {
     for [key, data, sha256, sha384, sha512] in PRF {
         let (key, data) = (octets(key), octets(data));
         let (head, tail) = data.split_at(data.len() / 3);
@@ -283,7 +283,7 @@ fn prf_answers_as_rfc_4868_says() {
 }
 
 #[test]
-fn integrity_answers_as_expected() {
+fn integrity_algorithms_match_known_answers() {
     for (algorithm, prf, [key, data, whole, icv]) in INTEGRITY {
         let (key, data, icv) = (octets(key), octets(data), octets(icv));
         assert_eq!(key.len(), algorithm.key_len());
@@ -297,7 +297,7 @@ fn integrity_answers_as_expected() {
 }
 
 #[test]
-fn prf_plus_chains_blocks_as_rfc_7296_says() {
+fn prf_plus_chains_blocks_as_specified_in_rfc_7296() {
     let (prf, key, seed) = (PrfAlgorithm::HmacSha256, b"key", b"seed");
     let first = prf.prf(key, &[seed, &[1]]);
     let second = prf.prf(key, &[first.as_bytes(), seed, &[2]]);
@@ -310,7 +310,7 @@ fn prf_plus_chains_blocks_as_rfc_7296_says() {
 }
 
 #[test]
-fn cbc_answers_as_rfc_3602_says() {
+fn aes_cbc_matches_rfc_3602_vectors() {
     let cases: [(&str, &str, Vec<u8>, &str); 4] = [
         (
             "06a9214036b8a15b512e03d534120006",
@@ -351,7 +351,7 @@ fn cbc_answers_as_rfc_3602_says() {
 }
 
 #[test]
-fn cbc_refuses_what_is_not_whole() {
+fn aes_cbc_rejects_partial_blocks_and_invalid_key_lengths() {
     for len in [16, 24, 32] {
         let key = CbcKey::new(&vec![7; len]).expect("an AES key length");
         let mut data = [1; 33];
@@ -449,7 +449,7 @@ const EXCHANGES: &[Exchange] = &[
 ];
 
 #[test]
-fn exchanges_answer_as_their_rfcs_say() {
+fn elliptic_curve_key_exchanges_match_rfc_vectors() {
     for exchange in EXCHANGES {
         for (own, peer) in [(0, 1), (1, 0)] {
             let private = octets(exchange.private[own]);
@@ -462,7 +462,8 @@ fn exchanges_answer_as_their_rfcs_say() {
     }
 }
 
-/// Hashes of both public values and of the shared secret, for the exponents 1, 2, ... 40 and 200, 201, ... 239.
+/// Hashes of both public values and of the shared secret, for the exponents 1, 2, ... 40 and 200,
+/// 201, ... 239.
 const MODP: &[(Group, [&str; 2], &str)] = &[
     (
         Group::Modp1024,
@@ -499,7 +500,7 @@ const MODP: &[(Group, [&str; 2], &str)] = &[
 ];
 
 #[test]
-fn modp_groups_answer_as_other_arithmetic_does() {
+fn modp_groups_match_an_independent_implementation() {
     for (group, public, expected) in MODP {
         let keys = [1_u8, 200].map(|first| {
             let exponent: Vec<u8> = (first..first + 40).collect();
@@ -521,7 +522,7 @@ fn sha256(octets: &[u8]) -> String {
 }
 
 #[test]
-fn group_14_refuses_values_outside_its_range() {
+fn dh_group_14_rejects_out_of_range_public_values() {
     let key = PrivateKey::from_bytes(Group::Modp2048, &[3; 40]).expect("an exponent");
     let p: [u8; 256] = octets(GROUP_14_PRIME).try_into().expect("256 octets");
     let p_minus = |less: u8| {

@@ -1,21 +1,22 @@
-//! The implementations of the ciphers, by name.
+//! Identifiers of the cipher implementations.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::CryptoError;
 
-/// An implementation of AES-GCM, the fastest first; all levels but the last have kernels of our own for
-/// ChaCha20-Poly1305 and AES-CBC with HMAC, too, where the processor has AVX2.
+/// An implementation of AES-GCM. The variants are ordered fastest first. On a CPU with AVX2, all
+/// levels except `Portable` also use this crate's SIMD kernels for ChaCha20-Poly1305 and AES-CBC
+/// with HMAC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Level {
-    /// This crate's own kernels in 512-bit vectors (AVX-512, VAES, VPCLMULQDQ).
+    /// This crate's 512-bit SIMD kernels (AVX-512, VAES, VPCLMULQDQ).
     Vaes512,
-    /// This crate's own kernels in 256-bit vectors, for processors without AVX-512 (AVX2, VAES, VPCLMULQDQ).
+    /// This crate's 256-bit SIMD kernels, for CPUs without AVX-512 (AVX2, VAES, VPCLMULQDQ).
     Vaes256,
-    /// This crate's own kernels, a block at a time, for processors without VAES (AES-NI, PCLMULQDQ, AVX).
+    /// This crate's 128-bit SIMD kernels, for CPUs without VAES (AES-NI, PCLMULQDQ, AVX).
     Aesni,
-    /// The `aes-gcm` crate and others that run everywhere.
+    /// The `aes-gcm` crate and other portable crates.
     Portable,
 }
 
@@ -23,7 +24,7 @@ impl Level {
     /// Every level, the fastest first.
     pub const ALL: &[Self] = &[Self::Vaes512, Self::Vaes256, Self::Aesni, Self::Portable];
 
-    /// What to call it in configuration, logs and benches.
+    /// Returns the level's name as used in configuration, logs and benchmarks.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_lead_back_to_levels() {
+    fn level_names_parse_back_to_levels() {
         for &level in Level::ALL {
             assert_eq!(level.name().parse(), Ok(level));
         }

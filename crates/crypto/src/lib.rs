@@ -1,9 +1,12 @@
-//! The cryptography Holdfast needs, and nothing that knows what it is needed for.
+//! Cryptographic primitives for Holdfast, independent of the protocols that use them.
 //!
-//! What it is: the ciphers of ESP for bursts of packets, the PRFs, integrity algorithms and AES-CBC that IKEv2
-//! negotiates, key exchange groups and ML-KEM, and a container for secrets that wipes itself. What it is
-//! not: it draws no randomness (generators are arguments), opens no socket, knows neither IKE nor
-//! ESP, and keeps no counter, so whoever seals is answerable for never repeating a nonce.
+//! The crate provides the ESP ciphers for bursts of packets; the PRFs, integrity algorithms and
+//! AES-CBC that IKEv2 negotiates; Diffie-Hellman groups and ML-KEM; and a self-wiping container for
+//! secrets. It does no I/O, implements neither IKE nor ESP, and takes random number generators as
+//! arguments. It keeps no counters, so the caller must ensure that a nonce is never repeated.
+//!
+//! To "seal" is to encrypt and authenticate, and to "open" is to verify and decrypt. A "kernel" is
+//! a SIMD routine, and a [`Level`] selects the instruction set that the kernels use.
 //!
 //! ```text
 //!   worker                               IKE
@@ -11,28 +14,32 @@
 //!     ▼                                   ▼
 //!   AeadBurst                           AeadKey::{seal_one, open_one}
 //!     │                                 or CbcKey and IntegrityAlgorithm
-//!     ├─ seal, open: AES-GCM in wide vectors, ChaCha20-Poly1305 of several packets side by side
-//!     ├─ seal_composed, open_composed: AES-CBC and HMAC, likewise
-//!     └─ by crates that run everywhere: the rest, and all of it without these instructions
+//!     ├─ seal, open: SIMD AES-GCM and ChaCha20-Poly1305, several packets in parallel
+//!     ├─ seal_composed, open_composed: SIMD AES-CBC with HMAC, several packets in parallel
+//!     └─ portable crates: all other algorithms, and CPUs without the required instructions
 //! ```
 //!
-//! Modules import only from those below them:
+//! Each module imports only from the modules below it:
 //!
 //! ```text
-//!   chosen              the level of this process, and what takes it: `Engine`, `AeadKey::new`
-//!   self_test           each level, held against AES and GHASH alone, and against crates
+//!   chosen              the process-wide level and its users: `Engine`, `AeadKey::new`
+//!   self_test           checks each level against plain AES and GHASH, and portable crates
 //!   jobs                bursts of packets
-//!   aead                keys of every algorithm
-//!   composed  gmac      what is built of others' pieces, or runs in kernels of our own
-//!   simd                these
-//!   algorithm  level    words for all of these
-//!   composition         a cipher and an integrity algorithm, and a packet under them
+//!   aead                keys for every algorithm
+//!   composed  gmac      encrypt-then-MAC and AES-GMAC
+//!   simd                SIMD kernels
+//!   algorithm  level    identifiers of algorithms and implementations
+//!   composition         pairs of cipher and integrity algorithm, and their packet format
 //! ```
 //!
-//! Contract: every key type is wiped when dropped and prints nothing of itself; tags and ICVs are
-//! compared in constant time; data that failed authentication is overwritten with zeroes before the
-//! caller sees it again; no function panics, whatever bytes it is given. [`self_test`] holds the
-//! pieces against each other before a daemon trusts them.
+//! # Guarantees
+//!
+//! * Every key type is wiped when dropped, and never prints key material.
+//! * Tags and ICVs are compared in constant time.
+//! * Data that fails authentication is zeroed before the call returns.
+//! * No function panics on any input bytes.
+//!
+//! [`self_test`] compares the implementations with each other before a daemon relies on them.
 #![deny(unsafe_code)]
 
 pub mod aead;
@@ -72,10 +79,11 @@ pub use level::Level;
 pub use prf::PrfAlgorithm;
 pub use secret::SecretBytes;
 
-/// Asks for the first so many cache lines of a value that will be needed soon, and waits for none: so the
-/// misses of many packets overlap, which ordinary reads do only as far as the processor looks ahead. They come
-/// into the second level cache, which brings many of them from memory sooner than the first. Here because it takes one
-/// of the instructions that only this crate may use.
+/// Prefetches the first `lines` cache lines of `value` into the L2 cache, without waiting for them.
+///
+/// This lets the cache misses of many packets overlap, which ordinary loads do only within the
+/// CPU's out-of-order window. Many lines arrive from memory sooner in L2 than in L1. The function
+/// is in this crate because it needs an intrinsic that only this crate may use.
 #[inline(always)]
 pub fn prefetch<T>(value: &T, lines: usize) {
     #[cfg(target_arch = "x86_64")]
@@ -84,8 +92,8 @@ pub fn prefetch<T>(value: &T, lines: usize) {
     let _ = (value, lines);
 }
 
-/// Prefetches the first cache lines of a value into the L1 cache. Packet data needs this rather than [`prefetch`], which
-/// did not speed up uncached frames at all on Zen 4.
+/// Prefetches the first cache lines of a value into the L1 cache. Packet data needs this rather
+/// than [`prefetch`], which did not speed up uncached frames at all on Zen 4.
 #[inline(always)]
 pub fn prefetch_near<T>(value: &T, lines: usize) {
     #[cfg(target_arch = "x86_64")]
@@ -94,8 +102,9 @@ pub fn prefetch_near<T>(value: &T, lines: usize) {
     let _ = (value, lines);
 }
 
-/// Asks for the cache line so many octets from a value, which another processor has and this one is about to change: read
-/// first, it would cross between them twice.
+/// Prefetches the cache line at `offset` bytes from `value` for writing. Use this for a line that
+/// is in another core's cache: a read followed by a write would cost two transfers between the
+/// cores.
 #[inline(always)]
 pub fn prefetch_to_write<T>(value: &T, offset: isize) {
     #[cfg(target_arch = "x86_64")]

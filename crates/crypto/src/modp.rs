@@ -1,4 +1,5 @@
-//! The MODP groups: 2 of RFC 7296 appendix B.2, and 14, 15 and 16 of RFC 3526 sections 3 to 5, in constant time.
+//! Constant-time MODP groups: group 2 (RFC 7296 appendix B.2) and groups 14, 15 and 16 (RFC 3526
+//! sections 3 to 5).
 
 use crypto_bigint::modular::{ConstMontyForm, ConstMontyParams};
 use crypto_bigint::{
@@ -8,7 +9,7 @@ use zeroize::Zeroize;
 
 use crate::{CryptoError, SecretBytes};
 
-/// A group, by the bits of its prime. The generator of each is 2.
+/// A MODP group, identified by the size of its prime. The generator is always 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Modp {
     Bits1024,
@@ -17,13 +18,14 @@ pub(crate) enum Modp {
     Bits4096,
 }
 
-/// Octets of the exponent: 320 bits are more than twice the strength of each of these groups (RFC 3526
-/// section 8, the first estimate), and the larger size given there for the 2048-bit one.
+/// The exponent length in bytes. 320 bits are more than twice the strength of each of these groups
+/// (RFC 3526 section 8, first estimate), and equal the larger exponent size given there for the
+/// 2048-bit group.
 pub(crate) const EXPONENT_LEN: usize = 40;
 
 impl Modp {
-    /// Octets of the prime, and so of public values and shared secrets, which are padded to it (RFC
-    /// 7296 section 2.14).
+    /// Returns the length of the prime in bytes. Public values and shared secrets are padded to
+    /// this length (RFC 7296 section 2.14).
     pub(crate) const fn value_len(self) -> usize {
         match self {
             Self::Bits1024 => 128,
@@ -33,7 +35,7 @@ impl Modp {
         }
     }
 
-    /// `2^exponent mod p`.
+    /// Returns `2^exponent mod p`.
     pub(crate) fn public_value(self, exponent: &[u8; EXPONENT_LEN]) -> Vec<u8> {
         match self {
             Self::Bits1024 => power::<Prime1024, _>(&Uint::from_u8(2), exponent),
@@ -43,7 +45,8 @@ impl Modp {
         }
     }
 
-    /// `peer^exponent mod p`, when the peer's value r satisfies 1 < r < p-1 (RFC 6989 section 2.1).
+    /// Returns `peer^exponent mod p`, or an error unless the peer's value r satisfies 1 < r < p-1
+    /// (RFC 6989 section 2.1).
     pub(crate) fn shared_secret(
         self,
         exponent: &[u8; EXPONENT_LEN],

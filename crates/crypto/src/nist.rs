@@ -1,7 +1,8 @@
-//! The vectors of NIST's Cryptographic Algorithm Validation Program for AES-GCM, at every level.
+//! Tests of every level against the AES-GCM vectors of NIST's Cryptographic Algorithm Validation
+//! Program.
 //!
-//! They come with Debian's `python3-cryptography-vectors`, which `scripts/test` installs: 23 megabytes that
-//! nobody changes have no place in the repository.
+//! The vectors take 23 MB, so they are not in the repository. They come from Debian's
+//! `python3-cryptography-vectors`, which `scripts/test` installs.
 #![cfg(test)]
 
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use crate::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 
 const FOLDER: &str = "/usr/lib/python3/dist-packages/cryptography_vectors/ciphers/AES/GCM";
 
-/// One vector: what its file says, name by name.
+/// A test vector, as a map from field names to values.
 #[derive(Default)]
 struct Vector(BTreeMap<String, String>);
 
@@ -20,7 +21,7 @@ impl Vector {
         hex::decode(self.0.get(name).map_or("", String::as_str)).expect("hexadecimal")
     }
 
-    /// The lengths ESP has: nonces of 96 bits and whole tags.
+    /// Returns whether the vector has ESP's lengths: a 96-bit nonce and an untruncated tag.
     fn is_ours(&self) -> bool {
         self.octets("IV").len() == 12 && self.octets("Tag").len() == 16
     }
@@ -49,7 +50,8 @@ fn vectors(name: &str) -> Vec<Vector> {
     vectors
 }
 
-/// Has each vector done by every level, as many at a time as run in lockstep; gives how many there were.
+/// Checks each vector of a file at every level, in bursts large enough for the four-packet kernels.
+/// Returns the number of vectors.
 fn check(algorithm: AeadAlgorithm, name: &str) -> usize {
     let vectors = vectors(name);
     for &level in Level::ALL.iter().filter(|level| level.is_available()) {
@@ -86,7 +88,7 @@ fn check(algorithm: AeadAlgorithm, name: &str) -> usize {
 }
 
 #[test]
-fn aes_gcm_gives_what_nist_says() {
+fn aes_gcm_matches_nist_vectors() {
     for (algorithm, bits) in AeadAlgorithm::GCM.iter().zip([128, 192, 256]) {
         for name in [format!("gcmEncryptExtIV{bits}.rsp"), format!("gcmDecrypt{bits}.rsp")] {
             let tried = check(*algorithm, &name);

@@ -1,9 +1,9 @@
-//! Every level against the crates for AES-GCM and ChaCha20-Poly1305 over random bursts: lengths, alignments, mixtures of keys,
-//! AADs, forgeries.
+//! Differential tests of every level against the portable AES-GCM and ChaCha20-Poly1305 crates (the
+//! "oracle"). Random bursts vary in length, alignment, keys and AAD, and include forged packets.
 //!
-//! Some thousand random packets go through each level with every change, and millions by
-//! `./scripts/test oracle`, for which that crate is built without the instructions that are tested:
-//! `HOLDFAST_ORACLE_PACKETS=N` says how many, `HOLDFAST_ORACLE_SEED=S` where the seeds begin.
+//! A normal test run sends a few thousand packets through each level. `./scripts/test oracle` sends
+//! millions, and builds the oracle without the instructions under test. `HOLDFAST_ORACLE_PACKETS=N`
+//! sets the number of packets, and `HOLDFAST_ORACLE_SEED=S` the first seed.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,18 @@ use rand_core::{Rng, SeedableRng};
 
 use crate::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 
-/// Random packets that go through each level at least, unless told otherwise.
+/// The default for the minimum number of random packets per level.
 const PACKETS: u64 = 10_000;
-/// Of a level whose instructions are emulated, one packet for so many of another: it takes that much longer.
+/// The divisor for the packet count of a level whose instructions are emulated, which is much
+/// slower.
 const EMULATED_PART: u64 = 20;
-/// Packets of a burst, at most; more than a worker's.
+/// The maximum burst size, which exceeds that of a data plane worker.
 const BURST_MAX: usize = 96;
-/// Keys of an algorithm.
+/// The maximum number of keys in a burst.
 const KEYS: usize = 5;
-/// Room in front of and behind a packet, which must stay as it is.
+/// The number of guard bytes before and after a packet, which must not change.
 const GUARD: usize = 64;
-/// What there are kernels of our own for.
+/// The algorithms that have SIMD kernels in this crate.
 const TESTED: &[AeadAlgorithm] = &[
     AeadAlgorithm::Aes128Gcm16,
     AeadAlgorithm::Aes192Gcm16,
@@ -30,7 +31,7 @@ const TESTED: &[AeadAlgorithm] = &[
     AeadAlgorithm::ChaCha20Poly1305,
 ];
 
-/// A number from the environment.
+/// Reads a number from the environment variable `name`, or returns `default`.
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
@@ -45,7 +46,7 @@ fn octets(rng: &mut ChaCha8Rng, len: usize) -> Vec<u8> {
     octets
 }
 
-/// One key at a level under test and at the oracle's.
+/// The same key expanded for the level under test and for the oracle.
 struct Pair {
     tested: AeadKey,
     oracle: AeadKey,
@@ -74,7 +75,7 @@ struct Packet {
     start: usize,
     len: usize,
     tag: [u8; 16],
-    /// Whether a bit is changed before it is opened.
+    /// Whether a bit is flipped before the packet is decrypted.
     forged: bool,
 }
 
@@ -112,7 +113,8 @@ impl Packet {
     }
 }
 
-/// Makes most packets of the same SA as the one before: its key, and an AAD that begins like its.
+/// Assigns most packets to the same SA as their predecessor: the same key, and an AAD with the same
+/// SPI.
 fn make_sequences(rng: &mut ChaCha8Rng, packets: &mut [Packet]) {
     for at in 1..packets.len() {
         if below(rng, 16) > 0 {
@@ -125,14 +127,14 @@ fn make_sequences(rng: &mut ChaCha8Rng, packets: &mut [Packet]) {
     }
 }
 
-/// What sizes a burst mixes.
+/// The distribution of packet sizes in a burst.
 #[derive(Clone, Copy)]
 enum Sizes {
-    /// All the same: those that run in lockstep.
+    /// A single size, which exercises the four-packet kernels.
     One(usize),
-    /// Up to so many octets.
+    /// Random sizes below this number of bytes.
     UpTo(usize),
-    /// As on the Internet, with jumbo frames among them.
+    /// Typical Internet sizes, plus jumbo frames.
     Mixed,
 }
 
@@ -186,7 +188,7 @@ fn open_tested(keys: &[Pair], packets: &mut [Packet]) -> Vec<bool> {
     jobs.iter().map(|job| job.ok).collect()
 }
 
-/// Changes one bit of what is authenticated, wherever it is.
+/// Flips one random bit in the data, AAD, tag or nonce.
 fn forge(rng: &mut ChaCha8Rng, packet: &mut Packet) {
     let (len, aad_len) = (packet.len, packet.aad.len());
     let bit = below(rng, 8 * (len + aad_len + 16 + 12));
@@ -199,10 +201,10 @@ fn forge(rng: &mut ChaCha8Rng, packet: &mut Packet) {
     }
 }
 
-/// One burst, sealed and opened; gives the level that each packet went through.
+/// Encrypts, decrypts and checks one random burst. Returns the level of each packet's key.
 fn burst(seed: u64, levels: &[Level]) -> Vec<Level> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
-    // A process has keys for one level; a mixture must come out right all the same.
+    // A process uses only one level, but bursts that mix levels must still be correct.
     let one = [levels[below(&mut rng, levels.len())]];
     let levels = if below(&mut rng, 8) == 0 { levels } else { &one };
     let keys: Vec<Pair> =
@@ -249,12 +251,13 @@ fn available() -> Vec<Level> {
     Level::ALL.iter().copied().filter(|level| level.is_available()).collect()
 }
 
-/// Whether every case is tried, as `scripts/test long` and `scripts/test oracle` do, and not only some of each kind.
+/// Returns whether to test every case instead of a sample, as `scripts/test long` and
+/// `scripts/test oracle` do.
 fn is_long() -> bool {
     ["HOLDFAST_LONG", "HOLDFAST_ORACLE_PACKETS"].iter().any(|name| std::env::var_os(name).is_some())
 }
 
-/// Whether this processor lacks the instructions, and tests run slowly.
+/// Returns whether the level's instructions are emulated on this CPU, which makes tests slow.
 pub(crate) fn is_emulated(level: Level) -> bool {
     #[cfg(target_arch = "x86_64")]
     let has_vaes = std::arch::is_x86_feature_detected!("vaes");
@@ -264,7 +267,7 @@ pub(crate) fn is_emulated(level: Level) -> bool {
 }
 
 #[test]
-fn every_level_does_what_the_oracle_does_in_any_mixture() {
+fn aead_levels_match_portable_crates_in_random_bursts() {
     let first = setting("HOLDFAST_ORACLE_SEED", 1);
     let wanted = setting("HOLDFAST_ORACLE_PACKETS", PACKETS);
     let levels = available();
@@ -273,7 +276,7 @@ fn every_level_does_what_the_oracle_does_in_any_mixture() {
     let mut packets: BTreeMap<Level, u64> = levels.iter().map(|&level| (level, 0)).collect();
     let mut seed = first;
     while packets.iter().any(|(&level, &done)| done < wanted_of(level)) {
-        // So that a seed always does the same here.
+        // The levels depend only on the seed, so that a seed is reproducible on this machine.
         let levels = if seed.is_multiple_of(8) { &levels } else { &own };
         for level in burst(seed, levels) {
             *packets.entry(level).or_default() += 1;
@@ -284,8 +287,8 @@ fn every_level_does_what_the_oracle_does_in_any_mixture() {
     eprintln!("packets: {packets:?}, emulated: {emulated:?}, seeds from {first} to below {seed}");
 }
 
-/// Seals and opens one packet alone and in lockstep with its like, at one level: with any AADs, and with
-/// those of one SA, whose sequence numbers have 32 bits or 64.
+/// Checks bursts of five packets of one length at one level, so that four run in lockstep and one
+/// runs alone. Uses random AADs, and AADs of a single SA with 32-bit and 64-bit sequence numbers.
 fn every_way(level: Level, algorithm: AeadAlgorithm, len: usize, offset: usize) {
     for aad_len in [None, Some(8), Some(12)] {
         one_way((level, false), algorithm, len, offset, aad_len);
@@ -337,11 +340,11 @@ fn one_way(
 }
 
 #[test]
-fn every_length_up_to_1600_and_around_every_kilobyte_up_to_9000_is_right() {
+fn aes_gcm_matches_portable_crate_at_lengths_up_to_9000() {
     for level in available() {
         for (number, &algorithm) in AeadAlgorithm::GCM.iter().enumerate() {
             for len in (0..1600).chain((2..10).flat_map(|kilo| kilo * 1000 - 40..=kilo * 1000)) {
-                // One algorithm for each length, and of the longer ones some.
+                // A short run tests one algorithm per length, and only some of the longer lengths.
                 let is_left_out = len % 3 != number || len > 300 && len % 16 > 0;
                 if !is_left_out || is_long() && !is_emulated(level) {
                     every_way(level, algorithm, len, len * 7 % 64);
@@ -352,7 +355,7 @@ fn every_length_up_to_1600_and_around_every_kilobyte_up_to_9000_is_right() {
 }
 
 #[test]
-fn chacha20_poly1305_is_right_at_every_length() {
+fn chacha20_poly1305_matches_portable_crate_at_lengths_up_to_9000() {
     for level in available() {
         for len in (0..=300).chain([511, 512, 513, 1024, 1424, 1500, 4096, 9000]) {
             every_way(level, AeadAlgorithm::ChaCha20Poly1305, len, len * 7 % 64);
@@ -361,7 +364,7 @@ fn chacha20_poly1305_is_right_at_every_length() {
 }
 
 #[test]
-fn every_alignment_is_right() {
+fn aes_gcm_matches_portable_crate_at_every_alignment() {
     for level in available() {
         for (number, &algorithm) in AeadAlgorithm::GCM.iter().enumerate() {
             for (offset, len) in
@@ -376,7 +379,7 @@ fn every_alignment_is_right() {
 }
 
 #[test]
-fn a_packet_with_any_one_bit_changed_is_refused_and_wiped() {
+fn aead_rejects_and_wipes_a_packet_with_any_flipped_bit() {
     for level in available() {
         for &algorithm in AeadAlgorithm::ALL {
             let key = AeadKey::with_level(level, algorithm, &vec![7; algorithm.key_len()])
@@ -384,7 +387,7 @@ fn a_packet_with_any_one_bit_changed_is_refused_and_wiped() {
             for len in [1, 64, 100, 300] {
                 let mut sealed = vec![0xEE; len];
                 let tag = key.seal_one(&[1; 12], b"eight by", &mut sealed).expect("short");
-                // Four at a time, so that short ones run in lockstep.
+                // Four packets per burst, so that short packets run in lockstep.
                 let bits: Vec<usize> = (0..8 * (len + 16)).collect();
                 for bits in bits.chunks(4) {
                     let mut packets: Vec<(Vec<u8>, [u8; 16])> =

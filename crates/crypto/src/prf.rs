@@ -8,7 +8,7 @@ use zeroize::Zeroize;
 
 use crate::{CryptoError, SecretBytes};
 
-/// A pseudorandom function, named as its IKEv2 transform.
+/// A pseudorandom function, named after its IKEv2 transform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PrfAlgorithm {
     /// PRF-HMAC-SHA-256.
@@ -17,21 +17,23 @@ pub enum PrfAlgorithm {
     HmacSha384,
     /// PRF-HMAC-SHA-512.
     HmacSha512,
-    /// PRF-HMAC-SHA1, for peers that have no other.
+    /// PRF-HMAC-SHA1, for peers that support no other PRF.
     HmacSha1,
 }
 
-/// prf+ appends a one-octet block counter and is not defined past its end (RFC 7296 section 2.13).
+/// The maximum number of prf+ output blocks, limited by its one-byte block counter (RFC 7296
+/// section 2.13).
 const PRF_PLUS_BLOCKS_MAX: usize = 255;
 
 impl PrfAlgorithm {
-    /// Whether it is used only where somebody names it (RFC 8247 section 2.2).
+    /// Returns whether the PRF is too weak to be used unless explicitly configured (RFC 8247
+    /// section 2.2).
     #[must_use]
     pub const fn is_weak(self) -> bool {
         matches!(self, Self::HmacSha1)
     }
 
-    /// Octets of output, which are also the preferred octets of key.
+    /// Returns the output length in bytes, which is also the preferred key length.
     #[must_use]
     pub const fn output_len(self) -> usize {
         match self {
@@ -42,8 +44,8 @@ impl PrfAlgorithm {
         }
     }
 
-    /// `prf(key, parts joined)`. Any key length is legal: these PRFs take keys of variable size
-    /// (RFC 4868 section 2.1.2).
+    /// Computes the PRF of the concatenation of `parts`. The key may have any length (RFC 4868
+    /// section 2.1.2).
     #[must_use]
     pub fn prf(self, key: &[u8], parts: &[&[u8]]) -> SecretBytes {
         SecretBytes::new(match self {
@@ -54,11 +56,11 @@ impl PrfAlgorithm {
         })
     }
 
-    /// The first `len` octets of `prf+(key, seed parts joined)`: T1 = prf(K, S | 1), Tn = prf(K,
-    /// Tn-1 | S | n).
+    /// Returns the first `len` bytes of prf+ for `key` and the concatenation of `seed`: T1 = prf(K,
+    /// S | 1), Tn = prf(K, Tn-1 | S | n).
     ///
     /// # Errors
-    /// [`CryptoError::OutputTooLong`] past 255 blocks.
+    /// Returns [`CryptoError::OutputTooLong`] if more than 255 blocks are needed.
     pub fn prf_plus(
         self,
         key: &[u8],
@@ -80,7 +82,7 @@ impl PrfAlgorithm {
             previous = self.prf(key, &parts);
             output.extend_from_slice(previous.as_bytes());
         }
-        // Wiped by hand: truncating only forgets the octets past the end.
+        // `truncate` does not wipe the bytes that it removes.
         if let Some(surplus) = output.get_mut(len..) {
             surplus.zeroize();
         }
@@ -89,8 +91,8 @@ impl PrfAlgorithm {
     }
 }
 
-/// HMAC over the parts in order; the key is hashed first when longer than a block (RFC 4868 section
-/// 2.1.2).
+/// Computes the HMAC of the concatenation of `parts`. A key longer than a block is hashed first
+/// (RFC 4868 section 2.1.2).
 pub(crate) fn hmac<M: Mac + KeyInit>(key: &[u8], parts: &[&[u8]]) -> Vec<u8> {
     // HMAC takes keys of every length, so the error never happens; an empty output would fail every
     // comparison.

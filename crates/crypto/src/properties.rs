@@ -1,5 +1,5 @@
-//! Properties over random inputs: what is sealed opens, what is changed does not, and no bytes
-//! panic.
+//! Property tests over random inputs: encrypted data decrypts, modified data is rejected, and no
+//! input causes a panic.
 
 use proptest::prelude::*;
 use rand_core::{TryCryptoRng, TryRng};
@@ -9,7 +9,7 @@ use crate::{
     PrivateKey, SealJob, SecretBytes,
 };
 
-/// A generator for tests: counts, so that runs repeat.
+/// A deterministic random number generator, so that test runs are reproducible.
 #[derive(Debug)]
 struct Counter(u64);
 
@@ -36,13 +36,13 @@ impl TryRng for Counter {
 impl TryCryptoRng for Counter {}
 
 #[test]
-fn only_strong_groups_are_used_unasked() {
+fn strong_dh_groups_are_all_groups_that_are_not_weak() {
     let strong: Vec<_> = Group::ALL.iter().copied().filter(|group| !group.is_weak()).collect();
     assert_eq!(Group::STRONG, strong);
 }
 
 #[test]
-fn both_sides_arrive_at_the_same_secret() {
+fn dh_sides_derive_the_same_secret_in_every_group() {
     for &group in Group::ALL {
         let (ours, theirs) = (
             PrivateKey::generate(group, &mut Counter(1)),
@@ -61,7 +61,7 @@ fn both_sides_arrive_at_the_same_secret() {
 }
 
 #[test]
-fn keys_print_nothing_of_themselves() {
+fn debug_output_of_keys_hides_key_material() {
     let secret = [0x5A; 32];
     let printed = [
         format!("{:?}", AeadKey::aes_256(&secret)),
@@ -142,7 +142,7 @@ fn open(keys: &[AeadKey; 2], packets: &mut [Packet]) -> Vec<bool> {
 
 proptest! {
     #[test]
-    fn a_burst_with_forgeries_loses_only_those(
+    fn only_forged_packets_of_a_burst_are_rejected(
         mut packets in packets(),
         forged in prop::collection::vec(any::<Option<prop::sample::Index>>(), 20),
     ) {
@@ -169,7 +169,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_from_a_peer_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_peer_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         for &group in Group::ALL {
             let key = PrivateKey::generate(group, &mut Counter(7));
             let _ = key.agree(&bytes);

@@ -1,20 +1,20 @@
-//! A container for secret octets.
+//! A container for secret bytes.
 
 use std::fmt;
 
 use subtle::ConstantTimeEq;
 use zeroize::{Zeroize, Zeroizing};
 
-/// Octets that are wiped when dropped, compared in constant time, and never printed.
+/// Bytes that are wiped when dropped, compared in constant time, and never printed.
 #[derive(Clone, Default)]
 pub struct SecretBytes(Zeroizing<Box<[u8]>>);
 
 impl SecretBytes {
-    /// Takes the octets over; they are wiped with this value.
+    /// Takes ownership of the bytes, which are wiped when the secret is dropped.
     #[must_use]
     pub fn new(mut octets: Vec<u8>) -> Self {
         if octets.len() < octets.capacity() {
-            // Cut down by the allocator they could stay behind unwiped.
+            // Shrinking the vector could reallocate it and leave an unwiped copy.
             let exact = Self::from(octets.as_slice());
             octets.zeroize();
             return exact;
@@ -25,7 +25,8 @@ impl SecretBytes {
     /// Joins the parts in order into one secret.
     #[must_use]
     pub fn concat(parts: &[&[u8]]) -> Self {
-        // Sized at once: a growing vector would leave unwiped copies behind in freed memory.
+        // Allocate the full size at once: a growing vector would leave unwiped copies in freed
+        // memory.
         let mut octets = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
         for part in parts {
             octets.extend_from_slice(part);
@@ -33,19 +34,19 @@ impl SecretBytes {
         Self::new(octets)
     }
 
-    /// The octets themselves; copies of them are the caller's to wipe.
+    /// Returns the secret bytes. The caller must wipe any copies that it makes.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// How many octets there are.
+    /// Returns the length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether the secret is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn equality_looks_at_every_octet_and_the_length() {
+    fn secret_equality_compares_every_byte_and_the_length() {
         let secret = SecretBytes::concat(&[b"ab", b"", b"c"]);
         assert_eq!(secret, SecretBytes::from(&b"abc"[..]));
         assert_ne!(secret, SecretBytes::from(&b"abd"[..]));

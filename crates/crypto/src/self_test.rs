@@ -1,9 +1,8 @@
-//! A check of this machine's arithmetic before it is trusted with packets.
+//! A self-test that checks the ciphers on this machine before they process packets.
 //!
-//! AES-GCM is rebuilt here from its parts (AES from the `aes` crate, GHASH from the `ghash` crate
-//! with the hash subkey derived by hand) and held against each [`Level`], which pick their
-//! instructions at run time. GMAC falls out as the case without data. ChaCha20-Poly1305 and what is composed are compared
-//! with the crates that do a packet at a time.
+//! This module builds a reference AES-GCM from the `aes` and `ghash` crates, and compares it with a
+//! [`Level`], whose instructions are selected at run time. GMAC is covered as the case without
+//! data. ChaCha20-Poly1305 and AES-CBC with HMAC are compared with the portable crates.
 
 mod chacha;
 mod compositions;
@@ -16,19 +15,22 @@ use crate::jobs::{self, OpenJob, SealJob};
 use crate::{AeadAlgorithm, AeadKey, CryptoError, Level};
 
 const NONCE: [u8; 12] = *b"holdfastTEST";
-/// Lengths around the block size, the AAD's and the usual frame's; 0 is GMAC.
+/// Data lengths around the block size, and up to that of a typical frame. Length 0 tests GMAC.
 const DATA_LENS: &[usize] = &[0, 1, 15, 16, 17, 64, 255, 1420];
-/// One length of each layout that packets run together in, in vectors of either width.
+/// One data length for each layout of the four-packet kernels, for both 256-bit and 512-bit
+/// vectors.
 pub(crate) const BURST_LENS: &[usize] = &[21, 32, 40, 52, 64, 68, 84, 100, 132, 196, 260];
-/// Four packets that run together, and one that is left over.
+/// The burst size: four packets that run in lockstep, and one that runs alone.
 const BURST: usize = 5;
-/// Octets of ESP's AAD: SPI and sequence number, of 32 bits or of 64 (RFC 4106, section 5).
+/// The lengths of ESP's AAD in bytes: the SPI and a 32-bit or 64-bit sequence number (RFC 4106,
+/// section 5).
 const AAD_LENS: [usize; 2] = [8, 12];
 
-/// Checks AES-GCM, its hash subkey, ChaCha20-Poly1305, AES-CBC with HMAC, and their refusal of forgeries on this machine, at one level.
+/// Checks that AES-GCM, its hash subkey, ChaCha20-Poly1305 and AES-CBC with HMAC are correct at
+/// `level` on this machine, and that forged packets are rejected.
 ///
 /// # Errors
-/// [`CryptoError::SelfTest`] names the first thing that is wrong.
+/// Returns [`CryptoError::SelfTest`] with the first check that fails.
 pub(crate) fn level_works(level: Level) -> Result<(), CryptoError> {
     known_hash_subkey()?;
     for &algorithm in AeadAlgorithm::GCM {
@@ -50,14 +52,14 @@ pub(crate) fn level_works(level: Level) -> Result<(), CryptoError> {
     compositions::compositions_work(level)
 }
 
-/// One key for both sides of the comparison.
+/// The same key expanded for the reference (`parts`) and for the level under test (`whole`).
 struct Key {
     parts: BlockCipher,
     whole: AeadKey,
 }
 
 impl Key {
-    /// A key whose octets differ, and differ from those of other masks.
+    /// Creates a key whose bytes are 0, 1, 2 and so on, each XOR-ed with `mask`.
     fn new(level: Level, algorithm: AeadAlgorithm, mask: u8) -> Result<Self, CryptoError> {
         let octets: Vec<u8> =
             (0..).map(|octet: u8| octet ^ mask).take(algorithm.key_len()).collect();
@@ -65,7 +67,7 @@ impl Key {
         Ok(Self { parts: block_cipher(&octets)?, whole })
     }
 
-    /// Seals in place by AES and GHASH alone (SP 800-38D, section 7.1); gives the tag.
+    /// Encrypts in place using only AES and GHASH (SP 800-38D, section 7.1), and returns the tag.
     fn seal_by_parts(&self, nonce: &[u8; 12], aad: &[u8], data: &mut [u8]) -> [u8; 16] {
         for (counter, block) in (2_u32..).zip(data.chunks_mut(16)) {
             xor(block, &self.parts.counter_block(nonce, counter));
@@ -81,7 +83,7 @@ impl Key {
     }
 }
 
-/// A packet of ESP.
+/// A test packet with an ESP-style AAD.
 #[derive(Clone)]
 struct Packet<'a> {
     key: &'a Key,
@@ -92,7 +94,7 @@ struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Number so many of an SA: its AAD begins as that of the others does.
+    /// Creates packet `number` of an SA. The AADs of all packets begin with the same SPI.
     fn new(key: &'a Key, number: u8, len: usize, aad_len: usize) -> Self {
         let mut nonce = NONCE;
         xor(&mut nonce, &[number; 12]);
@@ -112,7 +114,8 @@ impl<'a> Packet<'a> {
     }
 }
 
-/// Seals a burst whose packets have these keys in turn, and opens it with one packet forged.
+/// Encrypts a burst whose packets alternate between `keys`, forges one packet, decrypts the burst,
+/// and checks the results.
 fn burst_agrees(keys: [&Key; 2], len: usize, aad_len: usize) -> Result<(), CryptoError> {
     let numbered = keys.into_iter().cycle().zip(1..).take(BURST);
     let plain: Vec<Packet<'_>> =
@@ -126,7 +129,7 @@ fn burst_agrees(keys: [&Key; 2], len: usize, aad_len: usize) -> Result<(), Crypt
         check(same, "batched AES-GCM encryption matches AES and GHASH")?;
     }
 
-    // Another one with each length.
+    // Vary the position of the forged packet with the length.
     let forged = len % BURST;
     packets.iter_mut().skip(forged).take(1).for_each(|packet| xor(&mut packet.tag, &[0x01]));
     let mut jobs: Vec<OpenJob<'_>> = packets.iter_mut().map(Packet::open_job).collect();
@@ -146,14 +149,15 @@ fn block_cipher(key: &[u8]) -> Result<BlockCipher, CryptoError> {
     BlockCipher::new(key).ok_or(CryptoError::SelfTest("AES accepts the test key"))
 }
 
-/// The hash subkey of the all-zero AES-128 key, which is AES's best known answer.
+/// Checks the well-known hash subkey of the all-zero AES-128 key.
 fn known_hash_subkey() -> Result<(), CryptoError> {
     const H: [u8; 16] = 0x66e9_4bd4_ef8a_2c3b_884c_fa59_ca34_2b2e_u128.to_be_bytes();
     let cipher = block_cipher(&[0; 16])?;
     check(*cipher.hash_subkey() == H, "AES gives the known GHASH subkey")
 }
 
-/// Seals once by the parts and once by the whole, and compares every octet.
+/// Encrypts with the reference and with the level under test, compares the results, and checks
+/// decryption.
 fn agrees(key: &Key, plain: &[u8]) -> Result<(), CryptoError> {
     let aad = b"eight by";
     let mut by_parts = plain.to_vec();

@@ -1,11 +1,12 @@
-//! Every level against AES-GCM written out from its standards: without tables, without crates and
-//! without any instruction made for it, so that no mistake can be common to both sides.
+//! Tests of every level against a plain AES-GCM written from the standards. The reference uses no
+//! precomputed tables, crates or special instructions, so it shares no code with the
+//! implementations under test.
 
 use crate::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 
 const NONCE: [u8; 12] = *b"a nonce of12";
 
-/// Product in AES's field (FIPS 197, section 4.2).
+/// Multiplies in AES's field (FIPS 197, section 4.2).
 fn times(mut a: u8, mut b: u8) -> u8 {
     let mut product = 0;
     while b != 0 {
@@ -18,8 +19,8 @@ fn times(mut a: u8, mut b: u8) -> u8 {
     product
 }
 
-/// AES's substitution (FIPS 197, section 5.1.1): the inverse, which is the 254th power, and an affine
-/// map.
+/// Computes the AES S-box (FIPS 197, section 5.1.1): the inverse, which is the 254th power,
+/// followed by an affine map.
 fn substitute(octet: u8) -> u8 {
     let inverse = (0..254).fold(1, |power, _| times(power, octet));
     (0..5).fold(0x63, |sum, bits| sum ^ inverse.rotate_left(bits))
@@ -31,7 +32,7 @@ struct Software {
 }
 
 impl Software {
-    /// The key schedule (FIPS 197, section 5.2).
+    /// Expands the key (FIPS 197, section 5.2).
     fn new(key: &[u8]) -> Self {
         let substitution: Vec<u8> = (0..=255).map(substitute).collect();
         let of = |octet: u8| substitution[usize::from(octet)];
@@ -55,12 +56,12 @@ impl Software {
         Self { round_keys: round_keys.collect(), substitution }
     }
 
-    /// The cipher (FIPS 197, section 5.1).
+    /// Encrypts one block (FIPS 197, section 5.1).
     fn encrypt(&self, block: u128) -> u128 {
         let mut state = block.to_be_bytes();
         for (round, key) in self.round_keys.iter().enumerate() {
             if round > 0 {
-                // Octet 4c + r of the block is in row r and column c; row r moves by r columns.
+                // Byte 4c + r of the block is in row r and column c; row r moves by r columns.
                 let moved = |at: usize| state[(at + 4 * (at % 4)) % 16];
                 state = std::array::from_fn(|at| self.substitution[usize::from(moved(at))]);
             }
@@ -75,7 +76,7 @@ impl Software {
         u128::from_be_bytes(state)
     }
 
-    /// GCM (SP 800-38D, section 7.1) for nonces of 96 bits.
+    /// Encrypts with GCM (SP 800-38D, section 7.1) and a 96-bit nonce, and returns the tag.
     fn seal(&self, aad: &[u8], data: &mut [u8]) -> [u8; 16] {
         let first = NONCE.iter().fold(0, |all, octet| all << 8 | u128::from(*octet)) << 32 | 1;
         for (counter, block) in (first + 1..).zip(data.chunks_mut(16)) {
@@ -94,7 +95,7 @@ impl Software {
     }
 }
 
-/// Product in GHASH's field (SP 800-38D, section 6.3).
+/// Multiplies in GHASH's field (SP 800-38D, section 6.3).
 fn multiply(x: u128, mut v: u128) -> u128 {
     let mut product = 0;
     for bit in (0..128).rev() {
@@ -107,7 +108,7 @@ fn multiply(x: u128, mut v: u128) -> u128 {
 }
 
 #[test]
-fn the_software_gives_the_known_answer_of_fips_197() {
+fn reference_aes_matches_fips_197_vector() {
     let key: Vec<u8> = (0..16).collect();
     let block = 0x0011_2233_4455_6677_8899_AABB_CCDD_EEFF;
     let answer = 0x69C4_E0D8_6A7B_0430_D8CD_B780_70B4_C55A;
@@ -115,8 +116,8 @@ fn the_software_gives_the_known_answer_of_fips_197() {
 }
 
 #[test]
-fn every_level_gives_what_the_software_gives() {
-    // Around blocks and groups of vectors, and beyond 256 counters.
+fn aes_gcm_levels_match_the_reference_implementation() {
+    // Lengths around block and vector group boundaries, and beyond 256 counter values.
     let lens = (0..150).chain([255, 256, 300, 511, 512, 1420, 4064, 4081, 4200, 9000]);
     for (len, &algorithm) in lens.flat_map(|len| AeadAlgorithm::GCM.iter().map(move |a| (len, a))) {
         let key: Vec<u8> = (7..).take(algorithm.key_len()).collect();

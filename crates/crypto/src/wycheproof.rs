@@ -1,11 +1,12 @@
-//! Project Wycheproof's vectors: the corner cases others got wrong.
+//! Tests against Project Wycheproof's vectors, which cover corner cases that other libraries got
+//! wrong.
 
 use wycheproof::TestResult;
 
 use crate::{AeadAlgorithm, AeadKey, Group, Level, PrivateKey};
 
 #[test]
-fn aes_gcm_seals_and_opens_as_wycheproof_says() {
+fn aes_gcm_matches_wycheproof_vectors() {
     let set = wycheproof::aead::TestSet::load(wycheproof::aead::TestName::AesGcm)
         .expect("the vectors load");
     let mut tried = 0;
@@ -24,7 +25,7 @@ fn aes_gcm_seals_and_opens_as_wycheproof_says() {
 }
 
 #[test]
-fn chacha20_poly1305_seals_and_opens_as_wycheproof_says() {
+fn chacha20_poly1305_matches_wycheproof_vectors() {
     let set = wycheproof::aead::TestSet::load(wycheproof::aead::TestName::ChaCha20Poly1305)
         .expect("the vectors load");
     let groups = set.test_groups.iter();
@@ -33,7 +34,8 @@ fn chacha20_poly1305_seals_and_opens_as_wycheproof_says() {
     assert!(tried > 200, "only {tried} vectors tried");
 }
 
-/// Every vector of a group that has our lengths of nonce and tag; gives their number.
+/// Checks all vectors of `group` if it has a 96-bit nonce and a 128-bit tag. Returns the number of
+/// vectors checked.
 fn group_at(level: Level, algorithm: AeadAlgorithm, group: &wycheproof::aead::TestGroup) -> usize {
     if group.nonce_size != 96 || group.tag_size != 128 {
         return 0;
@@ -63,7 +65,7 @@ fn group_at(level: Level, algorithm: AeadAlgorithm, group: &wycheproof::aead::Te
 }
 
 #[test]
-fn curve25519_agrees_as_wycheproof_says() {
+fn curve25519_matches_wycheproof_vectors() {
     let set = wycheproof::xdh::TestSet::load(wycheproof::xdh::TestName::X25519)
         .expect("the vectors load");
     let mut tried = 0;
@@ -80,7 +82,7 @@ fn curve25519_agrees_as_wycheproof_says() {
 }
 
 #[test]
-fn ecp_groups_agree_as_wycheproof_says() {
+fn ecp_groups_match_wycheproof_vectors() {
     use wycheproof::ecdh::TestName as Name;
     for (group, name) in [
         (Group::Ecp256, Name::EcdhSecp256r1Ecpoint),
@@ -98,7 +100,8 @@ fn ecp_groups_agree_as_wycheproof_says() {
     }
 }
 
-/// Runs one vector; false when it cannot be put into IKE's form, which has no compressed points.
+/// Checks one vector. Returns `false` if IKE's encoding, which has no compressed points, cannot
+/// represent the vector.
 fn agrees_as_expected(group: Group, test: &wycheproof::ecdh::Test) -> bool {
     let field_len = group.public_len() / 2;
     let Some((4, coordinates)) = test.public_key.split_first() else { return false };
@@ -116,7 +119,7 @@ fn agrees_as_expected(group: Group, test: &wycheproof::ecdh::Test) -> bool {
     true
 }
 
-/// A big-endian number in so many octets, whatever sign octet or missing zeroes it came with.
+/// Converts a big-endian number to exactly `len` bytes by adding or removing leading zeroes.
 fn fixed_len(number: &[u8], len: usize) -> Option<Vec<u8>> {
     let significant: Vec<u8> = number.iter().copied().skip_while(|&octet| octet == 0).collect();
     let mut fixed = vec![0; len.checked_sub(significant.len())?];

@@ -1,6 +1,8 @@
-//! Every level against OpenSSL, which shares no line with what is tested nor with its other oracles.
+//! Tests of every level against OpenSSL, which shares no code with this crate or its other
+//! reference implementations.
 //!
-//! `HOLDFAST_ORACLE_BURSTS=N` compares so many bursts, `HOLDFAST_ORACLE_SEED=S` begins at another seed.
+//! `HOLDFAST_ORACLE_BURSTS=N` sets the number of bursts, and `HOLDFAST_ORACLE_SEED=S` the first
+//! seed.
 #![allow(clippy::expect_used, clippy::panic, reason = "a test's helper fails its test")]
 
 use holdfast_crypto::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
@@ -8,10 +10,10 @@ use openssl::symm::{Cipher, encrypt_aead};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
-/// Bursts of a run that has no other number.
+/// The default number of bursts.
 const BURSTS: u64 = 2_000;
 
-/// Packets of a burst: more than run in lockstep, so that some are left over.
+/// The burst size. It is not a multiple of the lockstep size, so some packets run alone.
 const PACKETS: usize = 21;
 
 struct Packet {
@@ -47,7 +49,7 @@ fn packet(random: &mut ChaCha8Rng) -> Packet {
     Packet { nonce, aad: octets(random, aad_len), plain: octets(random, len) }
 }
 
-/// The packet as OpenSSL seals it, its tag behind it.
+/// Encrypts the packet with OpenSSL, and returns the ciphertext followed by the tag.
 fn sealed_by_openssl(cipher: Cipher, secret: &[u8], packet: &Packet) -> Vec<u8> {
     let Packet { nonce, aad, plain } = packet;
     let mut tag = [0; 16];
@@ -92,7 +94,7 @@ fn compare(algorithm: AeadAlgorithm, theirs: Cipher, seed: u64) {
 }
 
 #[test]
-fn every_level_gives_what_a_second_opinion_gives() {
+fn aead_levels_match_openssl() {
     let first = setting("HOLDFAST_ORACLE_SEED", 1);
     let algorithms = [
         (AeadAlgorithm::Aes128Gcm16, Cipher::aes_128_gcm()),

@@ -1,17 +1,17 @@
-//! DPDK as C sees it: bindings generated from the installed headers.
+//! Raw DPDK bindings, generated from the installed headers.
 //!
-//! This is the raw interface, allow-listed to what Holdfast uses. It is *not* an interface to write
-//! programs with: `holdfast-dpdk-wrap` makes owning, safe types of it, and is its only user.
+//! The bindings cover only what Holdfast uses. Do *not* use them directly: `holdfast-dpdk-wrap`,
+//! their only user, wraps them in safe, owning types.
 //!
 //! ```text
 //!   pkg-config libdpdk ─> flags ─┬─> bindgen(wrapper.h) ─> bindings.rs ─> this crate
 //!                                └─> cc(static inline functions) ──────────┘ links librte_*
 //! ```
 //!
-//! Contract: nothing here depends on one DPDK release. Structures that differ between releases are
-//! opaque; fields of an mbuf are reached through the `HOLDFAST_MBUF_*` offsets that the installed
-//! headers gave; configuration goes through the `holdfast_*` functions in `wrapper.h`.
-//! Every function is `unsafe` to call and has the preconditions of DPDK's manual.
+//! Nothing here depends on a particular DPDK release. Structures that differ between releases are
+//! opaque, mbuf fields are accessed through the `HOLDFAST_MBUF_*` offsets from the installed
+//! headers, and configuration goes through the `holdfast_*` functions in `wrapper.h`. Every
+//! function is `unsafe` and has the preconditions given in DPDK's documentation.
 
 #[allow(
     dead_code,
@@ -35,6 +35,6 @@ mod bindings {
 
 pub use bindings::*;
 
-// An mbuf is two cache lines in every release; its fields' offsets fit there.
+// An mbuf takes two cache lines in every release, and these fields are in the first.
 const _: () = assert!(size_of::<rte_mbuf>() == 128);
 const _: () = assert!(HOLDFAST_MBUF_BUF_ADDR < 64 && HOLDFAST_MBUF_PKT_LEN < 64);

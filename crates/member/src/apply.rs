@@ -1,4 +1,4 @@
-//! What the replica has to say: entries applied, roles, leases.
+//! Handles the replica's outputs: applied log entries, role changes and lease updates.
 
 use crate::event::{LossCause, MemberEvent};
 use crate::io::{Discarded, Output};
@@ -46,8 +46,8 @@ impl Member {
         }
     }
 
-    /// Passed on at once, because the message that asks a successor to campaign may be the very
-    /// next output.
+    /// Passes a lease update to the workers immediately, because the very next output may be the
+    /// message that asks a successor to campaign.
     fn on_lease(&mut self, now: Nanos, until: Option<Nanos>) {
         if self.is_owner() {
             let valid = until.filter(|until| now < *until);
@@ -166,7 +166,7 @@ impl Member {
         self.event(MemberEvent::CommandRefused(refusal));
     }
 
-    /// Brings policies and next hops in line with the whole state, in slices.
+    /// Starts rebuilding the policies and next hops from the whole replicated state, in batches.
     pub(crate) fn reload_records(&mut self, now: Nanos) {
         self.tables.reload(self.replica.state());
         if !self.config.is_witness() {

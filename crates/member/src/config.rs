@@ -1,4 +1,4 @@
-//! What a member is told once, at its start.
+//! The configuration that a member is started with.
 
 use holdfast_cluster::{Incarnation, MemberId, SettingMap, TargetId};
 use holdfast_datapath::{
@@ -15,152 +15,161 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// Everything a member needs to know before its first input. Addresses, targets, IKE connections,
-/// timing and seeds are equal on all members; identity and station addresses are its own.
+/// The startup configuration of a member. Addresses, targets, IKE connections, timing and seeds are
+/// the same on all members; the ID and MAC addresses are specific to this member.
 #[derive(Debug, Clone)]
 pub struct MemberConfig {
-    /// This member.
+    /// This member's ID.
     pub id: MemberId,
     /// The boot counter of this member, written and synced before this start.
     pub incarnation: Incarnation,
-    /// All members, this one among them.
+    /// All members, including this member.
     pub members: Vec<MemberId>,
-    /// Those of them that vote and never own.
+    /// The members that vote but never become the owner.
     pub witnesses: BTreeSet<MemberId>,
-    /// Where members listen for each other, as the configuration says.
+    /// The configured replication address of each member.
     pub member_addresses: BTreeMap<MemberId, String>,
-    /// Whether this member was added to a running cluster and knows nothing yet.
+    /// Whether this member was added to a running cluster and has no state yet.
     pub join: bool,
-    /// The release of the program, told to the other members.
+    /// The software release, which is reported to the other members.
     pub release: String,
-    /// Where the log does not tell what epochs there were, the next one is above this, and until the log names this
-    /// process it votes in none below. The seconds since 1970 at this start are above whatever an earlier history of the
-    /// cluster can have reached.
+    /// A lower bound for epochs. If the log does not show which epochs were used, the next epoch is
+    /// above this value, and until the log names this process, the process does not vote in a lower
+    /// epoch. The Unix time in seconds at startup is higher than any epoch that the cluster can
+    /// have reached before.
     pub epoch_floor: u64,
-    /// The cluster's level is not raised beyond this while this member runs.
+    /// The highest feature level that the cluster may reach while this member runs.
     pub level_max: u32,
-    /// It rises only when an operator says so.
+    /// Whether the feature level rises only on an operator's command.
     pub level_by_hand: bool,
-    /// The clockwork of elections and leases.
+    /// The timing of elections and leases.
     pub timing: Timing,
-    /// What it takes to own the addresses; `None` makes this member a witness, which votes, stores the log and never
-    /// owns.
+    /// The settings needed to forward traffic. `None` makes this member a witness, which votes and
+    /// stores the log but never becomes the owner.
     pub traffic: Option<Traffic>,
     /// Secret of the Maglev table.
     pub maglev_seed: u64,
     /// Secret of the flow hash.
     pub flow_seed: u64,
-    /// Which member should own when several could.
+    /// The policy for choosing the owner among eligible members.
     pub succession: SuccessionPolicy,
-    /// The revision of the shared configuration that all this was read from; 0 for the member's own file.
+    /// The revision of the shared configuration that these values came from; 0 for the member's
+    /// local file.
     pub settings_generation: u64,
-    /// The shared part of that file: the first revision, if the members' files agree. Empty where there is none.
+    /// The cluster-wide part of the local file, which becomes the first revision if the members'
+    /// files agree. Empty if there is no such part.
     pub file_settings: SettingMap,
 }
 
-/// What a member needs to know to own the addresses and to carry traffic.
+/// The settings that a member needs to own the cluster's addresses and forward traffic.
 #[derive(Debug, Clone)]
 pub struct Traffic {
-    /// The addresses the cluster speaks for, and its networks.
+    /// The cluster's addresses and networks.
     pub addresses: Addresses,
-    /// The station addresses of this member's ports.
+    /// The MAC addresses of this member's ports.
     pub stations: Stations,
-    /// What this member answers for whoever owns, and asks from.
+    /// This member's own addresses, which it answers for and sends queries from regardless of who
+    /// the owner is.
     pub own: MemberAddresses,
-    /// The virtual router whose stations have the addresses that move; `None` for the ports' own.
+    /// The ID of the virtual router whose MAC addresses are used for the floating addresses; `None`
+    /// to use the ports' MAC addresses.
     pub virtual_router: Option<u8>,
-    /// The connections peers may make.
+    /// The IKE configuration, including the connections.
     pub ike: IkeConfig,
-    /// The hosts behind the common address, at most [`crate::limits::TARGETS_MAX`].
+    /// The targets (backends), at most [`crate::limits::TARGETS_MAX`].
     pub targets: Vec<TargetConfig>,
-    /// How many workers there are: 1, 2, 4, ... A Child SA lives on the worker its SPI's low bits
-    /// name.
+    /// The number of workers, a power of two. The low bits of a Child SA's SPI select its worker.
     pub workers: u32,
-    /// What happens to packets at the ends of tunnels.
+    /// The rules for packets that enter or leave tunnels.
     pub tunnel: TunnelRules,
 }
 
 impl Traffic {
-    /// The stations that have the addresses of IPv4 and of IPv6 on a side while this member owns.
+    /// Returns the MAC addresses used for the floating IPv4 and IPv6 addresses on `side` while this
+    /// member is the owner.
     #[must_use]
     pub fn voice(&self, side: Side) -> [MacAddr; 2] {
         self.virtual_router.map_or([self.stations.on(side); 2], VirtualRouter::stations)
     }
 }
 
-/// What the configuration that all members share says to one of them: all that it can go by without a restart.
+/// The part of the shared configuration that a member can apply without a restart.
 #[derive(Debug, Clone)]
 pub struct SharedConfig {
-    /// What proves us to peers that want a certificate.
+    /// The gateway's credentials for certificate authentication.
     pub credentials: Vec<Arc<Credential>>,
-    /// Who may connect.
+    /// The IKE connections.
     pub connections: Vec<Connection>,
-    /// The result of [`crate::connection_digests`], if the shell has computed it. Otherwise the member does, which
-    /// takes too long for its thread when there are many connections.
+    /// The result of [`crate::connection_digests`], if the shell has computed it. Otherwise the
+    /// member does, which takes too long for its thread when there are many connections.
     pub connection_digests: Option<BTreeMap<String, u64>>,
-    /// Who logs in there, with what their passwords are compared with.
+    /// The local users and their password hashes.
     pub users: BTreeMap<String, PasswordHash>,
-    /// Who is asked about others, for the shell.
+    /// The RADIUS servers that the I/O shell asks about other users.
     pub radius: Vec<Server>,
-    /// The hosts behind the common address.
+    /// The targets (backends).
     pub targets: Vec<TargetConfig>,
-    /// What happens to packets at the ends of tunnels.
+    /// The rules for packets that enter or leave tunnels.
     pub tunnel: TunnelRules,
-    /// Which member should own when several could.
+    /// The policy for choosing the owner among eligible members.
     pub succession: SuccessionPolicy,
-    /// Sections that wait for this member's next start, as they are written: `[addresses]`.
+    /// The changed sections that take effect at this member's next start, for example
+    /// `[addresses]`.
     pub at_next_start: Vec<String>,
 }
 
 impl MemberConfig {
-    /// Whether this member votes and never owns.
+    /// Returns whether this member is a witness, which votes but never becomes the owner.
     #[must_use]
     pub const fn is_witness(&self) -> bool {
         self.traffic.is_none()
     }
 
-    /// Who may connect: nobody to a witness.
+    /// Returns the IKE connections. A witness has none.
     pub(crate) fn connections(&self) -> &[Connection] {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.ike.connections)
     }
 
-    /// The hosts behind the common address, as far as this member has to do with them.
+    /// Returns the targets. A witness has none.
     pub(crate) fn targets(&self) -> &[TargetConfig] {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.targets)
     }
 
-    /// Returns the name of a target for the log. A witness knows no names, and the log may mention a removed target.
+    /// Returns the name of a target for the log. A witness knows no names, and the log may mention
+    /// a removed target.
     pub(crate) fn target_name(&self, id: TargetId) -> String {
         let target = self.targets().iter().find(|target| target.id == id);
         target.map_or_else(|| format!("(unknown to this member, ID {id})"), |it| it.name.clone())
     }
 
-    /// The addresses that this member may come to speak for.
+    /// Returns the cluster's addresses, or `None` on a witness.
     pub(crate) fn addresses(&self) -> Option<&Addresses> {
         self.traffic.as_ref().map(|traffic| &traffic.addresses)
     }
 
-    /// Who must receive a frame from the common address `own` to `peer`, where this member has a port to send it by.
+    /// Returns the next hop from the common address `own` to `peer`. Returns `None` on a witness.
     pub(crate) fn next_hop(&self, own: IpAddr, peer: IpAddr) -> Option<IpAddr> {
         self.addresses()?.next_hop(own, peer)
     }
 
-    /// A common address, if it is not the first of its version of IP: as IKE has them.
+    /// Returns `own` unless it is the primary common address of its IP version, which IKE
+    /// represents as `None`.
     pub(crate) fn further_common(&self, own: IpAddr) -> Option<IpAddr> {
         Some(own).filter(|own| self.addresses().is_some_and(|all| all.is_further(*own)))
     }
 
-    /// Whether peers may have to do with this host of the inside network, or beyond it.
+    /// Returns whether `address` is an inside host that peers may reach, or the inside gateway.
     pub(crate) fn is_hop_inside(&self, address: IpAddr) -> bool {
         self.addresses().is_some_and(|own| own.is_hop_inside(address))
     }
 
-    /// What new connections are spread over the targets by.
+    /// Returns the affinity setting by which new flows are balanced across the targets.
     pub(crate) fn spread(&self) -> Spread {
         self.traffic.as_ref().map(|traffic| traffic.tunnel.spread).unwrap_or_default()
     }
 
-    /// What all members have alike of `addresses`: where routes lead to the common one, each has a network of its own.
+    /// Returns the part of `addresses` that must be the same on all members. If the common address
+    /// is routed, each member has its own outside network, which is left out.
     pub(crate) fn shared_addresses(&self, addresses: &Addresses) -> Addresses {
         let common = addresses.common.into();
         if self.is_on_link(Side::Outside) {
@@ -176,13 +185,15 @@ impl MemberConfig {
         Addresses { outside_prefix, gateway: None, further_commons, ..addresses.clone() }
     }
 
-    /// Whether the address that moves with the ownership is of the network on a side; else routes lead to it.
+    /// Returns whether the floating address on `side` is in that side's subnet, as opposed to being
+    /// routed.
     pub(crate) fn is_on_link(&self, side: Side) -> bool {
         let is_there = |own: &Addresses| own.outside_prefix.contains(own.common.into());
         side == Side::Inside || self.addresses().is_none_or(is_there)
     }
 
-    /// What IKE goes by. A witness has an IKE machine that no datagram reaches.
+    /// Returns the IKE configuration. A witness gets a placeholder, because it never receives IKE
+    /// datagrams.
     pub(crate) fn ike_config(&self) -> IkeConfig {
         let nowhere = Ipv4Addr::UNSPECIFIED;
         let ike = self.traffic.as_ref().map(|traffic| traffic.ike.clone());
@@ -190,73 +201,76 @@ impl MemberConfig {
         IkeConfig { ike_sas_max: holdfast_cluster::limits::IKE_SAS_MAX, ..ike }
     }
 
-    /// How many workers this member has.
+    /// Returns the number of workers; 0 on a witness.
     pub(crate) fn workers(&self) -> u32 {
         self.traffic.as_ref().map_or(0, |traffic| traffic.workers)
     }
 
-    /// The low bits of an SPI that name its worker.
+    /// Returns the mask of the SPI bits that select the worker.
     pub(crate) fn spi_mask(&self) -> u32 {
         self.workers().saturating_sub(1)
     }
 }
 
-/// The addresses that move with the ownership, and how to reach peers.
+/// The floating addresses, which move to each new owner, and the routes to peers and inside hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Addresses {
-    /// Where peers reach the cluster: IKE, ESP.
+    /// The common address (cluster VIP), to which peers send IKE and ESP.
     pub common: Ipv4Addr,
-    /// Where targets send their replies.
+    /// The inside address to which targets send their replies.
     pub inside: Ipv4Addr,
-    /// The first address that the targets serve, often the common one.
+    /// The primary service address of the targets, often the common address.
     pub service: Ipv4Addr,
-    /// The same for IPv6 inside the tunnels, when there is any.
+    /// The inside and service addresses for IPv6 in the tunnels, if configured.
     pub v6: Option<AddressesV6>,
-    /// All others that the targets serve, of both versions of IP.
+    /// Additional IPv4 and IPv6 service addresses.
     pub more_services: Arc<[IpAddr]>,
-    /// Ports of services that the targets serve under other numbers.
+    /// Service ports that are mapped to different ports on the targets.
     pub mapped_ports: Arc<[MappedPort]>,
-    /// The inside network, when peers reach its other hosts too.
+    /// The inside network, if peers may also reach hosts in it that are not targets.
     pub inside_hosts: Option<Prefix>,
-    /// Who inside takes what peers send to everybody else.
+    /// The inside router for traffic from peers to all other destinations.
     pub inside_gateway: Option<Ipv4Addr>,
     /// The outside network: peers in it are reached directly.
     pub outside_prefix: Prefix,
-    /// Where other peers are reached.
+    /// The router for peers beyond the outside network.
     pub gateway: Option<Ipv4Addr>,
-    /// The same for peers that come over IPv6, when there is a common address for them.
+    /// The IPv6 common address, network and router, if configured.
     pub outside_v6: Option<OutsideV6>,
-    /// All others at which peers reach the cluster, of both versions of IP.
+    /// Additional IPv4 and IPv6 common addresses.
     pub further_commons: Arc<[FurtherCommon]>,
 }
 
 impl Addresses {
-    /// Who must receive a frame from the common address `own` to `peer`: itself on the outside network, else the gateway.
+    /// Returns the next hop from the common address `own` to `peer`: the peer itself if it is on
+    /// the outside network, otherwise the gateway.
     #[must_use]
     pub fn next_hop(&self, own: IpAddr, peer: IpAddr) -> Option<IpAddr> {
         let first = (&self.outside_prefix, self.gateway);
         next_hop((own, peer), first, self.outside_v6.as_ref(), &self.further_commons)
     }
 
-    /// The common address that a datagram of IKE goes through.
+    /// Returns the common address that is the local end of an IKE datagram.
     pub(crate) fn own_end(&self, datagram: &Datagram) -> Option<IpAddr> {
         datagram.local.or_else(|| self.common_towards(datagram.remote.ip()))
     }
 
-    /// Every common address.
+    /// Returns all common addresses.
     pub fn commons(&self) -> impl Iterator<Item = IpAddr> {
         let v6 = self.outside_v6.map(|own| own.common.into());
         let further = self.further_commons.iter().map(|further| further.address);
         std::iter::once(self.common.into()).chain(v6).chain(further)
     }
 
-    /// Whether a common address is not the first of its version of IP.
+    /// Returns whether `own` is an additional common address, rather than the primary address of
+    /// its IP version.
     #[must_use]
     pub fn is_further(&self, own: IpAddr) -> bool {
         self.further_commons.iter().any(|further| further.address == own)
     }
 
-    /// The common address in whose network a neighbour outside is: who is asked for another one may not answer.
+    /// Returns the common address in the subnet of an outside neighbour. The neighbour might ignore
+    /// a query from any other address.
     #[must_use]
     pub fn common_beside(&self, neighbour: IpAddr) -> Option<IpAddr> {
         let further = self.further_commons.iter().find(|it| it.prefix.contains(neighbour));
@@ -264,7 +278,7 @@ impl Addresses {
         further.map(|it| it.address).or_else(|| self.common_towards(neighbour))
     }
 
-    /// The first common address of the version of IP that `peer` has.
+    /// Returns the primary common address with the same IP version as `peer`.
     #[must_use]
     pub fn common_towards(&self, peer: IpAddr) -> Option<IpAddr> {
         match peer {
@@ -273,13 +287,13 @@ impl Addresses {
         }
     }
 
-    /// Every address that the targets serve.
+    /// Returns all service addresses.
     pub fn services(&self) -> impl Iterator<Item = IpAddr> {
         let first = [Some(IpAddr::from(self.service)), self.v6.map(|own| own.service.into())];
         first.into_iter().flatten().chain(self.more_services.iter().copied())
     }
 
-    /// The addresses on a side that move with the ownership.
+    /// Returns the floating addresses on `side`.
     pub(crate) fn moving(&self, side: Side) -> impl Iterator<Item = IpAddr> {
         let inside = [Some(self.inside.into()), self.v6.map(|own| own.inside.into())];
         let is_on = |wanted| move |_: &IpAddr| side == wanted;
@@ -287,7 +301,7 @@ impl Addresses {
         self.commons().filter(is_on(Side::Outside)).chain(inside)
     }
 
-    /// The first one of IPv4 on a side.
+    /// Returns the primary floating IPv4 address on `side`.
     pub(crate) const fn on(&self, side: Side) -> Ipv4Addr {
         match side {
             Side::Outside => self.common,
@@ -295,13 +309,14 @@ impl Addresses {
         }
     }
 
-    /// Whether peers may have to do with this host of the inside network, or beyond it.
+    /// Returns whether `address` is an inside host that peers may reach, or the inside gateway.
     pub(crate) fn is_hop_inside(&self, address: IpAddr) -> bool {
         self.inside_hosts.is_some_and(|hosts| hosts.contains(address))
             || self.inside_gateway.is_some_and(|gateway| address == gateway)
     }
 
-    /// Between which addresses marked packets go to a target; `None` to one of IPv6 where nothing inside has that.
+    /// Returns the outer addresses for marked (GUE-encapsulated) packets to `target`. Returns
+    /// `None` for an IPv6 target if there is no inside IPv6 address.
     pub(crate) fn mark_ends(&self, target: IpAddr) -> Option<MarkEnds> {
         match target {
             IpAddr::V4(target) => Some(MarkEnds::V4(self.inside, target)),
@@ -309,7 +324,7 @@ impl Addresses {
         }
     }
 
-    /// The gateways outside.
+    /// Returns the gateways on the outside network.
     pub fn gateways(&self) -> impl Iterator<Item = IpAddr> {
         let v6 = self.outside_v6.and_then(|own| own.gateway).map(IpAddr::from);
         let further = self.further_commons.iter().filter_map(|further| further.gateway);
@@ -317,86 +332,90 @@ impl Addresses {
     }
 }
 
-/// A host behind the common address.
+/// The configuration of a target (backend).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetConfig {
-    /// Its number, unique and stable.
+    /// The unique, stable ID.
     pub id: TargetId,
-    /// Its name for the operator, unique.
+    /// The unique name shown to the operator.
     pub name: String,
-    /// Its address on the inside network, or beyond the router there; one of IPv6 is on that network.
+    /// The target's address, on the inside network or behind a router there. An IPv6 target must be
+    /// on the inside network.
     pub address: IpAddr,
-    /// That router, if the target is in another network; it gets marked packets then.
+    /// The router to the target, if the target is in another network. Such a target receives marked
+    /// packets.
     pub behind: Option<Ipv4Addr>,
-    /// Its share of new connections, relative to the others; 0 for none.
+    /// The relative share of new flows; 0 for none.
     pub weight: u32,
-    /// How packets are delivered to it.
+    /// The packet delivery method.
     pub delivery: Delivery,
-    /// Whether its weight falls with the load it reports.
+    /// Whether the weight decreases with the load that the target reports.
     pub follows_load: bool,
-    /// For so long its connections wait for it when it does not answer; then other targets get their packets.
+    /// The grace period for an unresponsive target, after which its flows move to other targets.
     pub patience_ms: u64,
-    /// The member on whose host it runs, if it is one's.
+    /// The member on whose host the target runs, if any.
     pub member: Option<MemberId>,
-    /// What members ask it themselves, to know whether it serves.
+    /// The health check that members run against the target.
     pub check: Option<Check>,
-    /// One that begins to serve gets its whole share of new connections after so long, a quarter of it at once.
+    /// The slow-start period. A target that becomes healthy gets a quarter of its share of new
+    /// flows at once, and its full share after this time.
     pub slow_start_ms: u64,
 }
 
-/// A question to a target whose answer tells whether it serves.
+/// An active health check of a target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Check {
-    /// It accepts a connection.
+    /// The target must accept a TCP connection.
     Tcp {
-        /// Where.
+        /// The TCP port.
         port: u16,
     },
-    /// It answers for a page with a status of 200 to 399.
+    /// The target must answer an HTTP request with a status from 200 to 399.
     Http {
-        /// Where.
+        /// The TCP port.
         port: u16,
-        /// The page.
+        /// The path to request.
         path: String,
     },
-    /// It completes a handshake, and its certificate has a name.
+    /// The target must complete a TLS handshake with a certificate for the given name.
     Tls {
-        /// Where.
+        /// The TCP port.
         port: u16,
-        /// The name.
+        /// The name expected in the certificate.
         name: String,
     },
 }
 
 impl TargetConfig {
-    /// Who inside takes the frames for it.
+    /// Returns the next hop to the target on the inside network.
     #[must_use]
     pub fn hop(&self) -> IpAddr {
         self.behind.map_or(self.address, IpAddr::from)
     }
 }
 
-/// How packets are delivered to a target.
+/// The method of delivering packets to a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Delivery {
-    /// As they come out of the tunnel, to its station on the inside network.
+    /// Decrypted packets are sent without encapsulation to the target's MAC address.
     #[default]
     Clear,
-    /// Marked under the key of the epoch; it takes no others.
+    /// Packets are GUE-encapsulated and authenticated with the key of the current epoch. The target
+    /// accepts no other packets.
     Marked,
 }
 
-/// Which member should own when several are fit. Equal on all members.
+/// The policy for choosing the owner among healthy members. It is the same on all members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuccessionPolicy {
-    /// Whether a preferred member gets the address back.
+    /// The failback mode.
     pub takeback: Takeback,
-    /// Members, the one that should own first; those not named follow in the order of their ids.
+    /// Members in order of preference. Unlisted members follow in ID order.
     pub preference: Vec<MemberId>,
-    /// A member is not given the address back before it has been fit for so long, nor before the
-    /// owner has owned for so long.
+    /// The time for which the preferred member must have been healthy, and the owner must have been
+    /// the owner, before a failback.
     pub hold_down_ms: u64,
-    /// Without a packet for so long the cluster counts as idle.
+    /// The time without traffic after which the cluster counts as idle.
     pub idle_ms: u64,
 }
 
@@ -411,20 +430,21 @@ impl Default for SuccessionPolicy {
     }
 }
 
-/// When a preferred member that is fit again gets the address back.
+/// The failback mode, which decides when ownership returns to a preferred member that has
+/// recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Takeback {
-    /// Not at all: the ownership moves only when it must, or when the operator says so.
+    /// No failback. Ownership moves only after a fault or at the operator's request.
     #[default]
     Never,
-    /// When no packet flows.
+    /// Fail back when there is no traffic.
     Idle,
-    /// At once.
+    /// Fail back regardless of traffic.
     Now,
 }
 
 impl Takeback {
-    /// Its word in the configuration.
+    /// Returns the mode's name in the configuration file.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -1,7 +1,9 @@
-//! Connections that this side begins: those that are to be up, those there is traffic for, and those an operator starts.
+//! Initiates IKE connections: permanently, on demand when there is traffic, or at an operator's
+//! request.
 //!
-//! Only the owner dials. What its predecessor began and committed IKE carries on; the rest is begun anew once all IKE
-//! SAs of the records are loaded, so that nobody begins what stands already.
+//! Only the owner initiates. IKE continues whatever the previous owner initiated and committed.
+//! Other connections are initiated only after all replicated IKE SAs are loaded, so that no
+//! established connection is duplicated.
 
 mod double;
 mod line;
@@ -20,22 +22,22 @@ use line::Line;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// How a connection is that says where its peer is.
+/// The status of a connection that the gateway can initiate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DialReply {
-    /// The connection.
+    /// The connection's name.
     pub connection: String,
-    /// When it is begun.
+    /// The configured trigger for initiating.
     pub start: Start,
-    /// How it is.
+    /// The current state.
     pub state: DialState,
-    /// Where the next attempt goes, or the present one.
+    /// The peer address of the current or next attempt.
     pub address: Option<IpAddr>,
-    /// Why the last attempt failed.
+    /// The reason why the last attempt failed.
     pub refusal: Option<Refusal>,
 }
 
-/// An operator who wants to know what came of an order.
+/// An operator's start request that is waiting for its result.
 #[derive(Debug)]
 struct Waiting {
     operator: u64,
@@ -43,26 +45,27 @@ struct Waiting {
     until: Nanos,
 }
 
-/// The connections that may be begun here. Only this folder looks into it.
+/// The state of all connections that the gateway can initiate.
 #[derive(Debug, Default)]
 pub(crate) struct Dialling {
     lines: BTreeMap<String, Line>,
     waiting: Vec<Waiting>,
-    /// When the connections are looked at next.
+    /// The time at which the connections are next reviewed.
     due: Nanos,
     looked: Nanos,
     seed: u64,
 }
 
 impl Dialling {
-    /// Of these connections. The seed spreads the attempts.
+    /// Creates the state for `connections`. The seed adds jitter to the retries.
     pub(crate) fn new(now: Nanos, connections: &[Connection], seed: u64) -> Self {
         let mut dialling = Self { seed, ..Self::default() };
         dialling.follow(now, connections);
         dialling
     }
 
-    /// Others are configured from now on, or the same with other settings: what failed before may work now.
+    /// Applies a new configuration and forgets earlier failures, because the change may have fixed
+    /// them.
     pub(crate) fn follow(&mut self, now: Nanos, connections: &[Connection]) {
         let lines = connections.iter().filter_map(|connection| {
             let name = connection.name.clone();
@@ -78,17 +81,18 @@ impl Dialling {
         self.due = now;
     }
 
-    /// When there is something to look at.
+    /// Returns the time of the next review.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.lines.is_empty()).then_some(self.due)
     }
 
-    /// An IKE SA came or went. Thousands may at one time, so not at every one.
+    /// Schedules a review after an IKE SA was added or removed. Reviews are rate-limited, because
+    /// thousands of SAs may change at once.
     pub(crate) fn look_soon(&mut self, now: Nanos) {
         self.due = self.due.min(self.looked.plus_ms(limits::DIAL_PAUSE_MS).max(now));
     }
 
-    /// How the connections are that say where their peers are.
+    /// Returns the status of each connection that has a peer address.
     fn replies(&self) -> impl Iterator<Item = DialReply> + '_ {
         self.lines.iter().map(|(name, line)| reply_of(name, line))
     }
@@ -105,18 +109,19 @@ fn reply_of(name: &str, line: &Line) -> DialReply {
 }
 
 impl Member {
-    /// How the connections are that this member begins; none where it does not own.
+    /// Returns the status of the connections that can be initiated. The list is empty except on the
+    /// owner.
     pub(crate) fn dial_replies(&self) -> Vec<DialReply> {
         if self.is_owner() { self.dialling.replies().collect() } else { Vec::new() }
     }
 
-    /// This member owns from now on, and knows nothing yet of what stands.
+    /// Resets the initiator state when this member becomes the owner.
     pub(crate) fn begin_dialling(&mut self, now: Nanos) {
         self.dialling.lines.clear();
         self.dialling.follow(now, self.config.connections());
     }
 
-    /// This member owns no more.
+    /// Fails the pending start requests when this member loses ownership.
     pub(crate) fn end_dialling(&mut self) {
         for waiting in std::mem::take(&mut self.dialling.waiting) {
             self.refuse_failed(
@@ -126,7 +131,7 @@ impl Member {
         }
     }
 
-    /// Begins what is to be begun, some at a time.
+    /// Initiates the connections that are due, a limited number per call.
     pub(crate) fn advance_dialling(&mut self, now: Nanos) {
         if !self.is_owner() || self.dialling.due().is_none_or(|due| now < due) {
             return;
@@ -149,11 +154,11 @@ impl Member {
             self.settle_double(now, name, line);
             if let Some(ike) = seen.ike {
                 if line.completes(now, seen) {
-                    // One that is being replaced has an heir by the next look.
+                    // If the IKE SA is being rekeyed, the next review finds its replacement.
                     drop(self.ike.complete(now, ike));
                 }
                 if line.is_bare_for_long(now, seen) {
-                    // Only a new one can offer the peer everything again.
+                    // Only a new IKE SA can repeat the full offer to the peer.
                     drop(self.ike.delete_ike(now, ike));
                 }
             }
@@ -178,7 +183,8 @@ impl Member {
         }
     }
 
-    /// Where both ends dialled at one time, the same IKE SA stays at both, once its peer has shown that it has it.
+    /// Resolves duplicate IKE SAs after both sides initiated at once. Both sides keep the same IKE
+    /// SA, once the peer has shown that it has that SA.
     fn settle_double(&mut self, now: Nanos, name: &str, line: &mut Line) {
         let has_answered = |ike, since| self.ike.has_heard_since(ike, since);
         match line.doubles.look(now, self.ike.double(name), has_answered) {
@@ -207,7 +213,7 @@ impl Member {
         }
     }
 
-    /// A packet from a target has no SA: connections are begun that are for such packets.
+    /// Triggers the on-demand connections that match a packet from a target for which no SA exists.
     pub(crate) fn on_awaited(&mut self, now: Nanos, source: IpAddr, destination: IpAddr) {
         let names = |side: &[TrafficSelector], address: IpAddr| {
             side.iter().any(|one| one.addresses.covers(&AddressRange::only(address)))
@@ -222,14 +228,14 @@ impl Member {
         self.dialling.look_soon(now);
     }
 
-    /// An IKE SA stands that was begun here.
+    /// Handles the establishment of an IKE SA that the gateway initiated.
     pub(crate) fn on_dialled(&mut self, now: Nanos, connection: String, ike: holdfast_ike::IkeSpi) {
         let ike = holdfast_cluster::IkeSpi(ike.0);
         self.event(MemberEvent::Dialled { connection, ike });
         self.dialling.look_soon(now);
     }
 
-    /// One came to nothing.
+    /// Handles a failed attempt to initiate a connection.
     pub(crate) fn on_not_dialled(&mut self, now: Nanos, connection: String, reason: Refusal) {
         let Some(line) = self.dialling.lines.get_mut(&connection) else { return };
         let address = line.address();
@@ -241,7 +247,7 @@ impl Member {
         }
     }
 
-    /// The peer does not want one of several Child SAs.
+    /// Logs that the peer refused one of a connection's several Child SAs.
     pub(crate) fn on_not_opened(&mut self, name: String, selectors: &Selectors, reason: Refusal) {
         let line = self.dialling.lines.get(&name);
         if line.is_some_and(Line::asks_first_time) {
@@ -254,7 +260,8 @@ impl Member {
         }
     }
 
-    /// An operator wants a connection up; answered when it is, or cannot be.
+    /// Handles an operator's request to start a connection. The reply is sent when the connection
+    /// is up or has failed.
     pub(crate) fn start_connection(&mut self, now: Nanos, operator: u64, name: String) {
         if !self.is_owner() {
             return self.refuse_not_owner(operator);
@@ -271,7 +278,7 @@ impl Member {
         self.dialling.due = now;
     }
 
-    /// Why a connection cannot be started.
+    /// Returns the reason why a connection cannot be started.
     fn no_start(&self, name: &str) -> (RefusedKind, String, String) {
         let known = self.connection(name);
         if self.dialling.lines.contains_key(name) {
@@ -295,7 +302,7 @@ impl Member {
         (RefusedKind::Usage, format!("there is no connection {name:?} to start"), next_action)
     }
 
-    /// Tells operators what came of their orders.
+    /// Answers the start requests that have succeeded, failed or timed out.
     fn answer_starts(&mut self, now: Nanos) {
         for waiting in std::mem::take(&mut self.dialling.waiting) {
             let Waiting { operator, connection, until } = &waiting;

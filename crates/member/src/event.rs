@@ -1,4 +1,4 @@
-//! What a member wants in the log.
+//! The events that a member writes to its log.
 
 use crate::Fault;
 use crate::ike::refused_peers::RefusedPeerReply;
@@ -27,58 +27,59 @@ pub enum VacateCause {
     Deadline,
 }
 
-/// One line of the log. Never carries key material.
+/// A log event. Events never contain key material.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum MemberEvent {
-    /// This member speaks for the common address from now on.
+    /// This member became the owner of the common address.
     OwnershipTaken {
-        /// As what.
+        /// The new ownership.
         owner: Owner,
-        /// Who did before.
+        /// The previous ownership.
         previous: Option<Owner>,
-        /// How many Child SAs it carries on.
+        /// The number of adopted Child SAs.
         child_sas: usize,
     },
-    /// No majority of those that elected this owner could know that its log is all there was: the keys of all
-    /// Child SAs are spent, and each is renewed.
+    /// No majority of the members that elected this owner could confirm that its log is complete.
+    /// The keys of all Child SAs are therefore retired, and each Child SA is rekeyed.
     KeysSpent {
-        /// How many there were.
+        /// The number of Child SAs.
         child_sas: usize,
     },
-    /// This member does not speak for the common address any more.
+    /// This member is no longer the owner of the common address.
     OwnershipLost {
-        /// As what it had.
+        /// The ownership that ended.
         owner: Owner,
-        /// Why.
+        /// The reason.
         cause: LossCause,
     },
-    /// Another member speaks for the common address.
+    /// Another member became the owner of the common address.
     OwnerChanged {
-        /// Who.
+        /// The new owner.
         owner: Owner,
     },
-    /// The owner failed, as this member noticed and the others agreed.
+    /// This member detected that the owner failed, and the other members agreed.
     OwnerFailed {
-        /// Who.
+        /// The failed owner.
         owner: Owner,
-        /// How it showed.
+        /// The symptom of the failure.
         cause: FailureCause,
-        /// From the last word of it to the decision that it failed.
+        /// The time from the owner's last message until it was declared failed.
         detected_in_ms: u64,
     },
-    /// Who leads the replication changed.
+    /// The Raft leader changed.
     LeaderChanged {
-        /// In this term.
+        /// The Raft term.
         term: u64,
-        /// Who leads, when known.
+        /// The leader, if known.
         leader: Option<MemberId>,
     },
-    /// The lease ran out or was given up although this member still leads: silent until it is back.
+    /// The ownership lease expired or was given up although this member is still the leader. The
+    /// member sends no traffic until it regains the lease.
     LeaseLost,
-    /// The lease is back.
+    /// The ownership lease was regained.
     LeaseRegained,
-    /// A pair of Child SAs is new.
+    /// A Child SA pair was established.
     SaEstablished {
         /// Our SPI.
         spi: Spi,
@@ -89,112 +90,114 @@ pub enum MemberEvent {
         /// The peer's tunnel end.
         peer: IpAddr,
     },
-    /// A pair of Child SAs is gone.
+    /// A Child SA pair was removed.
     SaRemoved {
         /// Our SPI.
         spi: Spi,
     },
-    /// A pair of Child SAs is being renewed after a takeover.
+    /// A Child SA pair is being rekeyed after a failover.
     SaRenewing {
         /// Our SPI.
         spi: Spi,
-        /// Whether its peer was heard in the ambiguous zone.
+        /// Whether the peer has sent sequence numbers that the previous owner may already have
+        /// accepted.
         urgent: bool,
     },
-    /// A peer is asked to count its Child SAs on after a takeover (RFC 6311).
+    /// A peer is asked to advance its ESP sequence numbers after a failover (RFC 6311).
     IkeSynchronising {
         /// The IKE SA.
         ike: IkeSpi,
-        /// By so many numbers.
+        /// The amount by which to advance.
         delta: u64,
     },
-    /// A new IKE SA is begun in place of one that was taken over.
+    /// An IKE SA is being re-established after a failover.
     IkeReestablishing {
-        /// The old one.
+        /// The old IKE SA.
         ike: IkeSpi,
     },
-    /// It stands; the old one is being deleted.
+    /// An IKE SA was re-established, and the old IKE SA is being deleted.
     IkeReestablished {
-        /// The old one.
+        /// The old IKE SA.
         old: IkeSpi,
-        /// The new one.
+        /// The new IKE SA.
         new: IkeSpi,
     },
-    /// No new IKE SA could be made in place of an old one.
+    /// An IKE SA could not be re-established.
     IkeNotReestablished {
-        /// The old one.
+        /// The old IKE SA.
         ike: IkeSpi,
-        /// Why.
+        /// The reason.
         reason: String,
     },
-    /// The key of a connection can be read in several ways, and a peer knows this one. Told once.
+    /// A connection accepts several variants of its pre-shared key, and a peer authenticated with
+    /// one of them. Reported once.
     KeyRead {
         /// The configured connection.
         connection: String,
-        /// The way it is read.
+        /// A description of the variant.
         reading: &'static str,
     },
-    /// The sequence numbers of a pair are used up: it needs a rekey, now.
+    /// A Child SA pair has exhausted its sequence numbers and must be rekeyed now.
     SequenceEnd {
         /// Our SPI.
         spi: Spi,
     },
-    /// A pair carried as much as its lifetime allows and was not replaced in time: it carries nothing more,
-    /// and is closed if the peer refuses to replace it.
+    /// A Child SA pair reached its volume limit before it was rekeyed. It carries no more traffic,
+    /// and is closed if the peer refuses to rekey it.
     VolumeSpent {
         /// Our SPI.
         spi: Spi,
     },
     /// A target answers ARP.
     TargetUp {
-        /// Which one.
+        /// The target's ID.
         target: TargetId,
         /// The target's configured name.
         name: String,
-        /// Its station address.
+        /// The target's MAC address.
         mac: MacAddr,
     },
     /// A target does not answer ARP any more.
     TargetDown {
-        /// Which one.
+        /// The target's ID.
         target: TargetId,
         /// The target's configured name.
         name: String,
     },
-    /// A target gets new connections by its own account, or gets none.
+    /// A target's eligibility for new flows, or its effective weight, changed.
     TargetStanding {
-        /// Which one.
+        /// The target's ID.
         target: TargetId,
         /// The target's configured name.
         name: String,
-        /// Whether it gets new connections.
+        /// Whether the target gets new flows.
         open: bool,
         /// Its weight in quarters of the configured one.
         quarters: u32,
     },
-    /// A target follows the owner of this epoch.
+    /// A target acknowledged the owner.
     TargetAcknowledged {
-        /// Which one.
+        /// The target's ID.
         target: TargetId,
         /// The target's configured name.
         name: String,
-        /// Of which epoch.
+        /// The acknowledged epoch.
         epoch: Epoch,
     },
-    /// A target knows a later owner than the one it was told of.
+    /// A target refused an owner announcement because it knows of a newer owner.
     TargetRefused {
-        /// Which one.
+        /// The target's ID.
         target: TargetId,
         /// The target's configured name.
         name: String,
-        /// The epoch it was told.
+        /// The announced epoch.
         epoch: Epoch,
-        /// The epoch it knows.
+        /// The newer epoch that the target knows.
         known: Epoch,
     },
     /// A target started or stopped draining.
     TargetDraining {
-        /// Which one.
+        /// The target's ID.
         target: TargetId,
         /// The target's configured name.
         name: String,
@@ -220,13 +223,14 @@ pub enum MemberEvent {
     },
     /// Two hosts answer for the address of a target or a next hop.
     AddressConflict(AddressConflict),
-    /// Another station claims an address this member speaks for, or has of its own.
+    /// Another host claims a floating address that this member owns, or one of this member's own
+    /// addresses.
     AddressClaimed {
-        /// Where.
+        /// The network.
         side: Side,
-        /// Which address.
+        /// The claimed address.
         address: IpAddr,
-        /// By which station.
+        /// The other host's MAC address.
         by: MacAddr,
     },
     /// This member has detected a local fault, or such a fault has cleared.
@@ -241,227 +245,232 @@ pub enum MemberEvent {
         /// The fault that keeps this member from serving.
         fault: Fault,
     },
-    /// A handover was asked for.
+    /// A switchover was started.
     HandoverStarted {
         /// The chosen successor.
         to: MemberId,
-        /// Why.
+        /// The reason.
         cause: HandoverCause,
     },
-    /// A handover did not come to its end.
+    /// A switchover failed.
     HandoverFailed {
         /// The chosen successor.
         to: MemberId,
-        /// Why.
+        /// The reason.
         reason: String,
     },
-    /// Records of an earlier ownership are cleared and stand under the present one.
+    /// The current owner adopted SA records of an earlier owner.
     RecordsCarriedOn {
         /// The earlier ownership.
         from: Owner,
-        /// How many.
+        /// The number of records.
         records: usize,
     },
-    /// Every record stands under this ownership: a successor finds nothing older.
+    /// The current owner has adopted every SA record, so a successor will find no older records.
     StoreCurrent {
         /// This ownership.
         owner: Owner,
         /// How many records there are.
         records: usize,
-        /// Since the takeover.
+        /// The time since the failover.
         after_ms: u64,
     },
-    /// An SA does not run and its record is kept for a time, or it runs again.
+    /// An SA is inactive and its record is kept for a limited time, or the SA is active again.
     RecordHeld {
         /// The record.
         record: RecordName,
-        /// Why and for how long; `None` when it runs.
+        /// The reason and duration of the hold; `None` if the SA is active again.
         hold: Option<Hold>,
     },
-    /// The address was handed over.
+    /// A switchover completed.
     HandoverDone {
-        /// To whom.
+        /// The new owner.
         owner: Owner,
-        /// From the request to its ownership, in microseconds.
+        /// The time from the request until the new ownership, in microseconds.
         took_us: u64,
-        /// Of that, with frames being passed on, in microseconds; 0 for a handover the plain way.
+        /// The part of that time in which frames were relayed to the new owner, in microseconds; 0
+        /// for a switchover without relaying.
         passed_on_us: u64,
-        /// How many frames were passed on.
+        /// The number of relayed frames.
         frames: u64,
     },
-    /// Where this member stopped contradicts the records: its successor takes over as after a crash.
+    /// The sequence numbers reported for a switchover contradict the SA records, so the successor
+    /// recovers as after a crash.
     SettlementVoid,
     /// A replicated command was refused by all members alike.
     CommandRefused(Refusal),
-    /// A peer sends to an SPI that names nothing here, and was told so inside its IKE SA.
+    /// A peer sends ESP with an unknown SPI, and was notified through its IKE SA.
     SpiDisowned {
         /// The SPI.
         spi: Spi,
-        /// The source of what it sent.
+        /// The source address of the packets.
         peer: IpAddr,
-        /// Whether a Child SA had it that is gone.
+        /// Whether the SPI belonged to a deleted Child SA.
         deleted: bool,
     },
-    /// A NAT gave a peer another address or port, as its ESP shows: everything goes there from now on.
+    /// A peer's ESP packets show that its NAT mapping changed. All its traffic now goes to the new
+    /// address and port.
     PeerMoved {
-        /// The inbound SPI of the Child SA that was heard.
+        /// The inbound SPI of the Child SA that received the packets.
         spi: Spi,
-        /// Where the peer is now.
+        /// The peer's new address and port.
         peer: SocketAddr,
     },
-    /// A router told that the path to a peer is narrower than was known.
+    /// A router reported a smaller path MTU to a peer.
     PathNarrow {
         /// The peer's address.
         peer: IpAddr,
-        /// The longest packets that get through, in bytes.
+        /// The path MTU in bytes.
         mtu: u16,
     },
-    /// A peer could not get in, or did not get all it asked for.
+    /// A peer's request was refused, wholly or in part.
     PeerRefused(Box<RefusedPeerReply>),
-    /// Two peers say they are the same one, from different addresses.
+    /// Two peers at different addresses use the same identity.
     IdentityInTwoPlaces {
-        /// Who both say they are.
+        /// The identity.
         identity: String,
         /// The connection both use.
         connection: String,
-        /// Where the one that was there is.
+        /// The address of the existing peer.
         known: SocketAddr,
-        /// Where the new one is.
+        /// The address of the new peer.
         new: SocketAddr,
-        /// Whether the new one takes the place of the other.
+        /// Whether the new peer replaces the existing peer.
         replaces: bool,
     },
-    /// The replicated records and the IKE machine disagreed; it was loaded anew from the records.
+    /// The IKE state machine disagreed with the replicated records and was reloaded from them.
     IkeReloaded,
     /// The record of an IKE SA cannot be read, most likely because a newer release wrote it. Its
-    /// Child SAs go on until they end; its peer must begin anew then.
+    /// Child SAs work until they expire, and then the peer must reconnect.
     IkeUnreadable {
-        /// Which one, and why.
+        /// A message that names the IKE SA and the error.
         reason: String,
     },
-    /// A message of another member was not taken.
+    /// A message from another member was rejected.
     MemberMessageRefused {
-        /// Who sent it.
+        /// The sender.
         from: MemberId,
-        /// Why not.
+        /// The reason.
         reason: String,
     },
-    /// Of the others nobody could take the address over at once.
+    /// No other member could take over immediately.
     NoSuccessor {
-        /// Which one.
+        /// The common address.
         address: Ipv4Addr,
-        /// What is in the way of each.
+        /// The obstacle for each member.
         missing: String,
     },
-    /// Somebody could again.
+    /// At least one other member could take over again.
     SuccessorReady {
-        /// Which one.
+        /// The common address.
         address: Ipv4Addr,
-        /// How many could.
+        /// The number of ready standbys.
         ready: usize,
     },
-    /// More connections than a successor can be told of are not where the table of the targets has them: these
-    /// would move in a takeover.
+    /// More flows deviate from the load-balancing table than can be replicated to the standbys. The
+    /// excess flows would change targets in a failover.
     PlacementsLeftOut {
-        /// How many.
+        /// The number of flows left out.
         connections: u64,
     },
     /// Members, their addresses, or who votes changed.
     MembersChanged {
-        /// Who votes now; while a change is under way, who will.
+        /// The voting members; during a membership change, the future voters.
         voters: Vec<MemberId>,
-        /// Who learns.
+        /// The non-voting members (Raft learners).
         learners: Vec<MemberId>,
         /// Whether a majority of the old voters is needed as well.
         joint: bool,
     },
-    /// The disk takes nothing any more.
+    /// Writing to the disk failed.
     StorageFailed {
-        /// What the system said.
+        /// The operating system's error message.
         reason: String,
     },
     /// IKE datagrams or frames were dropped because a queue is full.
     QueueFull {
-        /// Which queue.
+        /// A description of the queue.
         queue: &'static str,
     },
-    /// This member goes by another revision of the shared configuration.
+    /// This member switched to another revision of the shared configuration.
     SettingsUsed {
-        /// Which one.
+        /// The revision.
         generation: u64,
     },
-    /// This member cannot use the shared configuration: it is no successor meanwhile.
+    /// This member cannot use the shared configuration, and is not eligible as a successor until it
+    /// can.
     SettingsUnusable {
         /// The revision in force.
         generation: u64,
-        /// Why.
+        /// The reason.
         problem: String,
     },
-    /// A connection stands that this side began.
+    /// A connection that the gateway initiated is established.
     Dialled {
         /// The connection.
         connection: String,
         /// Its IKE SA.
         ike: IkeSpi,
     },
-    /// A connection could not be begun. Told when the reason is another one than before.
+    /// A connection could not be initiated. Reported only when the reason changes.
     NotDialled {
         /// The connection.
         connection: String,
-        /// Where its peer was looked for.
+        /// The peer address that was tried.
         address: IpAddr,
-        /// Why.
+        /// The reason.
         reason: String,
     },
-    /// The peer does not want one of several Child SAs that a connection is to have.
+    /// The peer refused one of a connection's several Child SAs.
     ChildNotOpened {
         /// The connection.
         connection: String,
-        /// What it was to protect, our side first.
+        /// The traffic selectors, local side first.
         pair: String,
-        /// Why.
+        /// The reason.
         reason: String,
     },
-    /// An operator had SAs closed or rekeyed, and all that takes has begun or was given up.
+    /// An operator asked to close or rekey SAs, and every required exchange has been started or
+    /// abandoned.
     SasOrdered {
-        /// What was done to them.
+        /// The requested action.
         change: SaChange,
-        /// To so many IKE SAs.
+        /// The number of IKE SAs.
         ike_sas: usize,
-        /// To so many pairs of Child SAs.
+        /// The number of Child SA pairs.
         child_sas: usize,
         /// Exchanges that did not begin before the ownership moved.
         left: usize,
     },
-    /// What the members' files say is not taken as the shared configuration.
+    /// The members' local files were not adopted as the shared configuration.
     SettingsRefused {
-        /// Why.
+        /// The reason.
         reason: String,
     },
 }
 
-/// Why an ownership ended.
+/// The reason why an ownership ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LossCause {
-    /// Another member leads, or nobody.
+    /// This member is no longer the Raft leader.
     Leadership,
     /// The state was replaced by another owner's.
     Superseded,
 }
 
-/// How an owner's failure showed.
+/// The symptom by which an owner's failure was detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureCause {
-    /// Its guardian proved that its process is dead.
+    /// The owner's guardian (crash monitor) proved that the process is dead.
     Died,
-    /// Its connections ended, and nothing came any more: the process is gone.
+    /// The owner's connections closed and its messages stopped, so the process is gone.
     Disconnected,
-    /// Nothing came any more: it hangs, its host is off, or the network between is cut.
+    /// The owner's messages stopped: it hangs, its host is off, or the network is partitioned.
     Silent,
 }
 
 impl FailureCause {
-    /// Its name in the log.
+    /// Returns the name used in the log.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -472,16 +481,16 @@ impl FailureCause {
     }
 }
 
-/// Why a handover was asked for.
+/// The reason for a switchover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HandoverCause {
-    /// The operator wants it.
+    /// The operator requested the switchover.
     Operator,
     /// A port of this member has no link.
     PortDown(Side),
     /// A worker of this member does not poll.
     WorkerStalled(u32),
-    /// A preferred member is fit again.
+    /// Failback to a preferred member that is healthy again.
     Takeback,
     /// This member's lease cannot come back in this term.
     LeaseSuspended,
@@ -578,7 +587,8 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
                 )
             }
             Self::KeyRead { connection, reading } => {
-                // Members of all releases compare a digest of the readings, so the readings keep their wording.
+                // Members of all releases compare a digest of the readings, so the readings keep
+                // their wording.
                 let reading = match *reading {
                     "as it was before" => "that is configured as the previous key",
                     "with every octet of its file" => "that consists of every byte of its file",

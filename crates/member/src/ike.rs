@@ -1,6 +1,7 @@
-//! What IKE said, on its way out, and whom it refused.
+//! Connects the IKE state machine to the replicated log and the network, and tracks refused peers.
 //!
-//! Law 3 is kept here: a datagram leaves only when the step that made it, and all before it, are applied.
+//! This module enforces invariant 3 ("commit before send"): a datagram is sent only after the IKE
+//! step that produced it, and all earlier steps, have been applied.
 
 pub(crate) mod outbox;
 pub(crate) mod readable;
@@ -23,53 +24,53 @@ use holdfast_packet::{MacAddr, Nanos, Side};
 use holdfast_replica::{ProposalId, ProposeError};
 use std::net::SocketAddr;
 
-/// What IKE wants recorded and said, and whom it refused. Only this folder lets a datagram leave.
+/// The IKE steps that await replication or sending, and the list of refused peers. Only this module
+/// releases IKE datagrams.
 #[derive(Debug)]
 pub(crate) struct Exchanges {
     outbox: Outbox,
-    /// The cluster's level that IKE minds.
+    /// The cluster feature level that IKE is configured for.
     level: u32,
     refused_peers: RefusedPeers,
 }
 
 impl Exchanges {
-    /// Nothing is under way.
     pub(crate) fn new() -> Self {
         let (outbox, refused_peers) = (Outbox::default(), RefusedPeers::default());
         Self { outbox, level: level::LEVEL, refused_peers }
     }
 
-    /// An entry of this ownership with steps of IKE was applied, or refused by every replica.
+    /// Notes that this owner's log entry with IKE steps was applied, or refused by every replica.
     pub(crate) fn applied(&mut self, id: ProposalId, refused: bool) {
         self.outbox.applied(id, refused);
     }
 
-    /// Whether all that IKE said so far is recorded and sent.
+    /// Returns whether all IKE steps so far have been committed and sent.
     pub(crate) fn are_done(&self) -> bool {
         self.outbox.is_empty()
     }
 
-    /// Whether something is to be proposed.
+    /// Returns whether IKE steps are ready to be proposed.
     pub(crate) fn want_proposal(&self) -> bool {
         self.outbox.has_waiting()
     }
 
-    /// Forgets what was under way: another owner carries on from the records.
+    /// Drops the pending steps. The next owner continues from the replicated records.
     pub(crate) fn abandon(&mut self) {
         self.outbox.clear();
     }
 
-    /// The peers that were refused, the last one first.
+    /// Returns the refused peers, most recent first.
     pub(crate) fn refused_peers(&self) -> Vec<RefusedPeerReply> {
         self.refused_peers.list()
     }
 
-    /// What an established peer was refused of late, in the words of the log.
+    /// Returns the log text of a recent refusal to an established peer.
     pub(crate) fn refused_to(&self, peer: SocketAddr, identity: &str) -> Option<String> {
         self.refused_peers.of_established(peer, identity)
     }
 
-    /// Steps on their way.
+    /// Returns the number of pending steps.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn steps(&self) -> usize {
         self.outbox.len()
@@ -77,15 +78,16 @@ impl Exchanges {
 }
 
 impl Member {
-    /// Has public-key operations for unauthenticated peers emitted as [`Output::RunJob`]. Otherwise they run within
-    /// [`Self::handle`], and can take longer than a lease lasts.
+    /// Has public-key operations for unauthenticated peers emitted as [`Output::RunJob`]. Otherwise
+    /// they run within [`Self::handle`], and can take longer than a lease lasts.
     pub const fn offload_jobs(&mut self) {
         self.ike.offload_jobs();
     }
 
-    /// Sends what is committed. An answer to a Delete waits until the workers do without the SA, and a Delete of our
-    /// own until they send with the one in its place: the peer forgets the SA then, and could not open what still
-    /// leaves on it.
+    /// Sends the datagrams whose steps are committed. A response to a Delete waits until the
+    /// workers have stopped using the SA, and our own Delete waits until they send on its
+    /// replacement. Otherwise the peer would forget the SA and could not decrypt the packets still
+    /// sent on it.
     pub(crate) fn release_datagrams(&mut self, now: Nanos) {
         for datagram in self.exchanges.outbox.take_init_responses() {
             if self.speaks(now) {
@@ -139,7 +141,8 @@ impl Member {
         self.take_steps(source);
     }
 
-    /// Passes the result of a job to IKE, unless this member may not answer now. The peer then retransmits its request.
+    /// Passes the result of a job to IKE, unless this member may not answer now. The peer then
+    /// retransmits its request.
     pub(crate) fn on_job_done(&mut self, now: Nanos, result: JobResult) {
         if self.speaks(now) && self.ike_serves() && self.ike_is_complete() {
             self.ike.set_partial(false);
@@ -149,8 +152,8 @@ impl Member {
         }
     }
 
-    /// A RADIUS server spoke of a peer that logs in, or none did. Whoever owns no more has forgotten the peer, which asks
-    /// the successor.
+    /// Passes a RADIUS server's answer, or a timeout, to IKE. A member that has lost ownership has
+    /// forgotten the login, and the peer retries with the successor.
     pub(crate) fn on_server_answer(
         &mut self,
         now: Nanos,
@@ -162,15 +165,16 @@ impl Member {
         }
     }
 
-    /// Whether a peer had better ask again: a member that could not read the record of its SA would lose it,
-    /// and soon all may have shown that they can.
+    /// Returns whether to drop a datagram until the cluster's feature level has risen. A member
+    /// that cannot read the new SA's record would lose the SA, and the peer will retransmit.
     fn waits_for_members(&self, now: Nanos, datagram: &Datagram) -> bool {
         (self.level_may_rise(now) && !self.ike.knows(datagram))
             || (self.level() < level::IPV6_OUTSIDE && datagram.remote.is_ipv6())
             || (self.level() < level::COMMON_ADDRESSES && datagram.local.is_some())
     }
 
-    /// Whether a new SA had better wait: this owner is so new that members may yet show that they can read more.
+    /// Returns whether ownership began so recently that the members may still report a higher
+    /// feature level. New SAs wait during that time.
     pub(crate) fn level_may_rise(&self, now: Nanos) -> bool {
         let owner_since = self.ownership.since().unwrap_or(now);
         let is_early = now.ms_since(owner_since) < limits::LEVEL_PATIENCE_MS;
@@ -178,21 +182,23 @@ impl Member {
         is_early && self.replica.level_to_come().is_none_or(|to_come| level < to_come)
     }
 
-    /// The peer of a Child SA sends from another place than the worker sends to. What cannot be followed now
-    /// is told again.
+    /// Follows a Child SA's peer to a new source address or port. If that is not possible now, the
+    /// worker reports the move again.
     pub(crate) fn on_moved(&mut self, now: Nanos, spi: Spi, source: SocketAddr) {
         if self.may_begin_exchange(now) && self.ike.follow(now, spi, source) {
             self.event(MemberEvent::PeerMoved { spi, peer: source });
         }
     }
 
-    /// Feeds the steps of IKE into the outbox, and loads IKE anew when the two disagree.
+    /// Moves IKE's steps into the outbox, and reloads IKE if it disagrees with the replicated
+    /// records.
     pub(crate) fn run_ike(&mut self) {
         if self.exchanges.level != self.level() {
             self.exchanges.level = self.level();
             self.ike.set_connections(readable(self.config.connections(), self.exchanges.level));
             self.ike.set_record_format(record_format(self.exchanges.level));
-            // The rules of a higher level may end SAs, and that must not wait for the next takeover.
+            // The rules of a higher level may end SAs, and that must not wait for the next
+            // takeover.
             self.settings.look_for_forbidden();
         }
         if !self.is_owner() {
@@ -224,7 +230,7 @@ impl Member {
         }
     }
 
-    /// Proposes what IKE wants recorded. False when the log takes nothing now.
+    /// Proposes IKE's pending state changes. Returns false if the log accepts no entries now.
     pub(crate) fn propose_steps(&mut self, now: Nanos, owner: Owner) -> bool {
         while let Some((mut changes, steps)) = self.exchanges.outbox.next_proposal() {
             self.sas.name_meant(&mut changes, owner, self.replica.state());
@@ -236,7 +242,7 @@ impl Member {
                     self.exchanges.outbox.proposed(id, steps);
                     self.sas.proposed(id, records);
                 }
-                // Also what a member could not read yet: the peer asks again.
+                // This includes records that some member could not read yet. The peer retries.
                 Err(ProposeError::Codec(_) | ProposeError::Level { .. }) => {
                     self.exchanges.outbox.spoil()
                 }
@@ -249,23 +255,25 @@ impl Member {
         true
     }
 
-    /// Whether IKE knows nothing that the records do not hold. What it has of them may be a part.
+    /// Returns whether IKE's state is consistent with the replicated records, even if only some of
+    /// them are loaded.
     pub(crate) fn ike_runs(&self) -> bool {
         !self.exchanges.outbox.is_stale()
     }
 
-    /// Whether IKE knows everything the records hold, too.
+    /// Returns whether IKE is consistent with the replicated records and has loaded all of them.
     pub(crate) fn ike_is_complete(&self) -> bool {
         self.sas.are_loaded() && self.ike_runs()
     }
 
-    /// Whether IKE may begin or answer anything about the SAs it has: no handover is under way.
+    /// Returns whether IKE may start or answer exchanges on its SAs, which it must not do during a
+    /// switchover.
     pub(crate) fn ike_serves(&self) -> bool {
         self.ike_runs() && !self.succession.is_handing_over()
     }
 
-    /// Whether IKE may begin an exchange now: this member speaks, hands over to nobody, and there is room for what it
-    /// will say.
+    /// Returns whether IKE may start an exchange: this member holds the lease, no switchover is in
+    /// progress, and the outbox has room.
     pub(crate) fn may_begin_exchange(&self, now: Nanos) -> bool {
         self.speaks(now) && self.ike_serves() && !self.exchanges.outbox.is_full()
     }

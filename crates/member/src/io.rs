@@ -1,4 +1,4 @@
-//! What goes into a member and what comes out.
+//! The inputs and outputs of a member.
 
 use crate::{
     MemberEvent, OperatorReply, OperatorRequest, OwnerNotice, ReadingPurpose, Resources,
@@ -14,28 +14,29 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Something that happened to a member.
+/// An event that the I/O shell (the daemon or the simulator) passes to a member.
 #[derive(Debug)]
 pub enum Input {
-    /// A message of another member arrived; `bytes` as that member's [`Output::SendMember`] had them.
+    /// A message from another member, with the `bytes` of that member's [`Output::SendMember`].
     MemberMessage {
-        /// Who sent it, as the transport authenticated it.
+        /// The sender, as authenticated by the transport.
         from: MemberId,
         /// The message.
         bytes: Vec<u8>,
     },
     /// The transport to a member broke.
     MemberDown(MemberId),
-    /// A process of a member is dead, and its guardian has proved it: nothing of it will ever be sent again.
+    /// A member's guardian (crash monitor) proved that the member's process is dead and will never
+    /// send again.
     MemberDied {
-        /// Whose process it was, as the transport authenticated it.
+        /// The member, as authenticated by the transport.
         member: MemberId,
-        /// The number that it drew at its start: its [`crate::Member::process`].
+        /// The random ID of the process; see [`crate::Member::process`].
         process: u64,
     },
-    /// A snapshot of [`Lane::Snapshot`] was handed over whole, or was not.
+    /// The transfer of a snapshot on [`Lane::Snapshot`] completed or failed.
     SnapshotDelivered {
-        /// To whom it was sent.
+        /// The recipient.
         to: MemberId,
         /// Whether it arrived whole.
         delivered: bool,
@@ -44,161 +45,167 @@ pub enum Input {
     Persisted(u64),
     /// The disk failed: nothing after the last [`Input::Persisted`] will be stored.
     StorageFailed(String),
-    /// A worker has news.
+    /// A worker reported an event.
     Worker {
-        /// Which one.
+        /// The worker's index.
         worker: u32,
-        /// The news.
+        /// The event.
         event: WorkerEvent,
     },
     /// A worker stopped polling, or polls again.
     WorkerStalled {
-        /// Which one.
+        /// The worker's index.
         worker: u32,
         /// True when it stopped.
         stalled: bool,
     },
     /// A port lost or regained its link.
     PortState {
-        /// Which one.
+        /// The port's side.
         side: Side,
         /// Whether it has a link.
         up: bool,
     },
     /// The state of a resource that only the shell can see has changed.
     Resources(Resources),
-    /// The workers have just fallen behind with the frames of a port: too many arrived, or a worker had no CPU.
+    /// The workers have just fallen behind with the frames of a port: too many arrived, or a worker
+    /// had no CPU.
     Overloaded(Side),
-    /// The process is about to stop because it was asked to.
+    /// The process is about to shut down on request.
     Stopping,
-    /// A port has another link than before under the same station: switches look for it at the old one.
+    /// A port moved to another physical link with the same MAC address, so switches still forward
+    /// to the old link.
     LinksMoved,
-    /// How many packets the workers opened and sealed since their start. Now and then.
+    /// A periodic report of the packets that the workers have decrypted and encrypted since they
+    /// started.
     Traffic {
-        /// All workers together.
+        /// The total over all workers.
         packets: u64,
     },
-    /// A target said something, or came or went.
+    /// A target's agent sent a message, connected or disconnected.
     Target {
-        /// Which one, as the transport authenticated it.
+        /// The target, as authenticated by the transport.
         target: TargetId,
-        /// What it said.
+        /// The event.
         event: TargetEvent,
     },
-    /// A text of [`Output::ReadSettings`] was read.
+    /// The result of [`Output::ReadSettings`].
     SettingsRead {
-        /// What for.
+        /// The purpose given in the request.
         purpose: ReadingPurpose,
-        /// What it means for this member, or why it cannot use it.
+        /// The parsed configuration, or the reason why this member cannot use it.
         outcome: Result<Box<SharedConfig>, String>,
     },
-    /// What came of [`Output::AskServer`].
+    /// The result of [`Output::AskServer`].
     ServerAnswered {
-        /// The IKE SA to be.
+        /// The IKE SA being authenticated.
         ike: holdfast_ike::IkeSpi,
-        /// What a server said, or that none did.
+        /// The server's answer, or the absence of an answer.
         answer: Answer,
     },
     /// The result of [`Output::RunJob`].
     JobDone(holdfast_ike::JobResult),
-    /// The operator wants something. Answered by exactly one [`Output::Operator`] of the same id,
-    /// perhaps later.
+    /// An operator request. It is answered, possibly later, by exactly one [`Output::Operator`]
+    /// with the same ID.
     Operator {
-        /// The shell's name for the question.
+        /// The request ID, chosen by the shell.
         id: u64,
-        /// The question.
+        /// The request.
         request: OperatorRequest,
     },
 }
 
-/// Something the shell must do. Outputs are in order; those of one kind must stay in order.
+/// An action that the I/O shell must perform. Outputs of the same kind must be performed in order.
 #[derive(Debug)]
 pub enum Output {
     /// Send to another member; may be lost, must not be changed.
     SendMember {
-        /// To whom.
+        /// The recipient.
         to: MemberId,
-        /// Which connection to use, so that a snapshot delays no heartbeat.
+        /// The connection to use, so that a snapshot does not delay heartbeats.
         lane: Lane,
         /// The message.
         bytes: MessageBytes,
     },
-    /// Write and sync, then report [`Input::Persisted`] with the batch's number. A snapshot among it may be
-    /// still to be encoded, or read: see [`holdfast_replica::SnapshotData`].
+    /// Write and sync the batch, then report [`Input::Persisted`] with its number. A snapshot in
+    /// the batch may still need to be encoded or read; see [`holdfast_replica::SnapshotData`].
     Persist(WriteBatch),
-    /// An order for one worker. When its ring is full the shell keeps it, and those behind it.
+    /// Send a command to one worker. If the worker's ring is full, the shell queues this command
+    /// and those after it.
     Worker {
-        /// Which one; always less than the configured number of workers.
+        /// The worker's index, always less than the configured number of workers.
         worker: u32,
-        /// The order.
+        /// The command.
         command: WorkerCommand,
     },
     /// Tell a target who owns the common address, when it is connected. May be lost.
     NotifyTarget {
-        /// Which one.
+        /// The target's ID.
         target: TargetId,
-        /// What to tell it; holds a key, for this target alone.
+        /// The owner announcement. It contains a key meant only for this target.
         notice: Box<OwnerNotice>,
     },
     /// Publish to all workers.
     PublishTables(Arc<Tables>),
-    /// The lease the workers see ends then; [`Nanos::ZERO`] for none. Carry out at once.
+    /// Set the end of the lease that the workers see; [`Nanos::ZERO`] for no lease. Must be
+    /// performed immediately.
     Lease(Nanos),
-    /// The answer to the operator's question `id`.
+    /// The reply to the operator request `id`.
     Operator {
-        /// The shell's name for the question.
+        /// The request ID, chosen by the shell.
         id: u64,
         /// The answer.
         reply: OperatorReply,
     },
-    /// Where the others are: connect to these, and to nobody else.
+    /// Connect to these members and to no others.
     Others {
         /// Every other member with its address, as the operator wrote it.
         others: BTreeMap<MemberId, String>,
         /// Members that were removed: refuse them by name.
         retired: BTreeSet<MemberId>,
     },
-    /// Read the shared configuration where there is time, then answer with [`Input::SettingsRead`].
+    /// Parse the shared configuration outside the time-critical thread, then answer with
+    /// [`Input::SettingsRead`].
     ReadSettings {
-        /// What for.
+        /// The purpose, to be returned with the result.
         purpose: ReadingPurpose,
-        /// Its texts. Contains keys.
+        /// The configuration texts, which contain secret keys.
         settings: SettingMap,
     },
     /// Ask a RADIUS server about a peer that logs in, then answer with [`Input::ServerAnswered`].
     AskServer {
-        /// The IKE SA to be.
+        /// The IKE SA being authenticated.
         ike: holdfast_ike::IkeSpi,
-        /// Where the peer is.
+        /// The peer's address.
         peer: SocketAddr,
-        /// What to ask.
+        /// The request.
         question: Box<Question>,
     },
-    /// Run a public-key operation on another thread, then answer with [`Input::JobDone`]. Emitted only after
-    /// [`crate::Member::offload_jobs`].
+    /// Run a public-key operation on another thread, then answer with [`Input::JobDone`]. Emitted
+    /// only after [`crate::Member::offload_jobs`].
     RunJob(holdfast_ike::Job),
-    /// Tell the RADIUS servers of a user's session.
+    /// Send accounting data for a user's session to the RADIUS servers.
     Account(Box<Accounting>),
-    /// Drop it where there is time.
+    /// Drop the value outside the time-critical thread.
     Discard(Discarded),
     /// A line for the log.
     Event(MemberEvent),
-    /// The member cannot go on: end the process, whose standbys carry on.
+    /// Exit the process, because the member cannot continue. A standby takes over.
     Halt {
-        /// Why.
+        /// The reason.
         reason: String,
     },
 }
 
-/// Something large that nobody needs any more, most often with keys in it: wiping and freeing a hundred
-/// thousand takes longer than a tick. To be dropped where there is time; it does nothing else.
+/// A large value, usually containing keys, to be dropped outside the time-critical thread. Wiping
+/// and freeing a hundred thousand SAs takes longer than a tick.
 pub struct Discarded {
     what: &'static str,
     _value: Box<dyn Send>,
 }
 
 impl Discarded {
-    /// `what` it is, for a person.
+    /// Wraps `value`. `what` describes it in debug output.
     pub fn new(what: &'static str, value: impl Send + 'static) -> Self {
         Self { what, _value: Box::new(value) }
     }

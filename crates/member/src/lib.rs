@@ -1,11 +1,13 @@
-//! One member of the cluster: everything a controller decides, as one pure struct.
+//! The control plane of one cluster member, as a deterministic state machine without I/O.
 //!
-//! What it is: the composition of the replicated log with its lease (`replica`), the records it
-//! agrees upon (`cluster`), IKE (`ike`), and what the workers need (`datapath`): commit before
-//! send, grants, takeover, announcements, neighbours, targets, the operator's wishes. The daemon and
-//! the simulator run this very struct.
-//! What it is not: it has no socket, clock, thread, file or randomness of its own: inputs and time
-//! go in, outputs come out. It handles no ESP packet; the workers do.
+//! [`Member`] combines the replicated log and its lease (`replica`), the replicated records
+//! (`cluster`), IKE (`ike`) and the workers' tables and commands (`datapath`). It implements commit
+//! before send, sequence number grants, failover, address announcements, neighbour resolution,
+//! target management and operator requests. The daemon and the simulator, called the I/O shell
+//! here, run this same struct.
+//!
+//! A member has no sockets, clock, threads, files or randomness of its own: it takes inputs and the
+//! time, and produces outputs. ESP packets are handled by the workers.
 //!
 //! ```text
 //!   peers, disk ----> Replica ---Applied--> records --+--> workers: SAs, ranges, horizons
@@ -17,40 +19,43 @@
 //!   worker: RangeLow, HorizonLow --> Grants --+--propose
 //!   worker: Ambiguous -> Renewals -> Ike      |
 //!   operator ---> target set, handover -------'
-//!   other members <--fitness, offers--> Handover, succession --> worker: stop, pass on, keep
-//!   targets: acknowledgements, reports --> Notices --> weights; who owns, to be told again
+//!   other members <--health, offers---> Handover, succession --> worker: stop, relay, buffer
+//!   targets: acknowledgements, reports --> Notices --> weights; repeated owner announcements
 //! ```
 //!
-//! # A member's life
+//! # States
 //!
 //! ```text
 //!              elected                 own TakeOwnership applied, lease valid
 //!   Standby -----------> Claiming --------------------------------------------> Owning
 //!      ^                     |                                                     |
-//!      '---------------------+---------------- leads no more ----------------------'
+//!      '---------------------+--------------- leadership lost ---------------------'
 //! ```
 //!
-//! # Where things are
+//! # Modules
 //!
-//! `member` composes and knows all; `apply` takes in what was committed, `workers` what the workers report. Around them
-//! are the organs, each with one struct into which only its own folder looks: `ownership` (law 1), `sas` (law 2), `ike`
-//! (law 3), `succession` (who should own, and handing over), `dialling` (connections begun here), `networks`, `targets`
+//! `member` ties everything together, `apply` handles committed log entries, and `workers` handles
+//! worker events. Each of the other components has one struct whose fields are private to its
+//! module: `ownership` (invariant 1), `sas` (invariant 2), `ike` (invariant 3), `succession`
+//! (choice of owner, and switchover), `dialling` (initiating connections), `networks`, `targets`
 //! and `operator`.
 //!
 //! # Contract
 //!
-//! * After every call drain [`Member::poll_output`] and carry the outputs out in order; call
-//!   [`Member::handle_timeout`] when [`Member::next_deadline`] has come, inputs that arrived before
-//!   first. Who would sleep for it may do so until [`Member::latest_deadline`].
-//! * `now` never goes back and is the clock the workers compare the lease with.
-//! * Law 1: a lease is put out only while this member is the owner by the records and holds the
-//!   lease of the term it took ownership in; it is taken back in the output that ends it.
-//! * Law 2: workers get only ranges and horizons that were applied, each once per ownership. What
-//!   an owner that hands over left unused its successor gets: only when all its workers stopped.
-//! * Law 3: an IKE datagram is put out only when the step that made it, and all before it, are
-//!   applied under the ownership it was made in.
-//! * Every queue is bounded: [`limits`].
-//! * Deterministic: equal configuration, seed and inputs give equal outputs.
+//! * After every call, drain [`Member::poll_output`] and perform the outputs in order. Call
+//!   [`Member::handle_timeout`] when [`Member::next_deadline`] is reached, after passing in any
+//!   inputs that arrived earlier. An idle caller may sleep until [`Member::latest_deadline`].
+//! * `now` never decreases, and comes from the clock that the workers compare the lease with.
+//! * Invariant 1: a lease is published only while the replicated state names this member as the
+//!   owner and the member holds the lease of the term in which it took ownership. The lease is
+//!   withdrawn in the output that ends the ownership.
+//! * Invariant 2 ("commit before use"): workers get only outbound sequence number ranges and
+//!   inbound limits (horizons) that have been applied, each once per ownership. In a switchover,
+//!   the successor gets the unused numbers only after all of the old owner's workers have stopped.
+//! * Invariant 3 ("commit before send"): an IKE datagram is sent only after the step that produced
+//!   it, and all earlier steps, have been applied under the same ownership.
+//! * Every queue is bounded; see [`limits`].
+//! * The same configuration, seed and inputs produce the same outputs.
 #![forbid(unsafe_code)]
 
 mod apply;

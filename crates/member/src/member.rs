@@ -1,4 +1,4 @@
-//! The struct and its four methods.
+//! The [`Member`] struct and its input, timeout and output methods.
 
 use crate::config::MemberConfig;
 use crate::dialling::Dialling;
@@ -27,17 +27,18 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::net::Ipv4Addr;
 
-/// One member of the cluster. See the crate's front page for its contract.
+/// One member of the cluster. See the crate documentation for its contract.
 ///
-/// First the core, which every organ uses, then the organs: what one has inside only its own folder sees.
+/// The first fields are shared by all components. Each remaining field is a component whose
+/// contents are private to its module.
 pub struct Member {
     pub(crate) config: MemberConfig,
     pub(crate) replica: Replica,
-    /// Asked by the organs that deal with peers. What it says goes through `exchanges` alone.
+    /// The IKE state machine. Its output is sent only through `exchanges`.
     pub(crate) ike: Ike,
-    /// What the workers look up. Nearly every organ has a part in it, so it belongs to none.
+    /// The workers' lookup tables, to which nearly every component contributes.
     pub(crate) tables: TablesKeeper,
-    /// Not before this moment is anything proposed again.
+    /// The earliest time at which a proposal is retried.
     pub(crate) propose_retry: Nanos,
     now: Nanos,
     outputs: VecDeque<Output>,
@@ -65,11 +66,11 @@ impl fmt::Debug for Member {
 }
 
 impl Member {
-    /// Starts a member at `now` with what its disk holds. `seed` must be new at every start: keys
-    /// come from it.
+    /// Starts a member from the state recovered from its disk. `seed` must be fresh at every start,
+    /// because keys are derived from it.
     ///
     /// # Errors
-    /// [`MemberError`] when configuration or disk are unusable.
+    /// Returns [`MemberError`] if the configuration or the stored state is unusable.
     pub fn new(
         config: MemberConfig,
         recovered: Recovered,
@@ -110,25 +111,26 @@ impl Member {
             outputs: VecDeque::new(),
             config,
         };
-        // What the log replays comes first; a snapshot's part of the records has no entries.
+        // Replay the log first. Records from a snapshot have no log entries, so reload them
+        // afterwards.
         member.drain_replica(now);
         member.outputs.retain(|output| !matches!(output, Output::Event(_)));
         member.reload_records(now);
         member.review_next_hops(now);
         member.tables.reload_rest(member.replica.state(), member.config.spi_mask());
-        // What the log replayed happened some time ago.
+        // Replayed entries are not recent activity.
         member.sas.forget_activity();
         member.settle(now);
         Ok(member)
     }
 
-    /// Sets the time, in seconds since 1970, against which certificates and drain deadlines are checked. The system
-    /// clock may be changed while the member runs.
+    /// Sets the time, in seconds since 1970, against which certificates and drain deadlines are
+    /// checked. The system clock may be changed while the member runs.
     pub const fn set_clock(&mut self, now: Nanos, unix_s: u64) {
         self.ike.set_clock(now, unix_s);
     }
 
-    /// Takes one input. `now` must not go back, and must have been read after the input arrived.
+    /// Handles one input. `now` must not decrease, and must have been read after the input arrived.
     pub fn handle(&mut self, now: Nanos, input: Input) {
         let now = self.advance_to(now);
         match input {
@@ -175,7 +177,7 @@ impl Member {
         self.settle(now);
     }
 
-    /// Lets time pass. Inputs that arrived before come first.
+    /// Runs the timers that are due. Pass in any inputs that arrived earlier first.
     pub fn handle_timeout(&mut self, now: Nanos) {
         let now = self.advance_to(now);
         self.replica.handle_timeout(now);
@@ -193,13 +195,15 @@ impl Member {
         self.settle(now);
     }
 
-    /// From when on [`Self::handle_timeout`] has something to do; a moment in the past means at once.
+    /// Returns the time from which [`Self::handle_timeout`] has work to do. A time in the past
+    /// means immediately.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Nanos> {
         self.deadline_beside(self.replica.poll_timeout())
     }
 
-    /// When to wake up for that at the latest: a standby can wait for its next heartbeat.
+    /// Returns the latest time at which to call [`Self::handle_timeout`]. A standby can wait for
+    /// its next heartbeat.
     #[must_use]
     pub fn latest_deadline(&self) -> Option<Nanos> {
         self.deadline_beside(self.replica.latest_timeout())
@@ -221,12 +225,12 @@ impl Member {
         always.into_iter().flatten().chain(leading).min()
     }
 
-    /// The next thing to do. To be called until it has nothing, after every other call.
+    /// Returns the next output. After every other call, call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// Every queue of this member that has a bound: its name, length and bound.
+    /// Returns the name, length and limit of each bounded queue.
     #[cfg(any(test, feature = "testing"))]
     pub fn queues(&self) -> [(&'static str, usize, usize); 4] {
         let held = limits::HELD_FRAMES_MAX;
@@ -239,49 +243,51 @@ impl Member {
         ]
     }
 
-    /// The replicated records as applied here.
+    /// Returns the replicated state as applied on this member.
     #[must_use]
     pub fn state(&self) -> &State {
         self.replica.state()
     }
 
-    /// What IKE refused, by reason. Counted where IKE runs: on the owner.
+    /// Returns IKE's counters of refusals by reason. They only increase on the owner.
     #[must_use]
     pub const fn ike_counters(&self) -> &IkeCounters {
         self.ike.counters()
     }
 
-    /// The number that this process drew at its start: what the others know it by.
+    /// Returns the random ID by which the other members know this process.
     #[must_use]
     pub fn process(&self) -> u64 {
         self.replica.process()
     }
 
-    /// The number that a member draws which is started with `seed`.
+    /// Returns the process ID of a member started with `seed`.
     #[must_use]
     pub fn process_of(seed: &[u8; 32]) -> u64 {
         draw_process(seed)
     }
 
-    /// Whether another member knows what to do about [`Input::MemberDied`], as far as it has said so.
+    /// Returns whether `member` has reported that it supports [`Input::MemberDied`].
     #[must_use]
     pub fn is_told_of_deaths(&self, member: MemberId) -> bool {
         self.replica.hears_deaths(member)
     }
 
-    /// Keeps the cluster at its current level while this member's machine may still return to its previous release.
+    /// Keeps the cluster at its current level while this member's machine may still return to its
+    /// previous release.
     pub const fn set_release_on_trial(&mut self, is_on_trial: bool) {
         self.replica.hold_level(is_on_trial || self.config.level_by_hand);
     }
 
-    /// Whether the replication has a leader, as far as this member knows.
+    /// Returns whether this member knows of a Raft leader.
     #[must_use]
     pub fn knows_leader(&self) -> bool {
         self.replica.leader().is_some()
     }
 
-    /// Whether this member does its part in the cluster: it follows a leader or leads, and could own at once if
-    /// it may. Another one can be restarted then, also while all get other `[addresses]` one by one.
+    /// Returns whether this member has joined in: it knows a leader and, unless it is a witness,
+    /// could take over immediately. The next member can then be restarted, even during a rolling
+    /// change of `[addresses]`.
     #[must_use]
     pub fn has_taken_its_place(&self) -> bool {
         let mut fitness = self.own_fitness();
@@ -290,13 +296,13 @@ impl Member {
         self.knows_leader() && (self.config.is_witness() || fitness.is_able())
     }
 
-    /// Whether this member speaks for the common address at `now`.
+    /// Returns whether this member is the owner and holds a valid lease at `now`.
     #[must_use]
     pub fn speaks(&self, now: Nanos) -> bool {
         self.is_owner() && self.replica.lease_until(now).is_some()
     }
 
-    /// Carries on until nothing more follows from what happened.
+    /// Advances all components until they have no more work, up to a limited number of rounds.
     pub(crate) fn settle(&mut self, now: Nanos) {
         self.load(now);
         self.review_health(now);
@@ -337,12 +343,12 @@ impl Member {
         news
     }
 
-    /// What every member can read: [`holdfast_cluster::level`].
+    /// Returns the cluster's feature level; see [`holdfast_cluster::level`].
     pub(crate) fn level(&self) -> u32 {
         self.replica.state().membership().level()
     }
 
-    /// Proposes what IKE wants recorded and the grants that are due.
+    /// Proposes IKE's pending state changes and the sequence number grants that are due.
     fn propose_waiting(&mut self, now: Nanos) {
         let Some(owner) = self.ownership.owner() else { return };
         if now < self.propose_retry {
@@ -365,7 +371,8 @@ impl Member {
         self.sas.postpone(now);
     }
 
-    /// Publishes tables when they are due, then has the workers forget what they no longer name.
+    /// Publishes the tables if due, then removes from the workers the SAs that the tables no longer
+    /// refer to.
     pub(crate) fn publish(&mut self, now: Nanos, at_once: bool) {
         if self.config.is_witness() {
             return;
@@ -405,7 +412,7 @@ impl Member {
         .min()
     }
 
-    /// Time never goes back, whatever the shell says.
+    /// Advances the member's time, ignoring a `now` that goes backwards.
     fn advance_to(&mut self, now: Nanos) -> Nanos {
         self.now = self.now.max(now);
         self.now
@@ -433,30 +440,32 @@ impl Member {
         }
     }
 
-    /// The station address of this member on one side: none, all zeros, where it has no port.
+    /// Returns the MAC address of this member's port on `side`, or all zeros on a witness.
     pub(crate) fn mac(&self, side: Side) -> MacAddr {
         let stations = self.config.traffic.as_ref().map(|traffic| traffic.stations);
         stations.map_or(MacAddr::ZERO, |stations| stations.on(side))
     }
 
-    /// The stations that have the owner's addresses of IPv4 and IPv6 on one side while this member owns.
+    /// Returns the MAC addresses used for the floating IPv4 and IPv6 addresses on `side` while this
+    /// member is the owner.
     pub(crate) fn voice(&self, side: Side) -> [MacAddr; 2] {
         self.config.traffic.as_ref().map_or([MacAddr::ZERO; 2], |traffic| traffic.voice(side))
     }
 
-    /// Whether a station is this member's, as itself or as the owner.
+    /// Returns whether `station` is this member's port MAC address or a MAC address that it uses as
+    /// the owner.
     pub(crate) fn is_own_station(&self, side: Side, station: MacAddr) -> bool {
         station == self.mac(side) || self.voice(side).contains(&station)
     }
 
-    /// The address the cluster speaks for on one side; 0.0.0.0 to a witness, which never does.
+    /// Returns the primary floating address on `side`, or 0.0.0.0 on a witness.
     pub(crate) fn address(&self, side: Side) -> Ipv4Addr {
         self.config.addresses().map_or(Ipv4Addr::UNSPECIFIED, |own| own.on(side))
     }
 }
 
-/// What tells this process from every other one. From the seed of this start, which nothing else derives in this
-/// way; never 0.
+/// Derives a unique, non-zero process ID from the startup seed, with a label that nothing else
+/// uses.
 fn draw_process(seed: &[u8; 32]) -> u64 {
     let drawn = PrfAlgorithm::HmacSha256.prf(seed, &[b"holdfast process"]);
     drawn.as_bytes().first_chunk().map_or(1, |octets| u64::from_le_bytes(*octets).max(1))

@@ -1,4 +1,5 @@
-//! The two networks: who is there, what they are told, and what the workers know of them.
+//! The outside and inside networks: neighbour resolution, address announcements and the workers'
+//! tables.
 
 pub(crate) mod announce;
 pub(crate) mod conflicts;
@@ -21,24 +22,24 @@ use holdfast_packet::{MacAddr, Nanos, Side};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Where the neighbours are, and when they are told where the cluster is. Only this folder looks into it.
+/// The neighbour caches, announcement schedule and path MTUs of both networks.
 #[derive(Debug)]
 pub(crate) struct Networks {
     outside: Neighbours,
     inside: Neighbours,
-    /// While this member is the owner.
+    /// The announcement schedule, present while this member is the owner.
     announcer: Option<Announcer>,
     defence: Defence,
-    /// Nobody is told before that another station has an address of this member alone.
+    /// The time until which further conflicts over this member's own addresses are not reported.
     double_told_until: Nanos,
     next_hop_review: Nanos,
-    /// When switches are told again which groups this member listens to.
+    /// The time of the next multicast group membership report.
     groups_due: Nanos,
     paths: Paths,
 }
 
 impl Networks {
-    /// Nobody is known yet; gateways and targets are wanted.
+    /// Creates empty neighbour caches and starts resolving the gateways and targets.
     pub(crate) fn new(now: Nanos, config: &MemberConfig) -> Self {
         let mut networks = Self {
             outside: Neighbours::new(),
@@ -75,7 +76,7 @@ impl Networks {
         }
     }
 
-    /// These are the targets, and no others.
+    /// Replaces the set of targets to resolve.
     pub(crate) fn set_targets(&mut self, now: Nanos, targets: &[TargetConfig]) {
         let addresses = targets.iter().map(TargetConfig::hop).collect();
         self.inside.keep(Interest::Target, &addresses);
@@ -84,22 +85,23 @@ impl Networks {
         }
     }
 
-    /// A peer is reached through this neighbour.
+    /// Starts resolving the next hop to a peer.
     pub(crate) fn want_next_hop(&mut self, now: Nanos, hop: IpAddr) {
         self.outside.want(now, hop, Interest::NextHop);
     }
 
-    /// A worker has a packet for this neighbour.
+    /// Starts resolving a neighbour for which a worker has a packet.
     pub(crate) fn want_station(&mut self, now: Nanos, side: Side, address: IpAddr) {
         self.on(side).want(now, address, Interest::Wanted);
     }
 
-    /// The owner tells of a host inside that peers send to. It is known to whoever owns next.
+    /// Keeps resolving an inside host that the owner reported, so that the next owner already knows
+    /// the host.
     fn keep_host(&mut self, now: Nanos, host: IpAddr) {
         self.inside.want(now, host, Interest::NextHop);
     }
 
-    /// What peers reach inside beside the services.
+    /// Returns the routes to the inside destinations other than the service addresses.
     pub(crate) fn inside_routes(&self, addresses: &Addresses) -> InsideRoutes {
         let (hosts, gateway) = (addresses.inside_hosts, addresses.inside_gateway);
         let is_open = hosts.is_some() || gateway.is_some();
@@ -107,42 +109,43 @@ impl Networks {
         InsideRoutes { hosts, gateway, neighbours }
     }
 
-    /// All records are others than before: the next hops are reviewed at once.
+    /// Schedules an immediate review of the next hops, after all records were replaced.
     pub(crate) const fn review_next_hops_at(&mut self, now: Nanos) {
         self.next_hop_review = now;
     }
 
-    /// The station of a next hop, if it is known.
+    /// Returns the MAC address of an outside next hop, if known.
     pub(crate) fn next_hop(&self, hop: IpAddr) -> Option<MacAddr> {
         self.outside.mac(hop)
     }
 
-    /// Keeps a frame until its next hop is known; false when there is no room.
+    /// Queues a frame until its next hop is resolved. Returns false if the queue is full.
     pub(crate) fn hold(&mut self, now: Nanos, hop: IpAddr, frame: Vec<u8>) -> bool {
         self.outside.hold(now, hop, frame)
     }
 
-    /// The station of a target, if it is known.
+    /// Returns the MAC address of a target, if known.
     pub(crate) fn target(&self, address: IpAddr) -> Option<MacAddr> {
         self.inside.mac(address)
     }
 
-    /// Whether a target answers.
+    /// Returns whether a target answers ARP or neighbour discovery.
     pub(crate) fn is_target_up(&self, address: IpAddr) -> bool {
         self.inside.is_up(address)
     }
 
-    /// Whether it is known of all that are wanted whether they answer, and where.
+    /// Returns whether every needed neighbour has been resolved or found unresponsive.
     pub(crate) fn are_warm(&self) -> bool {
         self.outside.is_warm() && self.inside.is_warm()
     }
 
-    /// Another member may have announced itself meanwhile: all is announced once more, from the first time on.
+    /// Restarts the announcement schedule, because another member may have announced itself in the
+    /// meantime.
     pub(crate) fn announce_anew(&mut self, now: Nanos) {
         self.announcer = Some(Announcer::new(now));
     }
 
-    /// This member speaks for the addresses no more, nor sends what waited for its next hop.
+    /// Stops announcing and drops the frames that wait for a next hop.
     pub(crate) fn fall_silent(&mut self) {
         self.announcer = None;
         for side in Side::ALL {
@@ -150,30 +153,30 @@ impl Networks {
         }
     }
 
-    /// When somebody is to be asked for, or something to be forgotten.
+    /// Returns the time of the next neighbour query, report or expiry.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let questions = [self.outside.next_due(), self.inside.next_due()];
         let memory = [Some(self.next_hop_review), Some(self.groups_due), self.paths.due()];
         questions.into_iter().chain(memory).flatten().min()
     }
 
-    /// When who speaks for the addresses says so again.
+    /// Returns the time of the next address announcement.
     pub(crate) fn announcement_due(&self) -> Option<Nanos> {
         self.announcer.as_ref().map(Announcer::due).into_iter().chain(self.defence.due()).min()
     }
 
-    /// Frames that wait for their next hop, outside and inside.
+    /// Returns the number of frames that wait for a next hop, outside and inside.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn held(&self) -> [usize; 2] {
         [self.outside.held(), self.inside.held()]
     }
 
-    /// How long packets to a peer may be, if less than usual.
+    /// Returns the path MTU to a peer, if a reduced value is known.
     pub(crate) fn path_mtu(&self, peer: IpAddr) -> Option<u16> {
         self.paths.mtu(peer)
     }
 
-    /// How long packets to some peers may be.
+    /// Returns all learned path MTUs.
     #[cfg(test)]
     pub(crate) fn path_mtus(&self) -> BTreeMap<IpAddr, u16> {
         self.paths.mtus()

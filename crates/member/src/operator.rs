@@ -1,4 +1,4 @@
-//! The operator's questions and the answers. No key material has a place in any of them.
+//! Operator requests and replies. None of them contains key material.
 
 mod certificates;
 pub(crate) mod explain;
@@ -32,7 +32,7 @@ use holdfast_packet::{MacAddr, Nanos};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// Everything under way for the operator, and what is counted for it. Only this folder looks into it.
+/// The operator requests in progress, and counters for status replies.
 #[derive(Debug, Default)]
 pub(crate) struct Operations {
     changes: Vec<Change>,
@@ -45,7 +45,7 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    /// When something under way must be given up.
+    /// Returns the earliest deadline of the requests in progress.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let changes = self.changes.iter().map(|change| change.until);
         let pages = self.flow_pages.iter().map(|page| page.until);
@@ -55,7 +55,7 @@ impl Operations {
         changes.chain(pages).chain(explaining).chain(counting).chain(orders).min()
     }
 
-    /// Every member refused a command of the log, for this reason.
+    /// Counts a replicated command that all members refused.
     pub(crate) fn count_refusal(&mut self, reason: &'static str) {
         let count = self.refusals.entry(reason).or_insert(0);
         *count = count.saturating_add(1);
@@ -66,32 +66,32 @@ impl Operations {
     }
 }
 
-/// What an operator may ask of a member.
+/// A request from an operator to a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OperatorRequest {
-    /// How are things?
+    /// Get the overall status.
     Status,
-    /// Which security associations are there?
+    /// List security associations.
     SaList(SaQuery),
-    /// Close or rekey SAs, as soon as their peers are asked.
+    /// Close or rekey SAs. Takes effect as the exchanges with their peers are started.
     ChangeSas {
-        /// What is to be done to them.
+        /// The action.
         change: SaChange,
-        /// Which are meant.
+        /// The SAs to act on.
         selection: SaSelection,
     },
-    /// Which connections go where? Asks the workers.
+    /// List flows and their targets, by querying the workers.
     FlowList(FlowQuery),
-    /// What becomes of the packets of a flow? Asks its worker.
+    /// Explain how the packets of a flow are handled, by querying its worker.
     Explain {
-        /// Which one.
+        /// The flow.
         flow: FlowName,
-        /// How long a packet is meant, in octets without its frame; 0 for none in particular.
+        /// The packet length in bytes, without the Ethernet header; 0 if unspecified.
         length: usize,
     },
-    /// Which targets are there?
+    /// List the targets.
     TargetList,
-    /// Give a target no more new connections, or again.
+    /// Start or stop draining a target.
     TargetSet {
         /// Its configured name.
         name: String,
@@ -105,89 +105,90 @@ pub enum OperatorRequest {
         /// Seconds from now to the deadline.
         deadline_s: u32,
     },
-    /// How is the replication?
+    /// Get the replication status.
     ClusterStatus,
-    /// Which peers could not get in of late?
+    /// List the recently refused peers.
     RefusedPeers,
-    /// How are the connections that this side may begin?
+    /// List the connections that the gateway can initiate.
     Dials,
-    /// Begin a connection now; answered when it stands or cannot.
+    /// Initiate a connection now. Answered when the connection is up or has failed.
     StartConnection {
         /// Its name.
         name: String,
     },
-    /// Which records does the common store hold, and under whom do they stand?
+    /// List the replicated SA records and their owners.
     StoreList {
-        /// The common address that is meant; `None` for the one there is.
+        /// The common address; `None` for the default.
         address: Option<Ipv4Addr>,
-        /// Of which SAs.
+        /// The SAs to list.
         query: SaQuery,
     },
-    /// Let another member own the common address.
+    /// Switch over to another member.
     Handover {
-        /// Who; `None` for the one that is up to date.
+        /// The successor; `None` to choose an up-to-date member.
         to: Option<MemberId>,
     },
-    /// Somebody joins the cluster, leaves it, or takes another's place.
+    /// Add, remove or replace a member.
     ChangeMembers {
-        /// Who joins, under an id never used before.
+        /// The member to add, with an ID that was never used before.
         add: Option<(MemberId, MemberRecord)>,
-        /// Who leaves for good.
+        /// The member to remove permanently.
         remove: Option<MemberId>,
     },
-    /// Give the change of the members up.
+    /// Cancel the membership change in progress.
     CancelMemberChange,
-    /// The upgrade that waits for it is final: the cluster's level rises.
+    /// Finalize a pending upgrade by raising the cluster's feature level.
     Finalize,
-    /// The configuration that all members share.
+    /// Get the shared configuration.
     Settings {
-        /// Whether the answer may show keys; for who shows it.
+        /// Whether the code that displays the reply may show secret keys.
         with_keys: bool,
     },
-    /// Change it, or tell what a change would do.
+    /// Change the shared configuration, or preview a change.
     ChangeSettings(Box<SettingsWish>),
-    /// Its latest revision stays.
+    /// Confirm the latest revision, so that it is not rolled back.
     ConfirmSettings,
 }
 
 /// The answer to an [`OperatorRequest`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum OperatorReply {
-    /// To [`OperatorRequest::Status`].
+    /// The reply to [`OperatorRequest::Status`].
     Status(Box<StatusReply>),
-    /// To [`OperatorRequest::SaList`].
+    /// The reply to [`OperatorRequest::SaList`].
     SaList(SaListReply),
-    /// To [`OperatorRequest::ChangeSas`].
+    /// The reply to [`OperatorRequest::ChangeSas`].
     SasChanging {
-        /// What is being done to them.
+        /// The action in progress.
         change: SaChange,
-        /// To so many IKE SAs.
+        /// The number of IKE SAs affected.
         ike_sas: usize,
-        /// To so many pairs of Child SAs.
+        /// The number of Child SA pairs affected.
         child_sas: usize,
     },
-    /// To [`OperatorRequest::FlowList`].
+    /// The reply to [`OperatorRequest::FlowList`].
     FlowList(FlowListReply),
-    /// To [`OperatorRequest::Explain`].
+    /// The reply to [`OperatorRequest::Explain`].
     Explain(Box<ExplainReply>),
-    /// To [`OperatorRequest::TargetList`].
+    /// The reply to [`OperatorRequest::TargetList`].
     TargetList(TargetListReply),
-    /// To [`OperatorRequest::ClusterStatus`].
+    /// The reply to [`OperatorRequest::ClusterStatus`].
     ClusterStatus(Box<ClusterStatusReply>),
-    /// To [`OperatorRequest::RefusedPeers`], the latest first.
+    /// The reply to [`OperatorRequest::RefusedPeers`], most recent first.
     RefusedPeers(Vec<RefusedPeerReply>),
-    /// To [`OperatorRequest::Dials`], and to [`OperatorRequest::StartConnection`] with that one.
+    /// The reply to [`OperatorRequest::Dials`], or to [`OperatorRequest::StartConnection`] with
+    /// only that connection.
     Dials(Vec<DialReply>),
-    /// To [`OperatorRequest::StoreList`].
+    /// The reply to [`OperatorRequest::StoreList`].
     StoreList(Box<StoreListReply>),
-    /// To [`OperatorRequest::Settings`].
+    /// The reply to [`OperatorRequest::Settings`].
     Settings {
         /// The configuration.
         reply: Box<SettingsReply>,
-        /// As asked.
+        /// The value from the request.
         with_keys: bool,
     },
-    /// To an [`OperatorRequest::ChangeSettings`] that only asks.
+    /// The reply to a dry run of [`OperatorRequest::ChangeSettings`].
     SettingsPlan(Box<SettingsPlan>),
     /// A change was made.
     Done(DoneReply),
@@ -198,20 +199,20 @@ pub enum OperatorReply {
 /// A change that was made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DoneReply {
-    /// Names the change: the index of its log entry, or the epoch of the new ownership.
+    /// The ID of the change: the index of its log entry, or the epoch of the new ownership.
     pub operation: u64,
-    /// What was done, for people.
+    /// A human-readable description of the change.
     pub text: String,
 }
 
 /// A change that was not made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusedReply {
-    /// Which kind of refusal.
+    /// The kind of refusal.
     pub kind: RefusedKind,
-    /// Why, for people.
+    /// A human-readable reason.
     pub message: String,
-    /// What to do about it.
+    /// The suggested remedy.
     pub next_action: String,
 }
 
@@ -227,18 +228,18 @@ pub enum RefusedKind {
     },
     /// The cluster is not in a state to do this now.
     Degraded,
-    /// It was tried and did not come to its end.
+    /// The operation was attempted and failed.
     Failed,
 }
 
-/// What a member is at the moment.
+/// A member's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberRole {
     /// Ready to take over.
     Standby,
     /// Campaigning, or elected and not yet the owner.
     Candidate,
-    /// Speaks for the common address.
+    /// Owns the common address.
     Owner,
     /// Started so recently that it must not vote yet.
     Quarantined,
@@ -246,27 +247,27 @@ pub enum MemberRole {
     Witness,
 }
 
-/// Something is not as it should be.
+/// A problem shown in the status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// What.
+    /// A description of the problem.
     pub what: String,
-    /// What to do about it.
+    /// The suggested remedy.
     pub next_action: String,
 }
 
-/// How things are.
+/// The overall status, as seen by one member.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StatusReply {
     /// The member that answers.
     pub member: MemberId,
-    /// What it is.
+    /// The member's role.
     pub role: MemberRole,
     /// The end of its lease; `None` without one.
     pub lease_until: Option<Nanos>,
-    /// The address peers reach.
+    /// The primary common address.
     pub common: Ipv4Addr,
-    /// The others that they reach.
+    /// The other common addresses.
     pub further_commons: Vec<IpAddr>,
     /// The address targets reply to.
     pub inside: Ipv4Addr,
@@ -274,9 +275,9 @@ pub struct StatusReply {
     pub outside_up: bool,
     /// Whether the inside port has a link.
     pub inside_up: bool,
-    /// What is not as it should be, worst first; empty when all is well.
+    /// The current problems, worst first.
     pub problems: Vec<Problem>,
-    /// The replication.
+    /// The replication status.
     pub cluster: ClusterStatusReply,
     /// How many IKE SAs there are.
     pub ike_sas: usize,
@@ -284,16 +285,16 @@ pub struct StatusReply {
     pub child_sas: Vec<ChildSaReply>,
     /// How many Child SAs there are.
     pub child_sas_total: usize,
-    /// How many of them a successor could carry on.
+    /// The number of Child SAs that a successor could adopt.
     pub child_sas_ready: usize,
     /// The targets.
     pub targets: Vec<TargetReply>,
 }
 
-/// The replication.
+/// The status of the replication and the members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterStatusReply {
-    /// Which member should own when several could.
+    /// The policy for choosing the owner among eligible members.
     pub succession: SuccessionPolicy,
     /// The member that answers.
     pub member: MemberId,
@@ -301,29 +302,29 @@ pub struct ClusterStatusReply {
     pub incarnation: Incarnation,
     /// The Raft term it is in.
     pub term: u64,
-    /// Who leads in that term, when known.
+    /// The leader in that term, if known.
     pub leader: Option<MemberId>,
     /// The last entry known to be committed.
     pub commit_index: u64,
     /// The last entry applied here.
     pub applied_index: u64,
-    /// Who owns the common address by the replicated state.
+    /// The owner of the common address according to the replicated state.
     pub owner: Option<Owner>,
-    /// When this member learnt of that ownership.
+    /// The time at which this member learned of the current owner.
     pub owner_since: Option<Nanos>,
     /// All members.
     pub members: Vec<MemberReply>,
-    /// How many of the others could take the address over at once; only the leader knows.
+    /// The number of other members that could take over immediately; known only on the leader.
     pub successors_ready: Option<usize>,
-    /// What every member can read and write.
+    /// The cluster's feature level, which every member supports.
     pub level: u32,
-    /// The level that waits for [`OperatorRequest::Finalize`], where one does.
+    /// The feature level that awaits [`OperatorRequest::Finalize`], if any.
     pub level_held_back: Option<u32>,
-    /// How often a survivor was made the whole cluster.
+    /// The number of times that a surviving member was forced to become the whole cluster.
     pub generation: u64,
-    /// How far the change of the members is, when one is under way.
+    /// The progress of the membership change, if there is one.
     pub change: Option<String>,
-    /// Who was removed for good.
+    /// The permanently removed members.
     pub retired: Vec<MemberId>,
     /// Digest of the replicated state; equal on members with equal applied index.
     pub state_hash: u64,
@@ -331,41 +332,41 @@ pub struct ClusterStatusReply {
     pub refusals: Vec<(&'static str, u64)>,
 }
 
-/// What a member is to Raft.
+/// A member's Raft voting status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberStanding {
     /// It votes.
     Voter,
     /// It receives the log and does not vote yet.
     Learner,
-    /// It votes for the last time.
+    /// The member still votes, but is being removed.
     Leaving,
 }
 
-/// One member as seen by the one that answers.
+/// A member, as seen by the answering member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReply {
-    /// Which one.
+    /// The member's ID.
     pub id: MemberId,
-    /// Whether it is the one that answers.
+    /// Whether this is the answering member.
     pub this: bool,
     /// Whether it leads.
     pub leader: bool,
-    /// Whether it was heard of lately.
+    /// Whether the member was heard from recently.
     pub reachable: bool,
     /// The last entry it is known to have; only the leader knows.
     pub matched_index: Option<u64>,
-    /// Whether it votes and never owns.
+    /// Whether the member is a witness, which votes but never becomes the owner.
     pub witness: bool,
-    /// Whether it votes, learns or leaves.
+    /// The member's voting status.
     pub standing: MemberStanding,
-    /// Where it listens for the others, when the log says so.
+    /// The member's replication address, if the log records it.
     pub address: Option<String>,
-    /// Whether it could serve, by its own account; `None` when it has not been heard lately.
+    /// The member's self-reported health; `None` without a recent report.
     pub fitness: Option<Fitness>,
-    /// Child SAs that it has yet to make ready for a takeover.
+    /// The number of Child SAs that the member has yet to prepare for a failover.
     pub unready_sas: u64,
-    /// The release of its program and what it can read and write, once it has told them.
+    /// The member's software release and supported feature level, once reported.
     pub told: Option<(String, u32)>,
     /// The usual round trip to it, in nanoseconds; `None` while it does not answer.
     pub round_trip_ns: Option<u64>,
@@ -382,7 +383,7 @@ pub struct SaListReply {
     pub ike_sas_total: usize,
     /// How many Child SAs there are.
     pub child_sas_total: usize,
-    /// What to ask for the next page, when there is one.
+    /// The query for the next page, if there is one.
     pub next: Option<SaQuery>,
 }
 
@@ -397,19 +398,19 @@ pub struct IkeSaReply {
     pub spi: IkeSpi,
     /// The configured connection.
     pub connection: String,
-    /// Where the peer is; known on the owner.
+    /// The peer's address; known on the owner.
     pub peer: Option<SocketAddr>,
-    /// Who the peer is; known on the owner.
+    /// The peer's identity; known on the owner.
     pub identity: String,
-    /// What the IKE SA does; known on the owner.
+    /// The state of the IKE SA; known on the owner.
     pub state: String,
-    /// Whether a successor could carry on with it.
+    /// Whether a successor could adopt the SA.
     pub takeover: TakeoverReadiness,
-    /// What a new owner does about it.
+    /// The action that a new owner takes for the SA.
     pub policy: TakeoverPolicy,
-    /// What its peer was refused of late, if anything; known on the owner.
+    /// The peer's most recent refusal, if any; known on the owner.
     pub refused: String,
-    /// The addresses that its peer has from a pool.
+    /// The addresses assigned to the peer from a pool.
     pub lease: Vec<IpAddr>,
 }
 
@@ -426,50 +427,51 @@ pub struct ChildSaReply {
     pub connection: String,
     /// The peer's tunnel end.
     pub peer: IpAddr,
-    /// Algorithm, extended sequence numbers and encapsulation, for people.
+    /// A human-readable description of the algorithm, extended sequence numbers and encapsulation.
     pub suite: String,
-    /// What of a packet is protected.
+    /// Tunnel or transport mode.
     pub mode: Mode,
-    /// Our side of the traffic.
+    /// The local traffic selectors.
     pub local: Vec<TrafficSelector>,
-    /// The peer's side of the traffic.
+    /// The remote traffic selectors.
     pub remote: Vec<TrafficSelector>,
-    /// The end of all outbound numbers granted so far.
+    /// The end of the outbound sequence numbers granted so far.
     pub outbound_granted_end: u64,
-    /// Inbound numbers at or below are refused.
+    /// Inbound sequence numbers at or below this value are refused.
     pub inbound_floor: u64,
-    /// The highest inbound number that may be accepted.
+    /// The highest inbound sequence number that may be accepted.
     pub inbound_horizon: u64,
-    /// Whether a successor could carry on with it.
+    /// Whether a successor could adopt the SA.
     pub takeover: TakeoverReadiness,
-    /// What a new owner does about it.
+    /// The action that a new owner takes for the SA.
     pub policy: TakeoverPolicy,
-    /// How certain its inbound numbers are since the last takeover; known on the owner.
+    /// The certainty of the inbound sequence numbers since the last failover; known on the owner.
     pub continuity: Option<Continuity>,
-    /// What it has carried since this member owns it; in a list of SAs on the owner.
+    /// The traffic counters since this member became the owner; present only in the owner's SA
+    /// list.
     pub traffic: Option<SaInfo>,
 }
 
-/// Whether a successor could carry on with an SA.
+/// An SA's readiness for a failover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TakeoverReadiness {
-    /// Whether it could.
+    /// Whether a successor could adopt the SA.
     pub ready: bool,
-    /// Why, or why not.
+    /// The explanation.
     pub reason: String,
 }
 
 /// The targets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TargetListReply {
-    /// In the order of their ids.
+    /// The targets in ID order.
     pub targets: Vec<TargetReply>,
 }
 
 /// One target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetReply {
-    /// Which one.
+    /// The target's ID.
     pub id: TargetId,
     /// Its configured name.
     pub name: String,
@@ -477,55 +479,58 @@ pub struct TargetReply {
     pub address: IpAddr,
     /// Its configured weight.
     pub weight: u32,
-    /// Whether it gets no new connections by the operator's wish.
+    /// Whether the operator is draining the target.
     pub draining: bool,
-    /// Seconds until the deadline of its drain, if the drain has one; 0 once the deadline has passed.
+    /// Seconds until the deadline of its drain, if the drain has one; 0 once the deadline has
+    /// passed.
     pub drain_deadline_s: Option<u64>,
-    /// Its station address, when ARP has told it.
+    /// The target's MAC address, if resolved.
     pub mac: Option<MacAddr>,
     /// Whether it answers ARP.
     pub up: bool,
-    /// How packets are delivered to it.
+    /// The packet delivery method.
     pub delivery: Delivery,
-    /// The member on whose host it runs, if it is one's.
+    /// The member on whose host the target runs, if any.
     pub member: Option<MemberId>,
-    /// Whether it knows who owns the common address.
+    /// The state of the owner announcement to the target.
     pub notice: NoticeState,
     /// Whether it should have acknowledged by now.
     pub overdue: bool,
-    /// How often it refused what this member told it.
+    /// The number of this member's owner announcements that the target refused.
     pub refused: u64,
-    /// How it is by its own account, when it said so lately.
+    /// The target's own health report, if recent.
     pub report: Option<TargetReport>,
-    /// Whether it serves as this member found by asking; `None` where it does not ask or has no answer yet.
+    /// The result of this member's health check; `None` if there is no check or no result yet.
     pub serves: Option<bool>,
-    /// Whether it may get new connections, by its health and its acknowledgement, or because the cluster fails open.
+    /// Whether the target may get new flows, because of its health and acknowledgement or because
+    /// the cluster fails open.
     pub open: bool,
-    /// Connections it was given since this member is the owner; 0 on others.
+    /// The number of flows assigned to the target since this member became the owner; 0 on other
+    /// members.
     pub connections: u64,
 }
 
-/// A page of the connections and where they go.
+/// A page of flows and their targets.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct FlowListReply {
-    /// The connections with the worker each is on.
+    /// The flows, each with its worker.
     pub flows: Vec<FlowReply>,
-    /// How many there are, those of earlier pages included; known with the last page.
+    /// The total number of flows, including earlier pages; known on the last page.
     pub total: Option<usize>,
     /// Whether there are more.
     pub truncated: bool,
     /// Workers that did not answer in time.
     pub silent_workers: Vec<u32>,
-    /// What to ask for the next page, when there is one and more are wanted.
+    /// The query for the next page, if there is one and more flows are wanted.
     pub next: Option<FlowQuery>,
 }
 
-/// One connection.
+/// One flow.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FlowReply {
     /// The worker it is on.
     pub worker: u32,
-    /// What the worker knows of it.
+    /// The worker's data about the flow.
     pub flow: FlowInfo,
     /// The name of its target, when it is configured.
     pub target: String,
@@ -533,7 +538,7 @@ pub struct FlowReply {
     pub local: bool,
 }
 
-/// The ownership that a handover led to; its epoch names the operation.
+/// Builds the reply to a switchover. The new owner's epoch is the operation ID.
 impl From<Owner> for DoneReply {
     fn from(owner: Owner) -> Self {
         let Epoch(epoch) = owner.epoch;

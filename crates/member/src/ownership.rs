@@ -1,4 +1,5 @@
-//! Law 1: taking the common address, and letting it go.
+//! Takes and gives up ownership of the common address. This module enforces invariant 1: only the
+//! owner with a valid lease may send.
 
 pub(crate) mod readiness;
 pub(crate) mod suspicion;
@@ -14,47 +15,48 @@ use holdfast_cluster::{Command, MemberId, Owner};
 use holdfast_packet::Nanos;
 use holdfast_replica::Continuity;
 
-/// What this member is to the common address.
+/// This member's ownership state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stance {
-    /// Another member leads, or nobody.
+    /// This member is not the leader.
     Standby,
     /// This member leads and is not the owner yet.
     Claiming {
-        /// What it will be.
+        /// The ownership being claimed.
         owner: Owner,
         /// Whether the claim is in the log.
         proposed: bool,
-        /// The owner before, once the claim is applied.
+        /// The previous owner, once the claim is applied.
         applied: Option<Option<Owner>>,
     },
-    /// This member is the owner. It speaks while the lease lasts.
+    /// This member is the owner. It may send while its lease is valid.
     Owning {
-        /// As what.
+        /// The ownership.
         owner: Owner,
-        /// Whether the lease was found ended.
+        /// Whether the lease was found to have expired.
         lapsed: bool,
     },
 }
 
-/// What this member is to the common address, and what it remembers of who owned it. Only this folder looks into it.
+/// This member's ownership state, and its knowledge of the current owner.
 #[derive(Debug)]
 pub(crate) struct Ownership {
     stance: Stance,
-    /// When this member learnt who owns.
+    /// The time at which this member learned of the current owner.
     since: Option<Nanos>,
-    /// What the workers were told last.
+    /// The lease end last published to the workers.
     lease_published: Nanos,
-    /// Whether the claim that is under way, or was applied last, is for keys that nobody used before.
+    /// Whether the pending or last applied claim retires all existing keys.
     claimed_anew: bool,
-    /// This owner has told that nobody could take over from it.
+    /// Whether this owner has logged that no standby could take over.
     alone: bool,
     suspicion: Suspicion,
     jitter_seed: u64,
 }
 
 impl Ownership {
-    /// The seed spreads what is done for many peers; it must be new at every start.
+    /// Creates the state of a standby. The seed adds jitter to work done for many peers, and must
+    /// be fresh at every start.
     pub(crate) fn new(jitter_seed: u64) -> Self {
         Self {
             stance: Stance::Standby,
@@ -67,7 +69,7 @@ impl Ownership {
         }
     }
 
-    /// What this member is, while it is the owner.
+    /// Returns this member's ownership, if it is the owner.
     pub(crate) const fn owner(&self) -> Option<Owner> {
         match self.stance {
             Stance::Standby | Stance::Claiming { .. } => None,
@@ -75,7 +77,7 @@ impl Ownership {
         }
     }
 
-    /// What this member is or is about to be, when it leads.
+    /// Returns the ownership that this member has or is claiming.
     pub(crate) const fn claim(&self) -> Option<Owner> {
         match self.stance {
             Stance::Standby => None,
@@ -83,29 +85,29 @@ impl Ownership {
         }
     }
 
-    /// Whether this member is to claim the address and the log has not taken that yet.
+    /// Returns whether this member's ownership claim still has to be proposed.
     pub(crate) const fn wants_proposal(&self) -> bool {
         matches!(self.stance, Stance::Claiming { proposed: false, .. })
     }
 
-    /// When this member learnt who owns.
+    /// Returns the time at which this member learned of the current owner.
     pub(crate) const fn since(&self) -> Option<Nanos> {
         self.since
     }
 
-    /// This member learns now who owns.
+    /// Records that this member has just learned of the current owner.
     pub(crate) const fn note_owner(&mut self, now: Nanos) {
         self.since = Some(now);
     }
 
-    /// The transport lost a member.
+    /// Records that the connection to a member was lost.
     pub(crate) fn connection_lost(&mut self, now: Nanos, member: MemberId) {
         self.suspicion.connection_lost(now, member);
     }
 }
 
 impl Member {
-    /// This member was elected in the present term.
+    /// Starts claiming ownership after this member was elected leader.
     pub(crate) fn begin_claim(&mut self, now: Nanos) {
         let owner = self.replica.owner_claim();
         if self.ownership.claim() == Some(owner) {
@@ -116,7 +118,7 @@ impl Member {
         self.propose_retry = Nanos::ZERO;
     }
 
-    /// An ownership was applied: ours, or somebody's.
+    /// Handles an applied change of owner, whether to this member or another.
     pub(crate) fn on_owner_changed(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>) {
         self.ownership.note_owner(now);
         match &mut self.ownership.stance {
@@ -131,7 +133,7 @@ impl Member {
         }
     }
 
-    /// Takes the next step towards owning, and notices when the lease comes and goes.
+    /// Advances the ownership claim, and handles the loss and return of the lease.
     pub(crate) fn advance_ownership(&mut self, now: Nanos) {
         self.review_succession(now);
         let lease = self.replica.lease_until(now);
@@ -182,9 +184,10 @@ impl Member {
         }
     }
 
-    /// The claim is applied and the lease is valid: carry on where the predecessor ended.
+    /// Starts serving where the previous owner stopped, once the claim is applied and the lease is
+    /// valid.
     ///
-    /// A term has one ownership at most, so each granted range goes to a worker once.
+    /// A term has at most one ownership, so each granted range goes to a worker only once.
     fn take_ownership(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>, until: Nanos) {
         self.ownership.stance = Stance::Owning { owner, lapsed: false };
         self.succession.keep_frames();
@@ -194,7 +197,8 @@ impl Member {
         self.tables.begin_ownership(now, (&self.config, self.replica.state()), inherited);
         self.publish(now, true);
         self.publish_lease(until);
-        // After the lease: without one they would drop what they kept.
+        // This must follow the lease, because workers without a lease would drop the frames they
+        // buffered.
         self.serve_when_filled();
         self.begin_announcing(now);
         self.begin_dialling(now);
@@ -208,8 +212,7 @@ impl Member {
         }
     }
 
-    /// Ends whatever this member was to the address: the lease first, then everything that rests
-    /// upon it.
+    /// Gives up the ownership or claim: first the lease, then everything that depends on it.
     pub(crate) fn relinquish(&mut self, now: Nanos, cause: LossCause) {
         self.forget_settings_change();
         let before = std::mem::replace(&mut self.ownership.stance, Stance::Standby);
@@ -225,7 +228,7 @@ impl Member {
         self.event(MemberEvent::OwnershipLost { owner, cause });
     }
 
-    /// Tells the workers when the lease ends, when they do not know it yet.
+    /// Publishes the end of the lease to the workers, if it changed.
     pub(crate) fn publish_lease(&mut self, until: Nanos) {
         if self.ownership.lease_published != until {
             self.ownership.lease_published = until;
@@ -233,7 +236,7 @@ impl Member {
         }
     }
 
-    /// Whether this member is the owner by the records, with or without a lease.
+    /// Returns whether this member is the owner, with or without a valid lease.
     pub(crate) fn is_owner(&self) -> bool {
         self.ownership.owner().is_some()
     }

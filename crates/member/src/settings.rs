@@ -1,20 +1,22 @@
-//! The configuration that all members share: put to everybody, in force once all who run can use it, and used here.
+//! The shared configuration. A change is proposed to all members and takes effect once every
+//! running member can use it.
 //!
 //! ```text
-//!   operator --> wish --> edits --(not the owner)--> order to the owner
-//!                           |                              |
-//!                           +--(owner)--> Propose <--------+
-//!                                            |
-//!       every member: ReadSettings --> shell --> SettingsRead --> verdict, told in its bulletins
-//!                                            |
-//!                        owner: all who run can use it --> Activate        one cannot --> Withdraw
-//!                                            |
+//!   operator --> request --> edits --(not the owner)--> forward to the owner
+//!                              |                              |
+//!                              +--(owner)--> Propose <--------+
+//!                                               |
+//!       every member: ReadSettings --> shell --> SettingsRead --> verdict in status messages
+//!                                               |
+//!                   owner: all running members accept --> Activate    one rejects --> Withdraw
+//!                                               |
 //!       every member: ReadSettings --> shell --> SettingsRead --> used from now on
 //! ```
 //!
-//! Texts are read by the shell, where there is time. A member that was away reads what is in force when it is back,
-//! and is no successor while it cannot use it. What a change forbids ends: Child SAs outside of their connection's
-//! selectors, IKE SAs of connections that are gone; nothing else is torn.
+//! The I/O shell parses the texts outside the time-critical thread. A member that was down reads
+//! the active revision when it returns, and is not eligible as a successor while it cannot use that
+//! revision. SAs that a change forbids are closed: Child SAs outside their connection's selectors,
+//! and IKE SAs of removed connections. Other SAs stay up.
 
 pub(crate) mod order;
 pub(crate) mod plan;
@@ -35,91 +37,93 @@ use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 use usage::Sweep;
 
-/// What a text is read for.
+/// The reason for parsing a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadingPurpose {
-    /// An operator wants to know what a change would do.
+    /// An operator wants a preview of a change.
     Plan {
-        /// The shell's name for the question.
+        /// The request ID, chosen by the shell.
         operator: u64,
     },
-    /// It is put to the members under this number.
+    /// The configuration is the proposal with this number.
     Proposal(u64),
-    /// It is in force as this revision.
+    /// The configuration is the active revision with this number.
     InForce(u64),
 }
 
-/// What one member says of a proposal.
+/// One member's verdict on a proposed configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
     /// The number of the proposal; 0 for none.
     pub(crate) proposal: u64,
-    /// Why the member cannot use it; empty when it can.
+    /// The reason why the member cannot use the proposal; empty if it can.
     pub(crate) problem: String,
 }
 
-/// Who waits for a change.
+/// The party that awaits the result of a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Requester {
-    /// An operator of this member, with a remark that is appended to the answer if the change succeeds.
+    /// An operator of this member, with a remark that is appended to the answer if the change
+    /// succeeds.
     Operator(u64, String),
-    /// Another member, for its operator: the number is that member's.
+    /// Another member, on behalf of its operator, with that member's request number.
     Member(MemberId, u64),
-    /// Nobody: the cluster takes the members' files.
+    /// Nobody, as when the cluster imports the members' local files.
     Nobody,
 }
 
-/// A change that this owner sees through.
+/// A change that this owner is carrying out.
 #[derive(Debug)]
 struct Change {
     requester: Requester,
     generation: u64,
-    /// Why it is given up.
+    /// The reason why the change is being withdrawn.
     reason: Option<String>,
 }
 
-/// What this member knows of the shared configuration beside the log. Only this folder changes it.
+/// This member's non-replicated state about the shared configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Keeper {
     started: Nanos,
-    /// What the shell was given to read last: the revision in force, and the number of a proposal.
+    /// The active revision and the proposal number that the shell was last asked to parse.
     asked: (u64, u64),
     /// The revision that is used here.
     used: u64,
-    /// Why the one in force cannot be used here.
+    /// The reason why this member cannot use the active revision.
     unusable: Option<String>,
-    /// What of it waits for the next start of this member.
+    /// The changed sections that take effect at this member's next start.
     at_next_start: Vec<String>,
     verdict: Verdict,
-    /// What the others said last.
+    /// The latest verdicts of the other members.
     verdicts: BTreeMap<MemberId, Verdict>,
     change: Option<Change>,
-    /// The number of the present proposal, since when it is waited for, and whether its end is on its way into the log.
+    /// The current proposal's number, when the wait for verdicts began, and whether its outcome has
+    /// been proposed.
     proposal: Option<(Option<u64>, Nanos, bool)>,
-    /// The revision on trial, and when it goes back.
+    /// The unconfirmed revision, and the time of its rollback.
     trial: Option<(u64, Nanos)>,
     /// Revisions that this member saw as a proposal or as the end of a trial, and does not use yet.
     watched: BTreeSet<u64>,
     orders: order::Orders,
     plans: plan::Plans,
     sweep: Sweep,
-    /// When the members' files may be proposed again.
+    /// The earliest time at which the local files may be proposed again.
     files_due: Nanos,
     due: Nanos,
 }
 
 impl Keeper {
-    /// A member that was started with the settings of revision `used`; 0 for those of its own file.
+    /// Creates the state of a member started with revision `used`; 0 means its local file.
     pub(crate) fn new(now: Nanos, used: u64) -> Self {
         Self { started: now, asked: (used, 0), used, ..Self::default() }
     }
 
-    /// What this member says of the proposal, for its bulletins.
+    /// Returns this member's verdict on the proposal, for its status messages.
     pub(crate) const fn verdict(&self) -> &Verdict {
         &self.verdict
     }
 
-    /// Another member said so in its bulletin.
+    /// Records the verdict from another member's status message.
     pub(crate) fn heard(&mut self, now: Nanos, from: MemberId, verdict: Verdict) {
         let before = self.verdicts.insert(from, verdict);
         if before.as_ref() != self.verdicts.get(&from) {
@@ -127,32 +131,32 @@ impl Keeper {
         }
     }
 
-    /// The log has news of it.
+    /// Schedules an immediate review, because the replicated configuration changed.
     pub(crate) const fn look_now(&mut self, now: Nanos) {
         self.due = now;
     }
 
-    /// Whether this member uses what is in force, or is about to.
+    /// Returns whether this member uses the active revision, or is about to.
     pub(crate) const fn is_usable(&self) -> bool {
         self.unusable.is_none()
     }
 
-    /// Why this member cannot use what is in force.
+    /// Returns the reason why this member cannot use the active revision.
     pub(crate) fn problem(&self) -> Option<&str> {
         self.unusable.as_deref()
     }
 
-    /// The sections of which this member uses those of before, until its next start.
+    /// Returns the changed sections that take effect at this member's next start.
     pub(crate) fn at_next_start(&self) -> &[String] {
         &self.at_next_start
     }
 
-    /// The revision that is used here.
+    /// Returns the revision that this member uses.
     pub(crate) const fn used(&self) -> u64 {
         self.used
     }
 
-    /// When something here has to be looked at.
+    /// Returns the time of the next review.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let waits = self.proposal.is_some() || self.trial.is_some() || self.change.is_some();
         let own = waits.then_some(self.due);
@@ -161,7 +165,7 @@ impl Keeper {
 }
 
 impl Member {
-    /// Has the shell read what is new in the log, and sees changes through where this member owns.
+    /// Asks the shell to parse new configurations and, on the owner, advances changes in progress.
     pub(crate) fn advance_settings(&mut self, now: Nanos) {
         self.expire_orders(now);
         if self.config.is_witness() {
@@ -182,14 +186,14 @@ impl Member {
         for command in steps.into_iter().flatten() {
             let entry = Command::Settings { owner, command };
             if self.replica.propose(now, &entry).is_err() {
-                // Whatever it was is asked for again with the next look.
+                // The next review proposes the step again.
                 self.settings.proposal = None;
             }
         }
         self.take_the_files(now);
     }
 
-    /// Gives the shell whatever text it has not read yet.
+    /// Asks the shell to parse the active revision and the proposal, if they are new.
     fn read_settings(&mut self) {
         let settings = std::sync::Arc::clone(self.replica.state().settings());
         let generation = settings.generation();
@@ -215,7 +219,7 @@ impl Member {
         }
     }
 
-    /// The shell has read a text.
+    /// Handles a configuration that the shell has parsed.
     pub(crate) fn on_settings_read(
         &mut self,
         now: Nanos,
@@ -247,7 +251,8 @@ impl Member {
         }
     }
 
-    /// What becomes of the present proposal, when that is known.
+    /// Returns the command that activates or withdraws the current proposal, once its outcome is
+    /// known.
     fn end_of_proposal(&mut self, now: Nanos) -> Option<SettingsCommand> {
         let settings = std::sync::Arc::clone(self.replica.state().settings());
         let Some(proposal) = settings.proposal() else {
@@ -283,7 +288,8 @@ impl Member {
         })
     }
 
-    /// Whether all who run can use a proposal; `None` while one has not said.
+    /// Returns whether all running members can use a proposal, or `None` while a verdict is
+    /// outstanding.
     fn judgement(&self, now: Nanos, proposal: u64, since: Nanos) -> Option<Result<(), String>> {
         if mutated(Mutation::SettingsUnread) {
             return Some(Ok(()));
@@ -296,7 +302,8 @@ impl Member {
             } else if self.succession.fitness_of(now, id).is_some() {
                 self.settings.verdicts.get(&id)
             } else {
-                // It reads the configuration when it is back, and is no successor before.
+                // An absent member reads the configuration when it returns, and is not a successor
+                // until then.
                 continue;
             };
             match verdict.filter(|verdict| verdict.proposal == proposal) {
@@ -319,7 +326,8 @@ impl Member {
         }
     }
 
-    /// A revision that nobody confirmed in time goes back. An owner that takes over counts anew.
+    /// Returns the command that rolls back a revision that was not confirmed in time. A new owner
+    /// restarts the timer.
     fn end_of_trial(&mut self, now: Nanos) -> Option<SettingsCommand> {
         let settings = self.replica.state().settings();
         let generation = settings.generation();
@@ -334,13 +342,14 @@ impl Member {
         if now < end {
             return None;
         }
-        // Asked for again, should it not be taken.
+        // Retry later in case the command is not committed.
         self.settings.trial = Some((generation, now.plus_ms(limits::SETTINGS_PATIENCE_MS)));
         Some(SettingsCommand::Revert { generation, unix_s: self.unix_s(now) })
     }
 
-    /// The first revision is what the members' files say, where they agree. What some of them lack is taken all the
-    /// same, or its peers would lose their service with the next takeover: a person is asked about it.
+    /// Imports the members' local files as the first revision, if they agree. Entries that some
+    /// files lack are imported too, because their peers would otherwise lose service at the next
+    /// failover. An operator must then confirm the revision.
     fn take_the_files(&mut self, now: Nanos) {
         let settings = self.replica.state().settings();
         let is_first = settings.generation() == 0 && settings.proposal().is_none();
@@ -370,7 +379,7 @@ impl Member {
         self.begin_settings_change(now, Requester::Nobody, 1, &edits, occasion);
     }
 
-    /// Puts a change to the members. Here this member owns.
+    /// Proposes a configuration change to the members. Runs on the owner.
     pub(crate) fn begin_settings_change(
         &mut self,
         now: Nanos,
@@ -393,7 +402,8 @@ impl Member {
             let why = "someone else changed the configuration while this change was being prepared";
             return self.answer_requester(requester, Err(not_now(why)));
         }
-        // A member that is away gives no verdict, and could not parse the option when it comes back.
+        // A member that is away gives no verdict, and could not parse the option when it comes
+        // back.
         let level = self.level();
         let mut written = edits.iter().filter_map(|edit| {
             level::option_above(level, &edit.name, edit.to.as_ref()?.text().as_bytes())
@@ -420,7 +430,8 @@ impl Member {
             let command = SettingsCommand::Propose { generation, edits, is_last, occasion };
             if let Err(error) = self.replica.propose(now, &Command::Settings { owner, command }) {
                 let why = format!("the cluster cannot accept a change right now: {error}");
-                // The next change must wait until the parts in the log are withdrawn, or it would complete them.
+                // The next change must wait until the parts in the log are withdrawn, or it would
+                // complete them.
                 let reason = Some(why.clone());
                 let abandoned = Change { requester: Requester::Nobody, generation, reason };
                 self.settings.change = (place > 0).then_some(abandoned);
@@ -430,7 +441,7 @@ impl Member {
         self.settings.change = Some(Change { requester, generation, reason: None });
     }
 
-    /// Any other step that somebody waits for. Here this member owns.
+    /// Proposes the confirmation of a revision on behalf of `requester`. Runs on the owner.
     fn begin_settings_step(&mut self, now: Nanos, requester: Requester, command: SettingsCommand) {
         let (SettingsCommand::Confirm(generation), Some(owner), None) =
             (&command, self.ownership.owner(), &self.settings.change)
@@ -451,7 +462,7 @@ impl Member {
         }
     }
 
-    /// A step of a change was applied, or refused.
+    /// Answers the requester if an applied or refused step ends the change in progress.
     pub(crate) fn on_settings_step(&mut self, command: &SettingsCommand, refusal: Option<String>) {
         let Some(change) = &self.settings.change else { return };
         let (requester, generation) = (change.requester.clone(), change.generation);
@@ -478,7 +489,7 @@ impl Member {
                 SettingsCommand::Propose { generation: it, .. } | SettingsCommand::Confirm(it),
                 Some(why),
             ) if *it == generation => Err(not_now(&why)),
-            // With it went whatever was put to the members on top of it.
+            // A rollback also cancels any proposal based on the rolled-back revision.
             (SettingsCommand::Revert { .. }, None) => Err(not_now(
                 "this change was cancelled, because the revision on which it was based was not confirmed in time and was rolled back",
             )),
@@ -488,7 +499,8 @@ impl Member {
         self.answer_requester(requester, outcome);
     }
 
-    /// This member owns no more: whoever leads next sees the proposal through, and nobody here knows how.
+    /// Fails the pending change when this member loses ownership. The next owner decides the
+    /// proposal's outcome.
     pub(crate) fn forget_settings_change(&mut self) {
         if let Some(change) = self.settings.change.take() {
             let refused = RefusedReply {
@@ -519,7 +531,8 @@ impl Member {
     }
 }
 
-/// The advice that comes with a temporary refusal. Members of other releases compare it, so it must not change.
+/// The advice that comes with a temporary refusal. Members of other releases compare it, so it must
+/// not change.
 const TRY_AGAIN: &str = "try again in a moment";
 
 impl RefusedReply {
@@ -548,14 +561,14 @@ fn not_now(why: &str) -> RefusedReply {
     }
 }
 
-/// No longer than a note may be.
+/// Truncates a note to the maximum length.
 fn shortened(mut note: String) -> String {
     let end = note.floor_char_boundary(holdfast_cluster::limits::SETTINGS_NOTE_BYTES_MAX);
     note.truncate(end);
     note
 }
 
-/// Edits in groups that fit into one entry of the log each; one group at least.
+/// Splits edits into groups that each fit into one log entry. Returns at least one group.
 fn in_parts(edits: Vec<SettingEdit>) -> Vec<Vec<SettingEdit>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0_usize;
@@ -574,17 +587,17 @@ fn in_parts(edits: Vec<SettingEdit>) -> Vec<Vec<SettingEdit>> {
     parts
 }
 
-/// What the log says, with what this member makes of it.
+/// The replicated configuration, and this member's use of it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SettingsReply {
-    /// The settings, the change under way and the revisions before.
+    /// The settings, the change in progress and the earlier revisions.
     pub settings: std::sync::Arc<Settings>,
     /// The revision that this member uses; 0 for its own file.
     pub used: u64,
-    /// Why it cannot use the one in force.
+    /// The reason why this member cannot use the active revision.
     pub problem: Option<String>,
-    /// Sections that this member uses as they were, until its next start.
+    /// The changed sections that take effect at this member's next start.
     pub at_next_start: Vec<String>,
-    /// While the log has none: what this member's file says.
+    /// The contents of this member's local file, while there is no replicated configuration.
     pub of_file: SettingMap,
 }

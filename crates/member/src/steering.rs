@@ -1,8 +1,8 @@
 //! Steering: the settings that make a NIC deliver each ESP packet to the worker that has its SA.
 //!
-//! Where the NIC can match the low bits of the SPI, flow rules do that for any SA. Elsewhere the NIC gets a known RSS key
-//! and table, and IKE chooses SPIs that fit them (see [`RSS_KEY`]). Nothing here is required: the workers hand on what
-//! reaches the wrong one.
+//! Where the NIC can match the low bits of the SPI, flow rules do that for any SA. Elsewhere the
+//! NIC gets a known RSS key and table, and IKE chooses SPIs that fit them (see [`RSS_KEY`]).
+//! Nothing here is required: the workers hand on what reaches the wrong one.
 
 use holdfast_ike::{EspKinds, RSS_KEY};
 
@@ -19,8 +19,9 @@ pub struct RssLimits {
     pub key_bytes: u8,
     /// The size of the redirection table.
     pub table_entries: u16,
-    /// The kinds of ESP that are hashed by their addresses and, in UDP, also by their ports. A hash without the ports does
-    /// not count: placing SAs by it would put all peers behind one NAT on one worker.
+    /// The kinds of ESP that are hashed by their addresses and, in UDP, also by their ports. A hash
+    /// without the ports does not count: placing SAs by it would put all peers behind one NAT on
+    /// one worker.
     pub hashes: EspKinds,
     /// Whether the key is always [`RSS_KEY`].
     pub has_standard_key: bool,
@@ -46,8 +47,8 @@ pub trait SteeredNic {
     /// Returns the driver's refusal.
     fn set_rss_table(&mut self, queues: &[u16]) -> Result<(), Self::Error>;
 
-    /// Adds flow rules that choose among `queues` by the low bits of the SPI, for one kind of ESP and, if it is given,
-    /// one UDP destination port. Returns whether the driver accepted them.
+    /// Adds flow rules that choose among `queues` by the low bits of the SPI, for one kind of ESP
+    /// and, if it is given, one UDP destination port. Returns whether the driver accepted them.
     fn match_spi(&mut self, queues: u16, ipv6: bool, in_udp: bool, udp_port: Option<u16>) -> bool;
 }
 
@@ -56,13 +57,15 @@ pub trait SteeredNic {
 pub struct Steering<E> {
     /// The kinds of ESP that flow rules steer by SPI.
     pub by_spi: EspKinds,
-    /// The other kinds whose queue IKE can predict: the value for [`holdfast_ike::IkeConfig::hashed_esp`].
+    /// The other kinds whose queue IKE can predict: the value for
+    /// [`holdfast_ike::IkeConfig::hashed_esp`].
     pub by_hash: EspKinds,
     /// The driver's refusal of the RSS key or table.
     pub refusal: Option<E>,
 }
 
-/// Programs the outside NIC, which has been started with `queues` queues and receives ESP in UDP on `udp_port`.
+/// Programs the outside NIC, which has been started with `queues` queues and receives ESP in UDP on
+/// `udp_port`.
 pub fn steer<N: SteeredNic>(nic: &mut N, queues: u16, udp_port: u16) -> Steering<N::Error> {
     let none = EspKinds::default();
     if queues < 2 || !queues.is_power_of_two() {
@@ -75,7 +78,8 @@ pub fn steer<N: SteeredNic>(nic: &mut N, queues: u16, udp_port: u16) -> Steering
     };
     let plain = [false, true].map(|ipv6| nic.match_spi(queues, ipv6, false, None));
     let in_udp = [false, true].map(|ipv6| {
-        // The ice driver cannot match the port together with the SPI. The worker checks the port anyway.
+        // The ice driver cannot match the port together with the SPI. The worker checks the port
+        // anyway.
         nic.match_spi(queues, ipv6, true, Some(udp_port))
             || udp_port == ESP_UDP_PORT && nic.match_spi(queues, ipv6, true, None)
     });

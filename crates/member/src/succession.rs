@@ -1,14 +1,15 @@
-//! Who should own: fitness decides, then the configured preference, and neither makes it flap.
+//! Chooses the owner, first by health and then by configured preference, without flapping.
 //!
 //! ```text
-//!   this owner is unfit, another member is fit        hand over now
-//!   a preferred member is fit and has been for the    `takeback`: never | once nothing flows | now
-//!   hold-down time, and so long this one has owned
+//!   the owner is unhealthy, another member is healthy   switch over now
+//!   a preferred member has been healthy, and the owner  fail back as `takeback` says:
+//!   has been the owner, for the hold-down time          never | when idle | now
 //! ```
 //!
-//! Fit means: both ports have a link, all workers poll, [`health`] finds no fault, the tables are built, the SAs
-//! made ready and the neighbours known, and `[addresses]` are the owner's. To be handed to, a member must
-//! also be connected, have the log but for its last entries, and be near enough to keep a lease.
+//! A member is healthy ("fit") if both ports have a link, all workers poll, [`health`] finds no
+//! fault, its tables are built, its SAs are prepared, its neighbours are resolved, and its
+//! `[addresses]` match the owner's. A successor must also be connected, have all but the last few
+//! log entries, and have a low enough latency to keep a lease.
 
 pub(crate) mod alike;
 pub(crate) mod bulletin;
@@ -34,41 +35,43 @@ use holdfast_cluster::MemberId;
 use holdfast_datapath::Stations;
 use holdfast_packet::{Nanos, Side};
 
-/// Entries a successor may lack when a handover begins; leadership moves only once it has them.
+/// The number of log entries that a successor may lack when a switchover starts. Leadership moves
+/// only once it has them.
 const HANDOVER_LAG_MAX: u64 = 256;
 
-/// How this member stands among the others: what it and they have told of themselves, who should own, and how far a
-/// handover is. Only this folder looks into it.
+/// The health of this member and the others, and the state of any switchover.
 #[derive(Debug)]
 pub(crate) struct Succession {
     health: Health,
     fellows: Fellows,
     handover: Option<Handover>,
-    /// Since when the workers pass frames on, if they may still do.
+    /// The time at which the workers started relaying frames to a successor, if they may still be
+    /// doing so.
     passing_on: Option<Nanos>,
-    /// What this member promised before it started may bind it until then.
+    /// The time until which a lease promise made before the restart may still bind this member.
     quarantine_until: Nanos,
-    /// Its tables were built and its neighbours known, once in this boot. Whether its SAs are ready is asked anew each
-    /// time.
+    /// Whether the tables were built and the neighbours resolved at some time since startup. SA
+    /// readiness is checked separately each time.
     warm: bool,
-    /// The time until which this member may wait for its first health check results, and whether it does.
+    /// The time until which this member may wait for its first health check results, and whether it
+    /// does.
     first_checks_until: Nanos,
     awaits_checks: bool,
-    /// Whether an owner has told where the neighbours are.
+    /// Whether an owner has sent its list of neighbours.
     owner_has_told: bool,
-    /// What the others were told last, and when they are told again.
+    /// The health last reported to the other members, and the time of the next report.
     fitness_told: Option<Fitness>,
     next_bulletin: Nanos,
-    /// What the others' configuration files say otherwise than this member's.
+    /// The differences between this member's configuration and the other members'.
     agreement: Agreement,
-    /// When it is next looked whether another member should own.
+    /// The time of the next check whether another member should be the owner.
     next_succession: Nanos,
-    /// The earliest time at which an owner that still serves may hand over, to a preferred member or for a partial
-    /// fault.
+    /// The earliest time at which an owner that still serves may hand over, to a preferred member
+    /// or for a partial fault.
     next_optional_handover: Nanos,
     /// Handovers that have failed since the last one succeeded.
     failed_handovers: u32,
-    /// Packets the workers had treated when some last passed, and when that was.
+    /// The workers' latest packet count, and the time at which it last changed.
     traffic_seen: u64,
     last_traffic: Nanos,
     storage_failure: Option<StorageFailure>,
@@ -79,7 +82,6 @@ pub(crate) struct Succession {
 }
 
 impl Succession {
-    /// Nobody was heard yet.
     pub(crate) fn new(now: Nanos, config: &MemberConfig, seed: u64) -> Self {
         Self {
             health: Health::new(now, config, seed),
@@ -105,22 +107,23 @@ impl Succession {
         }
     }
 
-    /// This member goes by another configuration.
+    /// Updates the configuration digests after a configuration change.
     pub(crate) fn follow(&mut self, config: &MemberConfig, connections: Option<alike::Entries>) {
         self.agreement.follow(config, connections);
     }
 
-    /// A worker stopped polling or polls again.
+    /// Records that a worker stopped or resumed polling.
     pub(crate) fn note_worker(&mut self, worker: u32, stalled: bool) {
         self.health.set_worker(worker, stalled);
     }
 
-    /// A port lost or regained its link.
+    /// Records that a port lost or regained its link.
     pub(crate) fn note_port(&mut self, side: Side, up: bool) {
         self.health.set_port(side, up);
     }
 
-    /// Records that more frames arrive than the workers can process, so lost probes say nothing about the network.
+    /// Records that more frames arrive than the workers can process, so lost probes say nothing
+    /// about the network.
     pub(crate) const fn note_overload(&mut self, now: Nanos, side: Side) {
         self.health.note_overload(now, side);
     }
@@ -132,80 +135,82 @@ impl Succession {
         }
     }
 
-    /// Returns whether this member's port on a side works well enough to judge whether its neighbours answer.
+    /// Returns whether this member's port on a side works well enough to judge whether its
+    /// neighbours answer.
     pub(crate) fn hears_neighbours(&self, side: Side) -> bool {
         let deaf = [Fault::Silent(side), Fault::HostsSilent(side)];
         self.health.is_up(side) && !deaf.into_iter().any(|it| self.health.faults().contains(it))
     }
 
-    /// An owner has told where the neighbours are.
+    /// Records that an owner has sent its list of neighbours.
     pub(crate) const fn note_neighbours_told(&mut self) {
         self.owner_has_told = true;
     }
 
-    /// Another member tells how it is. True when its stations are new.
+    /// Records another member's status message. Returns true if its MAC addresses are new.
     pub(crate) fn note_bulletin(&mut self, now: Nanos, from: MemberId, news: Bulletin) -> bool {
         self.fellows.heard(now, from, news)
     }
 
-    /// Has the others told at once how this member is.
+    /// Schedules an immediate status message to the other members.
     pub(crate) const fn tell_now(&mut self, now: Nanos) {
         self.next_bulletin = now;
     }
 
-    /// This member owns again: its workers pass nothing on.
+    /// Records that this member is the owner again, so its workers no longer relay frames.
     pub(crate) const fn keep_frames(&mut self) {
         self.passing_on = None;
     }
 
-    /// Whether a port has a link.
+    /// Returns whether a port has a link.
     pub(crate) fn is_port_up(&self, side: Side) -> bool {
         self.health.is_up(side)
     }
 
-    /// Workers that do not poll.
+    /// Returns the workers that have stopped polling.
     pub(crate) fn stalled_workers(&self) -> impl Iterator<Item = u32> {
         self.health.stalled()
     }
 
-    /// Whether what this member promised before it started may bind it still.
+    /// Returns whether a lease promise made before the restart may still bind this member.
     pub(crate) fn is_quarantined(&self, now: Nanos) -> bool {
         now < self.quarantine_until
     }
 
-    /// Whether a handover by this member is under way.
+    /// Returns whether this member is handing over ownership.
     pub(crate) const fn is_handing_over(&self) -> bool {
         self.handover.is_some()
     }
 
-    /// Whether numbers are settled for a successor, or about to be: nothing more is asked for.
+    /// Returns whether the final sequence numbers are being recorded for a successor. No more
+    /// grants are requested then.
     pub(crate) fn is_settling(&self) -> bool {
         self.handover.as_ref().is_some_and(Handover::is_settling)
     }
 
-    /// How another member is, unless it has been silent for long.
+    /// Returns another member's health, unless its last report is too old.
     pub(crate) fn fitness_of(&self, now: Nanos, member: MemberId) -> Option<Fitness> {
         self.fellows.fitness(now, member)
     }
 
-    /// How many Child SAs another member has yet to make ready, as it said last.
+    /// Returns the number of Child SAs that another member last reported as not yet prepared.
     pub(crate) fn unready_sas_of(&self, member: MemberId) -> u64 {
         self.fellows.unready_sas(member)
     }
 
-    /// Whether a member runs a release that does not tell standbys where the neighbours are.
+    /// Returns whether a member runs a release that does not send its neighbours to the standbys.
     pub(crate) fn is_of_earlier_release(&self, member: MemberId) -> bool {
         self.fellows.is_of_earlier_release(member)
     }
 
-    /// The stations of all other members.
+    /// Returns the MAC addresses of all other members.
     pub(crate) fn stations(&self) -> Vec<Stations> {
         self.fellows.all_stations()
     }
 }
 
 impl Member {
-    /// How this member is.
+    /// Returns this member's health.
     pub(crate) fn own_fitness(&self) -> Fitness {
         Fitness {
             outside_up: self.succession.health.is_up(Side::Outside),
@@ -226,13 +231,13 @@ impl Member {
         }
     }
 
-    /// Tells the others how this member is, at every change and now and then.
+    /// Sends this member's status to the other members, periodically and on every change.
     pub(crate) fn send_bulletins(&mut self, now: Nanos) {
         if self.replica.is_witness(self.config.id) {
             return;
         }
         if self.succession.next_bulletin <= now && !self.succession.warm {
-            // Where nobody leads nobody can tell where the neighbours are.
+            // Without a leader, no list of neighbours will arrive.
             let told = self.succession.owner_has_told || self.networks.are_warm();
             self.succession.warm = !self.succession.is_quarantined(now)
                 && self.tables.is_published()
@@ -272,7 +277,7 @@ impl Member {
         }
     }
 
-    /// What the others are to know beside how this member is.
+    /// Returns the extended fields of this member's status message.
     fn particulars(&self, now: Nanos) -> Particulars {
         Particulars {
             sent: Some(now),
@@ -285,7 +290,7 @@ impl Member {
         }
     }
 
-    /// Another member speaks beside the replication.
+    /// Handles a message from another member that is not part of the replication protocol.
     pub(crate) fn on_member_message(&mut self, now: Nanos, from: MemberId, bytes: &[u8]) {
         let known = from != self.config.id && self.replica.configuration().contains(from);
         let message = MemberMessage::decode(bytes).filter(|_| known);
@@ -297,11 +302,12 @@ impl Member {
                     self.tell(from, &MemberMessage::Echo { sent, digests });
                 }
                 if self.is_owner() && self.succession.fellows.is_new(from, &bulletin) {
-                    // Who has just started waits for word of the owner.
+                    // A member that has just started waits for the owner's status message.
                     self.succession.next_bulletin = now;
                 }
                 if self.is_owner() && self.succession.fellows.is_back(now, from) {
-                    // It may have been the owner, and have said so before it noticed: announce anew.
+                    // The returning member may have announced itself as the owner before it noticed
+                    // the failover.
                     self.networks.announce_anew(now);
                 }
                 if self.succession.note_bulletin(now, from, bulletin) {
@@ -347,7 +353,8 @@ impl Member {
         }
     }
 
-    /// Updates this member's probes and its count of lost members from another member's status message.
+    /// Updates this member's probes and its count of lost members from another member's status
+    /// message.
     fn note_health_of(&mut self, now: Nanos, from: MemberId, news: &Bulletin, more: &Particulars) {
         // An earlier release neither answers probes nor says that it stops on purpose.
         let Some(report) = &more.health else { return };
@@ -368,7 +375,8 @@ impl Member {
         }
     }
 
-    /// Notifies the other members that this member stops on purpose, so that they do not count it as lost.
+    /// Notifies the other members that this member stops on purpose, so that they do not count it
+    /// as lost.
     pub(crate) fn say_leaving(&mut self) {
         for to in self.replica.configuration().members() {
             if self.succession.fellows.probes(to) {
@@ -377,15 +385,15 @@ impl Member {
         }
     }
 
-    /// The member to hand over to: the one wished for if it is fit, else the most preferred fit one. One
-    /// whose `[addresses]` are not this owner's comes after all others.
+    /// Returns the member to hand over to: `wish` if it is eligible, otherwise the most preferred
+    /// healthy member. A member whose `[addresses]` differ from this owner's is the last choice.
     pub(crate) fn successor(&self, now: Nanos, wish: Option<MemberId>) -> Result<MemberId, String> {
         if let Some(wish) = wish.filter(|wish| !self.replica.configuration().contains(*wish)) {
             return Err(format!("there is no member {wish}"));
         }
         let candidates = self.candidates(now);
         let others = || candidates.iter().copied();
-        // Here this member goes on answering, and a lease may rest on it.
+        // In a switchover this member keeps answering, so it counts towards the successor's lease.
         let too_far = |id: MemberId| self.too_far_to_own(now, id, None);
         let hindrance = |id: MemberId| self.in_the_way_of(now, id).or_else(|| too_far(id));
         let fit = others().find(|id| hindrance(*id).is_none());
@@ -410,13 +418,13 @@ impl Member {
         })
     }
 
-    /// Why a member should not take over now; `None` when it may.
+    /// Returns the reason why a member should not take over now, or `None` if it may.
     pub(crate) fn in_the_way_of(&self, now: Nanos, id: MemberId) -> Option<String> {
         let unfit = || self.succession.fellows.fitness(now, id).filter(|fitness| !fitness.is_fit());
         self.disables(now, id).or_else(|| unfit().map(|fitness| fitness.to_string()))
     }
 
-    /// Why a member cannot take over at once; `None` when it can.
+    /// Returns the reason why a member cannot take over immediately, or `None` if it can.
     fn disables(&self, now: Nanos, id: MemberId) -> Option<String> {
         let status = self.replica.status();
         let progress = status.members.iter().find(|member| member.id == id);
@@ -443,7 +451,7 @@ impl Member {
         }
     }
 
-    /// All members, the one that should own first.
+    /// Returns all members, most preferred first.
     fn by_preference(&self) -> impl Iterator<Item = MemberId> {
         let members = self.replica.configuration().members();
         let preferred = &self.config.succession.preference;
@@ -453,7 +461,7 @@ impl Member {
         order.into_iter()
     }
 
-    /// An owner that should not own looks for one that should.
+    /// Starts a switchover if a healthier or preferred member should be the owner.
     pub(crate) fn review_succession(&mut self, now: Nanos) {
         if self.succession.handover.is_some() || self.ownership.claim().is_none() {
             return;
@@ -485,7 +493,7 @@ impl Member {
         }
     }
 
-    /// The member the policy wants as the owner instead of this one, when the time has come.
+    /// Returns the preferred member to fail back to, if the policy allows a failback now.
     fn preferred_successor(&self, now: Nanos) -> Option<MemberId> {
         let policy = &self.config.succession;
         let hold_down_ms = policy.hold_down_ms;
@@ -505,7 +513,7 @@ impl Member {
             .find(|id| self.in_the_way_of(now, *id).is_none())
     }
 
-    /// Packets the workers opened and sealed so far.
+    /// Records the workers' total packet count, to detect when the cluster is idle.
     pub(crate) fn on_traffic(&mut self, now: Nanos, packets: u64) {
         if self.succession.traffic_seen != packets {
             self.succession.traffic_seen = packets;
@@ -513,7 +521,8 @@ impl Member {
         }
     }
 
-    /// When a handover, a word to the others or the end without a disk is due.
+    /// Returns the next deadline for a switchover, a status message, a health review or the exit
+    /// after a disk failure.
     pub(crate) fn succession_due(&self) -> Option<Nanos> {
         let Succession { handover, next_bulletin, storage_failure, .. } = &self.succession;
         let tells = !self.replica.is_witness(self.config.id);

@@ -1,4 +1,4 @@
-//! The hosts that serve: what they are told, what they report, and which connection is where.
+//! The targets (backends): owner announcements, health reports and the placement of flows.
 
 pub(crate) mod notices;
 mod overflow;
@@ -14,8 +14,7 @@ use holdfast_datapath::Placement;
 use holdfast_packet::Nanos;
 use std::sync::Arc;
 
-/// What this member and its targets have told each other, and where their connections are. Only this folder looks into
-/// it.
+/// The state of this member's communication with the targets, and the placement of their flows.
 #[derive(Debug)]
 pub(crate) struct Targets {
     notices: Notices,
@@ -25,7 +24,8 @@ pub(crate) struct Targets {
 }
 
 impl Targets {
-    /// Nobody joined yet. The seed must be new at every start: a secret comes from it.
+    /// Creates the state with no target connected. The seed must be fresh at every start, because a
+    /// secret is derived from it.
     pub(crate) fn new(targets: &[TargetConfig], seed: &[u8; 32]) -> Self {
         Self {
             notices: Notices::new(targets),
@@ -35,53 +35,54 @@ impl Targets {
         }
     }
 
-    /// Other targets are configured. Those that stay keep what was heard of them.
+    /// Replaces the configured targets. Targets that remain keep their state.
     pub(crate) fn set_targets(&mut self, now: Nanos, targets: &[TargetConfig]) {
         self.notices.set_targets(now, targets);
     }
 
-    /// Where the connections are that this member takes over, and the weights of the targets in that table.
+    /// Returns the target weights and the flow placements that this member inherits from the
+    /// previous owner.
     pub(crate) fn inherit_connections(&mut self, now: Nanos) -> (&[(u64, u32)], Arc<Placement>) {
         self.placements.inherit(now)
     }
 
-    /// This member owns the address from now on: all targets are to be told.
+    /// Starts announcing this member as the owner to all targets.
     pub(crate) fn begin_ownership(&mut self, now: Nanos, epoch: Epoch) {
         self.notices.begin(now, epoch);
         self.mark_secret.forget_proposal();
     }
 
-    /// This member owns the address no more: no target is told anything.
+    /// Stops the owner announcements.
     pub(crate) fn end_ownership(&mut self) {
         self.notices.end();
     }
 
-    /// When a target is to be told something, or what it said is too old.
+    /// Returns the time at which the next announcement is due or a target's report expires.
     pub(crate) fn due(&self) -> Option<Nanos> {
         self.notices.due()
     }
 
-    /// When the owner looks where connections are.
+    /// Returns the time at which the owner next collects the flow placements.
     pub(crate) fn look_due(&self) -> Nanos {
         self.placements.due()
     }
 
-    /// What a target's own account means for new connections.
+    /// Returns a target's eligibility and weight for new flows.
     pub(crate) fn standing(&self, target: TargetId) -> Standing {
         self.notices.standing(target)
     }
 
-    /// Whether the program of a target is connected to this member.
+    /// Returns whether a target's agent is connected to this member.
     pub(crate) fn has_joined(&self, target: TargetId) -> bool {
         self.notices.has_joined(target)
     }
 
-    /// Everything about a target that the operator may want to know.
+    /// Returns a target's status for the operator.
     pub(crate) fn news(&self, now: Nanos, target: TargetId) -> Option<TargetNews> {
         self.notices.news(now, target)
     }
 
-    /// Names the list of connections that this member has; 0 for none.
+    /// Returns the ID of this member's flow placement list; 0 for none.
     pub(crate) const fn list_number(&self) -> u64 {
         self.placements.number()
     }

@@ -1,4 +1,4 @@
-//! What the workers have to say.
+//! Dispatches events from the workers.
 
 use crate::event::MemberEvent;
 use crate::member::Member;
@@ -22,7 +22,7 @@ impl Member {
                 self.tables.confirm(spi);
             }
             WorkerEvent::SequenceEnd { id } => {
-                // That the keys of all were spent at a takeover was told in one line.
+                // Keys retired at a failover were already logged, in one line for all SAs.
                 if !self.replica.state().child(id).is_some_and(|child| child.is_spent()) {
                     self.event(MemberEvent::SequenceEnd { spi: id });
                 }

@@ -1,4 +1,4 @@
-//! What each fault does to a world, and what ends it.
+//! Applies faults to a simulation and reverts them.
 
 use crate::plan::{Action, Difference, Fault};
 use crate::run::Run;
@@ -10,14 +10,14 @@ use holdfast_packet::Nanos;
 use holdfast_replica::Timing;
 use std::net::Ipv4Addr;
 
-/// Time between the requests of a peer that rushes.
+/// The interval between a peer's requests during `Action::Rush`.
 const RUSH_US: u64 = 200;
 
-/// What a login may take before its owner dies.
+/// The longest time for which a login runs before the owner is killed.
 const LOGIN_MS: u64 = 100;
 
 impl Run<'_> {
-    /// The member a fault is about.
+    /// Returns the member that a fault affects, and records it for `undo`.
     fn victim(&mut self, fault: &Fault) -> Option<MemberId> {
         let id = match &fault.action {
             Action::Kill(id)
@@ -117,7 +117,7 @@ impl Run<'_> {
         }
     }
 
-    /// Ends what [`Self::act`] began.
+    /// Reverts a fault that [`Self::act`] applied.
     pub(crate) fn undo(&mut self, fault: &Fault) {
         let victim = self.hit.get(&fault.number).copied();
         let interval_us = self.plan.interval_us;
@@ -144,7 +144,7 @@ impl Run<'_> {
             (Action::Far(id, _), _) => self.set_way(*id, None),
             (Action::AllDisks(_), _) => self.set_disks(DiskHealth::Good),
             (Action::WorkerStalled(id), _) => world.stall_worker(*id, 0, false),
-            // It may not have got so far: an operator looks after it.
+            // The member may not have exited yet, so restart it as an operator would.
             (Action::DiskFailed(id), _) => self.restart(*id, false),
             (Action::Isolate(_) | Action::IsolateOwner, Some(id)) => {
                 let others: Vec<MemberId> = world.nodes().map(|(id, _)| id).collect();
@@ -165,7 +165,8 @@ impl Run<'_> {
         }
     }
 
-    /// Has a peer log in anew, and kills the owner behind so many messages, or where it gets no further.
+    /// Starts a new login of a peer, and kills the owner after `messages` IKE messages or a
+    /// timeout.
     fn interrupt_login(&mut self, number: usize, messages: u64, fault: usize) {
         let now = self.world.now();
         let Some(peer) = self.world.peers_mut().get_mut(number) else { return };
@@ -174,7 +175,7 @@ impl Run<'_> {
         let is_there = |world: &World| {
             world.peers().get(number).is_none_or(|it| it.ike_messages() >= before + messages)
         };
-        // Whether it gets so far or not.
+        // The owner is killed even if the login stalls.
         let _ = self.world.run_until(LOGIN_MS, is_there);
         if let Some(owner) = self.world.owner() {
             self.hit.insert(fault, owner);
@@ -191,7 +192,7 @@ impl Run<'_> {
         self.world.node(id).map(|node| node.life())
     }
 
-    /// Stops a running member; others are worse off already.
+    /// Freezes or stalls a member, unless it is already stopped or dead.
     fn set_life(&mut self, id: MemberId, life: Life) {
         if self.life(id) == Some(Life::Running) {
             match life {
@@ -219,7 +220,7 @@ impl Run<'_> {
         }
     }
 
-    /// Keeps what is on these disks, to be put back later.
+    /// Saves copies of these members' disks for a later rollback.
     fn copy_disks(&mut self, fault: usize, ids: Vec<MemberId>) {
         let copies = ids.into_iter().map(|id| (id, self.world.copy_disk(id))).collect();
         self.copies.insert(fault, copies);
@@ -230,14 +231,16 @@ impl Run<'_> {
         copies.iter().for_each(|(id, _)| self.world.kill(*id));
         let ids: Vec<MemberId> = copies.iter().map(|(id, _)| *id).collect();
         if let [alone] = ids[..] {
-            // Who led when it acknowledged what it has lost notices, and it says so and ends.
+            // A leader may notice that the member has lost acknowledged entries. The member then
+            // reports this and exits.
             self.world.expect_end(alone);
         }
         copies.into_iter().for_each(|(id, copy)| self.world.put_back(id, copy));
         ids.into_iter().for_each(|id| self.restart(id, false));
     }
 
-    /// Restarts a member with another file; also one that is stopped, which would go on with the old one.
+    /// Restarts a member with a changed configuration file. A suspended member is restarted too,
+    /// because it would resume with the old file.
     fn rewrite(&mut self, id: MemberId, edit: fn(&mut MemberConfig)) {
         self.world.edit(id, edit);
         if self.life(id) != Some(Life::Dead) {
@@ -245,7 +248,7 @@ impl Run<'_> {
         }
     }
 
-    /// Has everything between a member and the others take longer, or no more.
+    /// Sets or removes an extra delay between a member and all other members.
     fn set_way(&mut self, id: MemberId, way_us: Option<u64>) {
         let others: Vec<MemberId> = self.world.nodes().map(|(id, _)| id).collect();
         for other in others.into_iter().filter(|other| *other != id) {
@@ -258,7 +261,7 @@ impl Run<'_> {
         }
     }
 
-    /// A new member takes the place of `leaving`, as an operator has it.
+    /// Replaces `leaving` with a new member, as an operator would.
     fn replace(&mut self, leaving: MemberId) {
         let Some(owner) = self.world.owner() else { return };
         let last = self.world.nodes().map(|(id, _)| id.0).max().unwrap_or(0);
@@ -274,7 +277,7 @@ impl Run<'_> {
     }
 }
 
-/// What somebody wrote into the file of one member only.
+/// Returns the edit that makes one member's configuration file differ from the others.
 fn edit(difference: Difference) -> fn(&mut MemberConfig) {
     match difference {
         Difference::Connection => |config| traffic_of(config).ike.connections.clear(),
@@ -296,7 +299,7 @@ fn edit(difference: Difference) -> fn(&mut MemberConfig) {
     }
 }
 
-/// Whether something ends it later.
+/// Returns whether an action lasts for a time and must be reverted.
 pub(crate) fn ends(action: &Action) -> bool {
     !matches!(
         action,

@@ -1,4 +1,4 @@
-//! Many seeds on many cores.
+//! Runs many seeds in parallel.
 
 use crate::outage::Outage;
 use crate::plan::Plan;
@@ -8,39 +8,39 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Failed seeds kept: the first ones tell.
+/// The maximum number of failed seeds recorded.
 const FAILED_MAX: usize = 100;
 
-/// How often progress is told.
+/// The interval between progress reports.
 const PROGRESS_MS: u64 = 1_000;
 
-/// Which seeds to run, and how.
+/// The range of seeds to run, and the options for running them.
 #[derive(Debug, Clone, Copy)]
 pub struct Campaign {
     /// The first seed.
     pub first: u64,
-    /// How many.
+    /// The number of seeds.
     pub seeds: u64,
-    /// On how many threads.
+    /// The number of threads.
     pub jobs: usize,
-    /// The law that is broken on purpose.
+    /// A bug to inject on purpose.
     pub mutation: Option<Mutation>,
 }
 
-/// What a campaign showed.
+/// The results of a campaign.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
-    /// Seeds run.
+    /// The number of seeds run.
     pub seeds: u64,
-    /// Seeds that failed.
+    /// The number of seeds that failed.
     pub failures: u64,
-    /// The first of them, with what was broken first.
+    /// The first failed seeds, each with its first failure.
     pub failed: Vec<(u64, String)>,
-    /// Things that happened.
+    /// The total number of simulation steps.
     pub steps: u64,
-    /// Takeovers.
+    /// The total number of takeovers.
     pub takeovers: u64,
-    /// Virtual outages, see the crate's front page.
+    /// The virtual outages, as defined in the crate documentation.
     pub outages: Vec<Outage>,
 }
 
@@ -58,13 +58,13 @@ impl Report {
         }
     }
 
-    /// The outage in milliseconds that so many per mille of the outages without guardians do not exceed.
+    /// Returns the `per_mille` quantile of the outages without crash monitors, in milliseconds.
     #[must_use]
     pub fn outage_ms(&self, per_mille: u64) -> Option<f64> {
         self.percentile_of(false, per_mille)
     }
 
-    /// The same with guardians.
+    /// Returns the `per_mille` quantile of the outages with crash monitors, in milliseconds.
     #[must_use]
     pub fn guarded_outage_ms(&self, per_mille: u64) -> Option<f64> {
         self.percentile_of(true, per_mille)
@@ -75,7 +75,8 @@ impl Report {
         percentile_ms(outages.map(|outage| outage.answered_ns), per_mille)
     }
 
-    /// Each part of the outages without guardians by name, with the milliseconds that so many per mille of them do not exceed.
+    /// Returns the name and the `per_mille` quantile, in milliseconds, of each phase of the outages
+    /// without crash monitors.
     pub fn parts_ms(&self, per_mille: u64) -> impl Iterator<Item = (&'static str, f64)> {
         let names = Outage::default().parts().map(|(name, _)| name);
         names.into_iter().enumerate().filter_map(move |(number, name)| {
@@ -94,7 +95,7 @@ fn percentile_ms(ns: impl Iterator<Item = u64>, per_mille: u64) -> Option<f64> {
     sorted.get(rank).map(|ns| *ns as f64 / 1e6)
 }
 
-/// Runs all seeds of a campaign; tells `progress` about once per second how far it is.
+/// Runs all seeds of a campaign, and calls `progress` about once per second.
 pub fn campaign(campaign: Campaign, progress: impl Fn(&Report, Duration)) -> Report {
     let next = AtomicU64::new(0);
     let report = Mutex::new(Report::default());
@@ -128,7 +129,8 @@ pub fn campaign(campaign: Campaign, progress: impl Fn(&Report, Duration)) -> Rep
     report
 }
 
-/// Runs the seeds of a campaign in order, one at a time, and returns the first that fails, with its failure.
+/// Runs the seeds of a campaign in order, one at a time, and returns the first that fails, with its
+/// failure.
 #[must_use]
 pub fn first_catch(campaign: Campaign) -> Option<(u64, String)> {
     let mut seeds = (0..campaign.seeds).map(|number| campaign.first.wrapping_add(number));
@@ -145,8 +147,8 @@ fn run_seed(seed: u64, mutation: Option<Mutation>) -> Outcome {
     })
 }
 
-/// Runs `work` on a thread named after the seed. A panic message names its thread, so it names the seed even in a
-/// release build, which aborts. In other builds a panic is a failure of the seed.
+/// Runs `work` on a thread named after the seed. A panic message names its thread, so it names the
+/// seed even in a release build, which aborts. In other builds a panic is a failure of the seed.
 fn on_named_thread(seed: u64, work: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
     match std::thread::Builder::new().name(format!("seed {seed}")).spawn(work) {
         Ok(thread) => {
@@ -168,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_of_what_was_measured() {
+    fn outage_percentiles_are_actual_samples() {
         let outage = |ms: u64| Outage { answered_ns: ms * 1_000_000, ..Outage::default() };
         let report = Report { outages: (1..=100).map(outage).collect(), ..Report::default() };
         assert_eq!(report.outage_ms(500), Some(51.0));

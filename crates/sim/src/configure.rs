@@ -1,38 +1,41 @@
-//! The configuration that all members share: changed at any of them while everything goes wrong, and what must hold
-//! in the end.
+//! Changes to the cluster-wide configuration, made at any member during faults, and the final
+//! checks on them.
 //!
-//! Once all is well, every member that runs uses the revision that the log has, and no change is under way; what an
-//! operator was told is in force is a revision; what one member cannot use is refused to all; and the next change
-//! goes through.
+//! After all faults are healed:
+//!
+//! * Every running member uses the revision in the log, and no change is in progress.
+//! * Every change that was reported as done is a revision.
+//! * A change that one member cannot use is rejected for all members.
+//! * The next change succeeds.
 
 use crate::run::{LIVENESS_MS, Run};
 use holdfast_cluster::MemberId;
 use holdfast_member::{OperatorReply, OperatorRequest, SettingsWish, WishedSettings};
 
-/// Time between two looks at how far a change is.
+/// The interval at which the progress of a change is polled.
 const LOOK_MS: u64 = 10;
 
-/// The number of the first change that is asked for once all is well: behind those of all faults.
+/// The number of the first change after healing, which is above the number of any fault.
 const LAST_CHANGES: usize = 1_000;
 
 /// The highest weight a target gets.
 const WEIGHTS: usize = 90;
 
-/// What an operator wants to have otherwise. Peers stay allowed.
+/// An operator's configuration change. No such change revokes a peer's access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
     /// The weight of a target.
     Weight,
-    /// The same, on trial for a second; nobody confirms it.
+    /// The weight of a target, on trial for one second and never confirmed.
     Trial,
     /// A wider network for the peers' clients, of this prefix length.
     Network(u8),
-    /// Something that this member cannot use.
+    /// A setting that this member cannot use.
     Unusable(MemberId),
 }
 
 impl Change {
-    /// As an operator says it; `number` is in the note, so that each is another one.
+    /// Builds the operator's request. Its note contains `number`, which makes each request unique.
     fn wish(self, number: usize) -> SettingsWish {
         let (name, text) = match self {
             Self::Weight | Self::Trial => {
@@ -53,7 +56,7 @@ impl Change {
     }
 }
 
-/// The setting with which a member cannot use a configuration.
+/// Returns the name of the setting that makes `member` reject a configuration.
 fn refused_by(member: MemberId) -> String {
     format!("refused.{member}")
 }
@@ -62,10 +65,10 @@ fn note(number: usize) -> String {
     format!("change {number}")
 }
 
-/// What operators asked for, and what they were told.
+/// The pending and completed change requests of operators.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// The member, its name for the question, and the number of the change.
+    /// The pending requests: the member, the request ID and the number of the change.
     asked: Vec<(MemberId, u64, usize)>,
     /// Revisions that are in force, with the number of the change.
     done: Vec<(u64, usize)>,
@@ -78,12 +81,12 @@ impl Run<'_> {
         self.changes.asked.push((member, question, number));
     }
 
-    /// Takes the answers there are: a member that is restarted has forgotten them.
+    /// Collects the available replies, which a member would lose in a restart.
     pub(crate) fn hear_operators(&mut self) {
         let (world, done) = (&mut self.world, &mut self.changes.done);
         self.changes.asked.retain(|(member, question, number)| {
             let reply = world.answer(*member, *question);
-            // Who asks for what there is already is told so, and no revision is made.
+            // A request that changes nothing succeeds without creating a revision.
             if let Some(OperatorReply::Done(reply)) = &reply
                 && reply.text.starts_with("revision")
             {
@@ -93,13 +96,14 @@ impl Run<'_> {
         });
     }
 
-    /// Whether the members take up what their files say.
+    /// Waits until the members' files have become the cluster-wide configuration, if the plan uses
+    /// one. Returns false on a timeout.
     pub(crate) fn takes_the_files(&mut self, limit_ms: u64) -> bool {
         let is_shared = self.plan.setup.shared_settings;
         !is_shared || self.world.run_until(limit_ms, |world| world.revision().is_some()).is_some()
     }
 
-    /// Says what is wrong with the configuration once all is well.
+    /// Checks the cluster-wide configuration after all faults are healed.
     pub(crate) fn judge_configuration(&mut self) -> Result<(), String> {
         let Some(revision) = self.settle_configuration() else {
             return Err(format!(
@@ -119,7 +123,7 @@ impl Run<'_> {
         }
         let end = self.world.now().plus_ms(LIVENESS_MS);
         let mut numbers = LAST_CHANGES + 1..;
-        // Refused while the address goes to another member, or the change before comes to its end.
+        // A change is rejected while the ownership moves or the previous change is finishing.
         while !numbers.next().is_some_and(|number| self.is_done(last, Change::Weight, number)) {
             if self.world.now() > end {
                 return Err(format!("revision {revision} cannot be changed"));
@@ -129,8 +133,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Waits until all members use one revision. What was put in force while a member was away that cannot use it is
-    /// taken back, as an operator would.
+    /// Waits until all members use one revision. Reverts, as an operator would, any change that
+    /// took effect while a member that cannot use it was down.
     fn settle_configuration(&mut self) -> Option<u64> {
         for _ in 0..LIVENESS_MS / LOOK_MS {
             if let Some(revision) = self.world.revision() {
@@ -158,7 +162,7 @@ impl Run<'_> {
         None
     }
 
-    /// Each change that an operator was told is in force is among the revisions.
+    /// Checks that each change that was reported as done is among the revisions.
     fn find_what_was_done(&self) -> Result<(), String> {
         let owner = self.world.owner().and_then(|owner| self.world.node(owner));
         let Some(owner) = owner else { return Ok(()) };
@@ -175,7 +179,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Asks for a change and waits for the answer: whether it is in force.
+    /// Requests a change, waits for the reply, and returns whether the change took effect.
     fn is_done(&mut self, member: MemberId, change: Change, number: usize) -> bool {
         self.ask_for(member, change, number);
         for _ in 0..LIVENESS_MS / LOOK_MS {

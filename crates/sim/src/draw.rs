@@ -1,23 +1,25 @@
-//! Faults by chance: anything at any time, some of them close to each other.
+//! Generates random faults at random times, some of them close together.
 
 use crate::plan::{Action, Fault, SAFETY_MS};
 use holdfast_cluster::MemberId;
 use holdfast_member::testing::{DiskHealth, Network, Random, Weather};
 use holdfast_packet::Side;
 
-/// Faults of a plan: enough to meet each other, few enough to be shrunk by hand.
+/// The number of faults in a plan is large enough for faults to overlap and small enough to reduce
+/// by hand.
 const FAULTS_MIN: u64 = 2;
 const FAULTS_MAX: u64 = 12;
 
 /// The longest time a fault lasts.
 const FAULT_MS_MAX: u64 = 350;
 
-/// Draws faults.
+/// A generator of random faults.
 pub(crate) struct Draw {
     pub(crate) random: Random,
     pub(crate) members: u64,
     pub(crate) peers: u64,
-    /// The others begin after this, the kill of an owner in a calm cluster before.
+    /// The time at which random faults may begin. If it is not 0, the owner of the undisturbed
+    /// cluster is killed before it.
     pub(crate) start_us: u64,
 }
 
@@ -35,7 +37,7 @@ impl Draw {
             let action = self.action();
             let lasts_us = self.lasting_us();
             faults.push(Fault { number: 0, at_us, lasts_us, action });
-            // Faults that meet within a few milliseconds are the ones that find something.
+            // Faults within a few milliseconds of each other find the most bugs.
             if self.random.chance(400) {
                 let near = Fault {
                     number: 0,
@@ -50,14 +52,14 @@ impl Draw {
             let at_us = self.start_us + self.random.below(SAFETY_MS * 1_000);
             self.meeting(at_us, &mut faults);
         }
-        // What was ever seen comes back at the end in any case.
+        // Every plan ends with a replay of all recorded packets.
         let action = Action::Replay;
         let at_us = self.start_us + SAFETY_MS * 1_000;
         faults.push(Fault { number: 0, at_us, lasts_us: 0, action });
         faults
     }
 
-    /// Faults that chance rarely brings together in the right order.
+    /// Adds a combination of faults that rarely occurs at random in the right order.
     fn meeting(&mut self, at_us: u64, faults: &mut Vec<Fault>) {
         let mut add = |at_us, lasts_us, action| {
             faults.push(Fault { number: 0, at_us, lasts_us, action });
@@ -74,7 +76,7 @@ impl Draw {
                 add(later_us, 50_000, Action::KillOwner);
             }
             2 => {
-                // Without traffic the log rests, and who is cut off may still be elected.
+                // Without traffic the log is idle, so a partitioned member can still be elected.
                 add(at_us, lasts_us + 50_000, Action::Pause(0));
                 add(at_us + 10_000, lasts_us, Action::PartOwnerFrom(member));
                 let mut restart_us = at_us + 30_000;
@@ -84,7 +86,7 @@ impl Draw {
                 }
             }
             3 => {
-                // A range runs out while nothing can be committed.
+                // A range of sequence numbers runs out while nothing can be committed.
                 add(at_us, 80_000, Action::Rush(0));
                 add(at_us + self.random.below(20_000), lasts_us, Action::IsolateOwner);
             }
@@ -99,7 +101,7 @@ impl Draw {
         }
     }
 
-    /// Something happens while the successor of a handover, or of a killed owner, has not loaded its SAs.
+    /// Adds a handover or a kill, and a second fault while the new owner is still loading its SAs.
     pub(crate) fn while_filling(&mut self, at_us: u64, faults: &mut Vec<Fault>) {
         let first =
             if self.random.chance(700) { Action::Handover(None) } else { Action::KillOwner };

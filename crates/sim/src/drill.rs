@@ -1,8 +1,8 @@
-//! Drills: scenarios that a seed runs on a cluster of its own, after its plan of random faults.
+//! Drills: scenarios that a seed runs on a separate cluster, after its plan of random faults.
 //!
-//! A plan's faults overlap and last a fraction of a second. That cannot show whether an owner gives way when a partial
-//! failure lasts, and it almost never hits a moment that is one message long. A drill waits for its moment instead, and
-//! leaves the cluster's shape and timing to chance.
+//! A plan's faults overlap and last a fraction of a second. They cannot show whether an owner steps
+//! down during a lasting partial failure, and they almost never hit a window that is one message
+//! long. A drill waits for the right moment instead, and randomizes the cluster's shape and timing.
 
 mod access;
 mod moments;
@@ -14,23 +14,26 @@ use holdfast_ike::TakeoverPolicy;
 use holdfast_member::testing::{Peer, Random, Setup, Violation, World};
 pub use partial::PartialFailure;
 
-/// How long a healthy cluster may take for any step of a drill.
+/// The timeout for any step of a drill.
 const PATIENCE_MS: u64 = 3_000;
 
 /// A scenario with its parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Drill {
-    /// A port, link or disk fails in part and stays so.
+    /// A port, link or disk has a lasting partial failure.
     Partial(PartialFailure),
-    /// The network splits at the moment when only the leader knows that a joint configuration is committed.
+    /// The network splits at the moment when only the leader knows that a joint configuration is
+    /// committed.
     SplitWhileJoint,
-    /// The news of a process's death arrives when another process of that member owns.
+    /// A crash report arrives after a new process of the same member has become the owner.
     LateDeath,
-    /// A new owner is asked to hand over while its workers still get their SAs.
+    /// A new owner is asked to hand over while its workers are still loading SAs.
     HandoverWhileLoading,
-    /// A member asks for votes at about the time when the promises to the owner end, or are forgotten.
+    /// A member requests votes at about the time when the voters' promises to the owner expire or
+    /// are lost.
     VoteWhilePromised,
-    /// A voter's disk is restored to before its last vote, and a member that missed that election stands.
+    /// A voter's disk is restored to before its last vote, and a member that missed that election
+    /// becomes a candidate.
     ForgottenVote,
     /// An owner that is cut off uses up its last sequence numbers.
     LastNumbers,
@@ -58,7 +61,8 @@ impl Drill {
         })
     }
 
-    /// Runs the drill with the delays and the mutation of `plan`. Returns what was broken, and the cluster.
+    /// Runs the drill with the delays and the mutation of `plan`. Returns the failures and the
+    /// cluster.
     pub(crate) fn run(self, plan: &Setup) -> (Vec<String>, Option<World>) {
         let Setup { seed, delay_us, jitter_us, sync_us, lan_us, esn, mutation, .. } = *plan;
         let setup =
@@ -66,7 +70,8 @@ impl Drill {
         let setup = match self {
             Self::Partial(failure) => failure.setup(setup),
             Self::HandoverWhileLoading => moments::slow_to_load(setup),
-            // The election must be over within the few milliseconds by which a lease might be too long.
+            // The election must be over within the few milliseconds by which a lease might be too
+            // long.
             Self::VoteWhilePromised => {
                 Setup { delay_us: delay_us / 4, sync_us: sync_us / 8, ..setup }
             }
@@ -103,7 +108,7 @@ fn pick<T: Copy, const N: usize>(random: &mut Random, first: T, more: [T; N]) ->
     more.get(random.below(N as u64 + 1) as usize).copied().unwrap_or(first)
 }
 
-/// Lets time pass until `wanted` holds; `what` names it in the error.
+/// Advances the simulation until `wanted` is true. `what` names the condition in the error.
 fn wait(world: &mut World, what: &str, wanted: impl FnMut(&World) -> bool) -> Result<(), String> {
     let waited = world.run_until(PATIENCE_MS, wanted);
     waited.map(drop).ok_or_else(|| format!("no {what} within {PATIENCE_MS} ms"))

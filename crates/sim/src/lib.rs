@@ -1,64 +1,86 @@
-//! The deterministic simulator: whole clusters in virtual time, with everything going wrong.
+//! A deterministic simulator that runs whole clusters in virtual time and injects faults.
 //!
-//! What it is: from one `u64` seed, a cluster (the daemon's own `Member` and `Worker`, in the world
-//! of `holdfast_member::testing`), its surroundings and a list of faults; a run of it; and the
-//! verdict of the checkers. Development only: no product depends on it.
-//! What it is not: fast or slow like any real machine. Its milliseconds are virtual: they tell what
-//! the rules cost (detection, agreement, round trips), not what a processor adds.
+//! From one `u64` seed, the simulator derives a cluster, its environment and a list of faults, runs
+//! them, and checks the invariants. The cluster consists of the daemon's own `Member` and `Worker`
+//! inside `holdfast_member::testing`. This crate is for development only; no product code depends
+//! on it.
+//!
+//! All times are virtual. They show what the protocols cost (detection, agreement, round trips),
+//! not what a real CPU adds.
 //!
 //! ```text
 //!   seed --> Plan { cluster, faults } --> run: connect -> safety -> heal -> liveness --> Outcome
-//!                     |                    faults at will, and in series     |
+//!                     |                    random faults and fault series    |
 //!                     '-- keep(numbers) <-- shrink <------- fails? ----------'
 //! ```
 //!
-//! # What is checked
+//! # Checks
 //!
-//! After every step: at most one member holds a lease, and nobody else sends from the common or
-//! inside address or passes a packet on; no (SA, sequence number) is sealed twice; no inner packet
-//! is passed on twice; nothing but ESP, IKE and ARP leaves outside, and no clear text in it; inside
-//! only what the tunnel's selectors allow; a repeated IKE message is the identical one, and no IV of IKE repeats. Every few
-//! hundred steps and at the end: equal applied index, equal state, also over time; the owner knows
-//! every Child SA of which its peer was told, until it is deleted; queues keep their bounds. At the
-//! end: every peer has a tunnel that carries traffic in both directions, and an answer to whatever it asks by IKE,
-//! within [`LIVENESS_MS`] of the healing. In every fourth plan peers log in by certificate and password beside those with a
-//! key, and owners die in the middle of that. In every fourth plan the members share their configuration, which operators
-//! change meanwhile: at the end all members use the same revision, each change that was said to be done is one, what one
-//! member cannot use is refused, and the next change goes through.
+//! After every step:
 //!
-//! Nearly every seed also runs a [`Drill`] on a cluster of its own. For one seed in four that is a lasting partial failure
-//! of a port, a replication link or a disk, with the liveness check of invariant 4. For one in five it is a change of
-//! who has access while the ownership moves, with the check of invariant 7.
+//! * At most one member holds a lease, and no other member forwards a packet or sends from the
+//!   common or inside address.
+//! * No sequence number is used twice for encryption under one SA.
+//! * No inner packet is forwarded twice.
+//! * Only ESP, IKE and ARP leave on the outside network, and they contain no cleartext.
+//! * Only packets that match the tunnel's traffic selectors leave on the inside network.
+//! * A retransmitted IKE message is identical to the original, and no IKE IV repeats.
+//!
+//! Every few hundred steps, and at the end:
+//!
+//! * Members have the same state at the same applied index, even if they reach it at different
+//!   times.
+//! * The owner knows every Child SA that was confirmed to a peer, until the SA is deleted.
+//! * No queue exceeds its limit.
+//!
+//! Within [`LIVENESS_MS`] after all faults are healed, every peer must have a tunnel that carries
+//! traffic in both directions, and a response to every IKE request.
+//!
+//! In one plan in four, peers also log in with certificates and passwords, and owners die during
+//! the logins. In one plan in four, operators change the cluster-wide configuration during the
+//! faults. At the end, all members must use the same revision, each change that was reported as
+//! done must be a revision, a change that one member cannot use must be rejected, and the next
+//! change must succeed.
+//!
+//! Nearly every seed also runs a [`Drill`] on a separate cluster. For one seed in four, the drill
+//! is a lasting partial failure of a port, a replication link or a disk, and checks that an owner
+//! that cannot serve steps down (invariant 4). For one seed in five, it changes access rights while
+//! the ownership moves, and checks that revoked peers are cut off (invariant 7).
 //!
 //! # The virtual outage
 //!
-//! From the kill of the owner to the first answer a peer receives to a request it sent after the
-//! kill, in clusters with `default` timing in which nothing else was wrong for
-//! [`QUIET_MS`] before and nothing else went wrong until that answer. It has four parts ([`Outage`]):
+//! The outage lasts from the kill of the owner until a peer first receives a reply to a request
+//! that it sent after the kill. It is measured only in clusters with `default` timing that had no
+//! other fault from [`QUIET_MS`] before the kill until that reply. It has four parts ([`Outage`]):
 //!
-//! | part | from | to | what decides, and how long (half of them within, 99 % within) |
-//! |---|---|---|---|
-//! | detect | the kill | the successor leads | the election timeout of the first of those that are left, 35 ms, less the age of the last heartbeat (0 to 5 ms), and two round trips with the votes' syncs (36, 40 ms; once in 583 kills 147 ms: the first asked in vain, and who came next was not ready) |
-//! | agree | it leads | it owns and announces | one commit: a sync of 0.1 to 2.1 ms at two members, a round trip of 0.1 to 1.1 ms (3, 6 ms) |
-//! | wait | it owns | the first request that is answered is sent | see below (10, 127 ms) |
-//! | serve | that request | its answer | four ways through local networks (0.3, 0.5 ms) |
+//! | Part | From | To | Determined by | Median, 99th percentile |
+//! |---|---|---|---|---|
+//! | detect | the kill | the successor is leader | the first survivor's election timeout (35 ms), minus the age of the last heartbeat (0 to 5 ms), plus two round trips and the syncs of the votes | 36, 40 ms |
+//! | agree | the successor is leader | it owns and announces the address | one commit: a sync of 0.1 to 2.1 ms on two members and a round trip of 0.1 to 1.1 ms | 3, 6 ms |
+//! | wait | the successor owns | the first answered request is sent | see below | 10, 127 ms |
+//! | serve | that request | its reply | four LAN hops | 0.3, 0.5 ms |
 //!
-//! Seen in 583 such kills of 3000 seeds. What a bare cluster of three with the disks and networks of
-//! `replica`'s tests shows from the crash to a committed owner is 33 and 38 ms. The wait is not the
-//! cluster's: peers ask once in 2 to 16 ms, and these SAs are a tenth of a second old, so their
-//! numbers lie in the ambiguous zone. The first request met there begins a renewal (two commits and two
-//! round trips) and the first one sent with the new SA is answered: two intervals, mostly. With policy
-//! `strict` nobody renews: such a peer counts its way out, one number per interval, and is behind every
-//! outage above 90 ms.
+//! These results come from 583 kills in 3000 seeds. In one kill, detection took 147 ms, because the
+//! first candidate failed and the next candidate was not ready. For comparison, a bare cluster of
+//! three with the disks and networks of `replica`'s tests takes 33 and 38 ms from the crash to a
+//! committed owner.
 //!
-//! # Contract
+//! The wait comes from the traffic pattern. Peers send one request every 2 to 16 ms, and their SAs
+//! are only 0.1 s old, so their sequence numbers are in the ambiguous zone, where the new owner
+//! cannot tell them from replays. The first such request triggers a rekey (two commits and two
+//! round trips), and the first request on the new SA is answered. This usually takes two intervals.
+//! With the `strict` policy there is no rekey, and the peer leaves the zone at one sequence number
+//! per interval. That policy causes every outage above 90 ms.
 //!
-//! * A run is a function of its [`Plan`], and a plan of its seed: two runs give the same
-//!   [`Outcome::trace_hash`].
-//! * Clocks drift within what the lease allows for, and jump forward only where it allows for it; a clock that runs wild
-//!   is not simulated. That of a paused machine stands still, and what that excuses ends with the lease it had.
-//! * Disks go back to an earlier state, alone or all at once. One that is put back alone may end its member, whose
-//!   leader knows what it had acknowledged.
+//! # Guarantees and assumptions
+//!
+//! * A run depends only on its [`Plan`], and a plan depends only on its seed. Two runs give the
+//!   same [`Outcome::trace_hash`].
+//! * Clocks drift and jump forward only as far as the lease tolerates. Arbitrary clock faults are
+//!   not simulated. A paused machine's clock stops, and the checks tolerate its stale lease only
+//!   until that lease ends.
+//! * Disks are rolled back, singly or all at once. A member whose disk is rolled back alone may
+//!   exit, because the leader knows what the member had acknowledged.
 #![forbid(unsafe_code)]
 
 pub use holdfast_cluster::Mutation;

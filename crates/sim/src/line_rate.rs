@@ -1,7 +1,9 @@
-//! Invariant 6 at line rate: one tunnel at 10 Mpps, and 100 Mpps over 100000 SAs, each in both directions.
+//! Checks that replication costs no packets at line rate (invariant 6): one tunnel at 10 Mpps, and
+//! 100 Mpps over 100000 SAs, each in both directions.
 //!
-//! The traffic is aggregated ([`Setup::frame_packets`]), and the controller is charged for its work. Workers take no
-//! time, so the scenarios show what replication costs and not what a core can carry.
+//! The traffic is aggregated ([`Setup::frame_packets`]), and the controller is charged for its
+//! work. Workers take no time, so the scenarios show what replication costs and not what a core can
+//! carry.
 
 mod row;
 
@@ -16,7 +18,8 @@ use row::Tally;
 /// The times that the members' disks take to sync.
 pub const DISKS_US: [u64; 4] = [500, 2_000, 10_000, 25_000];
 
-/// The controller's time for a worker's request, for passing the committed grant back, and for installing an SA.
+/// The controller's time for a worker's request, for passing the committed grant back, and for
+/// installing an SA.
 const EVENT_NS: u64 = 1_000;
 const GRANT_NS: u64 = 1_000;
 const INSTALL_US: u64 = 1;
@@ -26,7 +29,7 @@ const TUNNEL_PPS: u64 = 10_000_000;
 const TUNNEL_FRAME_PACKETS: u16 = 500;
 const TUNNEL_INTERVAL_US: u64 = TUNNEL_FRAME_PACKETS as u64 * 1_000_000 / TUNNEL_PPS;
 
-/// The frame interval of a tunnel that is only there to be watched.
+/// The frame interval of a tunnel that is used only for measurement.
 const PROBE_INTERVAL_US: u64 = 1_000;
 
 /// The packets per second of each of many SAs, in each direction.
@@ -38,16 +41,18 @@ const WATCHED_PEERS: u8 = 8;
 /// The time after which rate meters have forgotten earlier traffic.
 const IDLE_MS: u64 = 1_500;
 
-/// The time in which the last packets arrive after the traffic stops. No packet waits longer for a horizon.
+/// The time in which the last packets arrive after the traffic stops. No packet waits longer for a
+/// horizon.
 const DRAIN_MS: u64 = 150;
 
-/// The time after which anything that is to happen has happened.
+/// The timeout for any step of a scenario.
 const PATIENCE_MS: u64 = 10_000;
 
 /// A scenario's result, or the reason why it could not be run.
 type Outcome<T = ()> = Result<T, String>;
 
-/// A scenario with one tunnel at 10 Mpps. Unless stated, the outbound packets are the targets' answers.
+/// A scenario with one tunnel at 10 Mpps. Unless stated, the outbound packets are the targets'
+/// answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OneTunnel {
     /// The traffic starts at its full rate after a silence, and then stays steady.
@@ -58,12 +63,13 @@ pub enum OneTunnel {
     RekeyByCluster,
     /// An operator moves the ownership.
     Switchover,
-    /// The traffic starts from idle, and an operator moves the ownership. The outbound packets are not answers here, so
-    /// they also go on while the inbound ones wait.
+    /// The traffic starts from idle, and an operator moves the ownership. The outbound packets are
+    /// not answers here, so they also go on while the inbound ones wait.
     TwoWaySwitchover,
     /// The traffic starts at its full rate on the SA that replaced the one of a killed owner.
     IdleAfterFailover,
-    /// The traffic starts at its full rate on the SA of a killed owner, which the `strict` policy keeps.
+    /// The traffic starts at its full rate on the SA of a killed owner, which the `strict` policy
+    /// keeps.
     IdleAfterStrictFailover,
     /// The owner is killed, and the outage is compared with an idle cluster's.
     Kill,
@@ -160,7 +166,8 @@ impl ManySas {
     pub const FULL: Self =
         Self { sas: 100_000, workers: 32, frame_packets: 16, ramp_ms: 1_000, steady_ms: 600 };
 
-    /// Runs the ramp, steady traffic with rekeys, a switchover and a kill in one cluster, and reports a row after each.
+    /// Runs the ramp, steady traffic with rekeys, a switchover and a kill in one cluster, and
+    /// reports a row after each.
     pub fn run(self, disk_us: u64, mut report: impl FnMut(Row)) {
         if let Err(fault) = self.run_phases(disk_us, &mut report) {
             report(Row { faults: vec![fault], ..self.row("not completed", disk_us) });
@@ -218,7 +225,8 @@ const fn settle_ms(disk_us: u64) -> u64 {
     disk_us / 125 + 80
 }
 
-/// Returns a cluster with tunnels that were used and are idle now, and with disks that take `disk_us` to sync.
+/// Returns a cluster with tunnels that were used and are idle now, and with disks that take
+/// `disk_us` to sync.
 fn idle_cluster(setup: Setup, disk_us: u64) -> Outcome<World> {
     let has_crowd = setup.crowd_sas > 0;
     let setup = Setup {
@@ -255,7 +263,8 @@ fn wait(world: &mut World, what: &str, is_there: impl FnMut(&World) -> bool) -> 
     waited.map(drop).ok_or_else(|| format!("waited in vain for {what}"))
 }
 
-/// Has every peer send one frame per `interval_us`, or nothing, and lets `ms` pass.
+/// Makes every peer send one frame per `interval_us`, or nothing, and advances the simulation by
+/// `ms`.
 fn send(world: &mut World, interval_us: Option<u64>, ms: u64) {
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, interval_us));
@@ -266,7 +275,8 @@ fn owner(world: &World) -> Outcome<MemberId> {
     world.owner().ok_or_else(|| "the cluster has no owner".to_owned())
 }
 
-/// Has the first `by_peer` peers rekey their Child SAs and the cluster rekey those of the next `by_cluster` peers.
+/// Makes the first `by_peer` peers rekey their Child SAs, and makes the cluster rekey the Child SAs
+/// of the next `by_cluster` peers.
 fn rekey(world: &mut World, by_peer: usize, by_cluster: usize) -> Outcome {
     let (now, owner) = (world.now(), owner(world)?);
     let rekeyed = |world: &World| -> Vec<_> {
@@ -297,7 +307,8 @@ fn switch_over(world: &mut World) -> Outcome {
     Err("waited in vain for the switchover".to_owned())
 }
 
-/// Kills the owner after `settle_ms` of traffic, and returns the longest time that any peer went without an answer.
+/// Kills the owner after `settle_ms` of traffic, and returns the longest time that any peer went
+/// without an answer.
 fn outage_ms(world: &mut World, interval_us: u64, settle_ms: u64) -> Outcome<u64> {
     send(world, Some(interval_us), settle_ms);
     let killed = world.now();

@@ -1,5 +1,5 @@
-//! `holdfast-sim`: runs as many seeds as one likes. Exits 0 when all are clean, 1 when one failed,
-//! 2 when it was called wrongly.
+//! `holdfast-sim` runs any number of simulator seeds. It exits with 0 if all seeds pass, 1 if a
+//! seed fails, and 2 on a usage error.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "what a command line is for")]
 
@@ -39,7 +39,8 @@ struct Arguments {
     /// Break each invariant in turn, and fail unless one of the seeds notices it.
     #[arg(long, conflicts_with_all = ["seed", "mutation", "json", "jobs"])]
     each_mutation: bool,
-    /// Run one tunnel at 10 Mpps and many SAs at 1000 packets per second each, and fail if a packet is lost.
+    /// Run one tunnel at 10 Mpps and many SAs at 1000 packets per second each, and fail if a packet
+    /// is lost.
     #[arg(long, conflicts_with_all = ["seeds", "first", "seed", "mutation", "each_mutation", "json", "jobs"])]
     line_rate: bool,
     /// The sync times of the disks for `--line-rate`, in microseconds.
@@ -48,7 +49,8 @@ struct Arguments {
     /// The number of SAs for `--line-rate`; 0 runs only the single tunnel.
     #[arg(long, requires = "line_rate", default_value_t = ManySas::FULL.sas, value_parser = clap::value_parser!(u32).range(..=250_000))]
     sas: u32,
-    /// The packets that one simulated frame of these SAs stands for. A larger number is faster and coarser.
+    /// The packets that one simulated frame of these SAs stands for. A larger number is faster and
+    /// coarser.
     #[arg(long, requires = "line_rate", default_value_t = ManySas::FULL.frame_packets, value_parser = clap::value_parser!(u16).range(1..=64))]
     frame_packets: u16,
 }
@@ -67,7 +69,7 @@ struct Json {
     takeovers: u64,
     virtual_outage_ms: Option<OutageMs>,
     virtual_outages: usize,
-    /// Where members have guardians.
+    /// The outages of clusters with crash monitors.
     virtual_guarded_outage_ms: Option<OutageMs>,
 }
 

@@ -1,31 +1,31 @@
-//! What a virtual outage is made of.
+//! The phases of a simulated outage.
 //!
 //! ```text
-//!   kill --detect--> a member leads --agree--> it owns and announces --wait--> a request that is --serve--> answered
-//!        (rank's timeout)     (commit, lease)                    (interval)    answered is sent  (renewal)
+//!   kill --detect--> leader elected --agree--> address owned --wait--> first answered --serve--> reply
+//!        (election timeout)   (commit, lease)  and announced (interval) request is sent  (rekey)
 //! ```
 
 use holdfast_member::MemberEvent;
 use holdfast_member::testing::{Peer, World};
 use holdfast_packet::Nanos;
 
-/// One outage: how long after the kill of the owner each thing happened, in nanoseconds.
+/// The timeline of one outage, in nanoseconds after the owner was killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Outage {
-    /// The member that took over led.
+    /// The time at which the successor became leader.
     pub elected_ns: u64,
-    /// It owned the address, and announced it.
+    /// The time at which the successor owned and announced the address.
     pub owned_ns: u64,
-    /// The request was sent that was answered first.
+    /// The time at which the first answered request was sent.
     pub asked_ns: u64,
-    /// Its answer arrived: the outage.
+    /// The time at which the first reply arrived, which is the length of the outage.
     pub answered_ns: u64,
-    /// Whether the members had guardians, which prove a death before the lease ends.
+    /// Whether the members had crash monitors, which confirm a death before the lease expires.
     pub guarded: bool,
 }
 
 impl Outage {
-    /// Its parts, each from the end of the one before, with their names.
+    /// Returns the name and duration of each phase.
     #[must_use]
     pub const fn parts(&self) -> [(&'static str, u64); 4] {
         let Self { elected_ns, owned_ns, asked_ns, answered_ns, .. } = *self;
@@ -37,7 +37,8 @@ impl Outage {
         ]
     }
 
-    /// The outage since `killed`, once a peer was answered.
+    /// Measures the outage that began at `killed`. Returns `None` if no peer has received a reply
+    /// yet.
     pub(crate) fn since(world: &World, killed: Nanos, guarded: bool) -> Option<Self> {
         let answers = world.peers().iter().filter_map(|peer: &Peer| peer.first_answered(killed));
         let (asked, answered) = answers.min_by_key(|(_, answered)| *answered)?;

@@ -1,4 +1,4 @@
-//! What one seed means: a cluster, its surroundings, and a list of faults in time.
+//! The plan that a seed generates: a cluster, its environment and a timed list of faults.
 //!
 //! The list is explicit, so that a failure can be replayed with some of its faults left out.
 
@@ -14,45 +14,46 @@ use holdfast_packet::Side;
 use holdfast_replica::Timing;
 use std::fmt;
 
-/// Faults begin within this time after the tunnels stand.
+/// Faults begin within this time after the tunnels are established.
 pub(crate) const SAFETY_MS: u64 = 1_200;
 
-/// Time a calm kill has for itself before the other faults begin.
+/// The time reserved for killing the owner of an undisturbed cluster, before other faults begin.
 const CALM_US: u64 = 300_000;
 
-/// The most that handing an SA to a worker takes where it takes time: a heartbeat.
+/// The maximum time to install an SA in a worker, which is one heartbeat interval.
 const LOAD_US_MAX: u64 = 5_000;
 
-/// Draws the plans with guardians. A number by which the seeds that tests name are not among them, and go on showing what
-/// they are named for.
+/// The salt that selects the plans with crash monitors. It is chosen so that the seeds named in
+/// regression tests are not selected and still reproduce their scenarios.
 const GUARDIANS: u64 = 0x6775_6172_6400_113e;
 
-/// Messages of the longest login, that by password.
+/// The number of messages in the longest login, which is the password login.
 const LOGIN_MESSAGES: u64 = 14;
 
-/// Peers, at least, where it does, so that it takes as long as an election or longer.
+/// The minimum number of peers in plans with slow SA installation, so that loading takes at least
+/// as long as an election.
 const LOAD_PEERS_MIN: u8 = 3;
 
-/// One thing that goes wrong, or that somebody does.
+/// A fault, or an action of an operator or a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// The process ends; what it wrote is on disk.
+    /// The process is killed. Everything that it wrote stays on disk.
     Kill(MemberId),
-    /// The machine loses power; what it did not sync is gone.
+    /// The machine loses power, and unsynced writes are lost.
     PowerLoss(MemberId),
-    /// The owner, whoever it is, is killed.
+    /// The current owner is killed.
     KillOwner,
     /// All machines lose power at once and come back.
     Blackout,
-    /// The process is stopped and goes on later (SIGSTOP, SIGCONT).
+    /// The process is suspended and later resumed (SIGSTOP, SIGCONT).
     Freeze(MemberId),
-    /// The owner, whoever it is, is stopped and goes on later.
+    /// The current owner is suspended and later resumed.
     FreezeOwner,
-    /// The controller gets no processor time; its workers go on.
+    /// The controller gets no CPU time, but the workers keep running.
     StallController(MemberId),
-    /// The controller of the owner gets no processor time.
+    /// The owner's controller gets no CPU time.
     StallOwner,
-    /// The process is restarted on the spot.
+    /// The process is restarted immediately.
     Restart(MemberId),
     /// One direction of the management network is cut.
     Cut(MemberId, MemberId),
@@ -60,31 +61,32 @@ pub enum Action {
     CutOwnerTo(MemberId),
     /// Nothing passes between the owner and this member on the management network.
     PartOwnerFrom(MemberId),
-    /// All but the owner and this member are restarted on the spot.
+    /// All members except the owner and this member are restarted immediately.
     RestartOthers(MemberId),
     /// Both directions between this member and all others are cut.
     Isolate(MemberId),
     /// The owner is cut off from all others.
     IsolateOwner,
-    /// One direction of the management network takes longer.
+    /// One direction of the management network is delayed by this many microseconds.
     Slow(MemberId, MemberId, u64),
-    /// A network carries badly.
+    /// A network loses, duplicates, corrupts and delays packets.
     Weather(Network, Weather),
     /// A port has no link.
     PortDown(MemberId, Side),
-    /// The disk is slow, or no sync comes to its end.
+    /// The disk is slow, or its syncs never complete.
     Disk(MemberId, DiskHealth),
-    /// The disk takes nothing any more, the member is told and ends; it comes back with its disk.
+    /// The disk rejects all writes, and the member exits. It later restarts with the same disk.
     DiskFailed(MemberId),
     /// A worker does not poll for a while.
     WorkerStalled(MemberId),
-    /// The disks of all members.
+    /// The disks of all members are slow or stuck.
     AllDisks(DiskHealth),
-    /// The clock of a member jumps forward by so many milliseconds, where law 1 allows for it.
+    /// A member's clock jumps forward by this many milliseconds, if the lease's clock assumptions
+    /// allow it.
     ClockJump(MemberId, u64),
-    /// The operator has the owner hand over.
+    /// The operator requests a handover, optionally to a given member.
     Handover(Option<MemberId>),
-    /// An attacker sends everything ever seen on the outside wire again.
+    /// An attacker replays every packet recorded on the outside network.
     Replay,
     /// A peer rekeys its Child SA.
     RekeyChild(usize),
@@ -94,9 +96,9 @@ pub enum Action {
     DeleteChild(usize),
     /// A peer deletes its IKE SA, and connects again.
     DeleteIke(usize),
-    /// A peer wants one more Child SA for its traffic, as for another processor.
+    /// A peer requests another Child SA for the same traffic, as for another CPU.
     AddChild(usize),
-    /// A peer is not heard of for a while.
+    /// A peer neither sends nor receives for a while.
     Silence(usize),
     /// A peer pauses its traffic.
     Pause(usize),
@@ -106,63 +108,63 @@ pub enum Action {
     Spoof(usize),
     /// A target is off for a while.
     TargetOff(usize),
-    /// The machine of the owner is paused, its clock with it, and goes on later.
+    /// The owner's machine and clock are paused and later resumed.
     PauseOwner,
-    /// The disk of a member is put back to what it was a while ago.
+    /// A member's disk is rolled back to an earlier state.
     PutBack(MemberId),
-    /// The disks of all members are.
+    /// The disks of all members are rolled back to an earlier state.
     PutAllBack,
-    /// A member is restarted with something else in its file, and later with what the others have.
+    /// A member is restarted with a diverged configuration file, and later with the original file.
     Unlike(MemberId, Difference),
-    /// Everything between a member and the others takes so many microseconds longer.
+    /// All messages between a member and the other members are delayed by this many microseconds.
     Far(MemberId, u64),
-    /// Another member takes the place of this one.
+    /// A new member replaces this member.
     Replace(MemberId),
-    /// Nothing reaches a peer, though it sends.
+    /// A peer sends, but receives nothing from the cluster.
     Deaf(usize),
-    /// A peer waits so many milliseconds for any answer, then begins anew.
+    /// A peer reconnects after this many milliseconds without a reply.
     Impatient(usize, u64),
-    /// The NAT in front of a peer gives it other ports.
+    /// A peer's NAT assigns it new ports.
     Remap(usize),
-    /// A peer logs in anew, and the owner dies behind so many messages of that.
+    /// A peer logs in again, and the owner is killed after this many IKE messages.
     Login(usize, u64),
     /// An operator changes the configuration at a member.
     Configure(MemberId, Change),
 }
 
-/// What is written otherwise in the file of one member.
+/// A difference between one member's configuration file and the other members' files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Difference {
     /// The connection of the peers is missing.
     Connection,
-    /// It has another key.
+    /// The connection has a different pre-shared key.
     Key,
     /// A target has another weight.
     Weight,
     /// A target is missing.
     Target,
-    /// Elections follow a faster clockwork.
+    /// The election timing is faster.
     Timing,
-    /// The common address is another one.
+    /// The common address is different.
     Address,
 }
 
 impl Difference {
-    /// All of them.
+    /// All differences.
     pub(crate) const ALL: [Self; 6] =
         [Self::Connection, Self::Key, Self::Weight, Self::Target, Self::Timing, Self::Address];
 }
 
-/// An action, when it begins after the tunnels stand, and how long it lasts.
+/// An action with its start time and duration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
-    /// Its number in the plan, for `--keep`.
+    /// The fault's number in the plan, for `--keep`.
     pub number: usize,
-    /// When it begins.
+    /// The start time, counted from when the tunnels are established.
     pub at_us: u64,
-    /// How long it lasts; what happens in an instant ignores it.
+    /// The duration, which instantaneous actions ignore.
     pub lasts_us: u64,
-    /// What happens.
+    /// The action to apply.
     pub action: Action,
 }
 
@@ -174,23 +176,23 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Everything a run is a function of.
+/// The parameters that fully determine a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The seed it was drawn from.
+    /// The seed that generated the plan.
     pub seed: u64,
     /// The cluster.
     pub setup: Setup,
     /// Microseconds between two requests of each peer.
     pub interval_us: u64,
-    /// What goes wrong, by the time it begins.
+    /// The faults, sorted by start time.
     pub faults: Vec<Fault>,
     /// The drill that runs afterwards on a separate cluster.
     pub drill: Option<Drill>,
 }
 
 impl Plan {
-    /// The plan of `seed`.
+    /// Generates the plan for `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x686f_6c64_6661_7374);
@@ -219,7 +221,7 @@ impl Plan {
         for (number, fault) in faults.iter_mut().enumerate() {
             fault.number = number;
         }
-        // Files that differ are no configuration to share.
+        // Diverged files cannot become a cluster-wide configuration.
         let is_unlike = |fault: &Fault| matches!(fault.action, Action::Unlike(..));
         if !faults.iter().any(is_unlike) {
             let changes = changes(&setup, start_us, faults.len());
@@ -230,7 +232,7 @@ impl Plan {
         Self { seed, setup, interval_us, faults, drill: Drill::of_seed(seed) }
     }
 
-    /// This plan with only the faults of these numbers.
+    /// Returns a copy of this plan with only the faults that have these numbers.
     #[must_use]
     pub fn keep(&self, numbers: &[usize]) -> Self {
         let mut plan = self.clone();
@@ -238,14 +240,15 @@ impl Plan {
         plan
     }
 
-    /// Whether disks go back, so that the cluster may have lost IKE SAs that its peers still have.
+    /// Returns whether the plan rolls back disks, so that the cluster may lose IKE SAs that its
+    /// peers still have.
     pub(crate) fn loses_history(&self) -> bool {
         let goes_back =
             |fault: &Fault| matches!(fault.action, Action::PutBack(_) | Action::PutAllBack);
         self.faults.iter().any(goes_back)
     }
 
-    /// The numbers of its faults.
+    /// Returns the numbers of the plan's faults.
     #[must_use]
     pub fn numbers(&self) -> Vec<usize> {
         self.faults.iter().map(|fault| fault.number).collect()
@@ -300,7 +303,7 @@ fn setup(seed: u64, random: &mut Random) -> Setup {
     Setup { peers, small_numbers: true, ..setup }
 }
 
-/// In every fourth plan peers log in by certificate and password beside those with a key.
+/// Adds certificate and password logins to one plan in four.
 fn plan_logins(setup: Setup) -> Setup {
     let mut random = Random::new(setup.seed ^ 0x6c6f_6769_6e73_2121);
     if !random.chance(250) {
@@ -312,7 +315,7 @@ fn plan_logins(setup: Setup) -> Setup {
     Setup { logins, ..setup }
 }
 
-/// Logins whose owner dies in the middle, once for each peer or twice.
+/// Returns one or two logins per peer during which the owner is killed.
 fn interrupted_logins(setup: &Setup, start_us: u64) -> Vec<Fault> {
     let mut random = Random::new(setup.seed ^ 0x6469_6573_206e_6f77);
     let peers = usize::from(setup.peers);
@@ -326,7 +329,8 @@ fn interrupted_logins(setup: &Setup, start_us: u64) -> Vec<Fault> {
     (0..count).map(&mut draw).collect()
 }
 
-/// A member dies, and another process of it owns while the news of that may still come.
+/// Returns faults that kill a member and make its next process the owner while the crash report may
+/// still be in flight.
 fn returning_owner(setup: &Setup, start_us: u64) -> Vec<Fault> {
     let mut random = Random::new(setup.seed ^ 0x6261_636b_2061_6761);
     let member = MemberId(1 + random.below(setup.members));
@@ -339,14 +343,15 @@ fn returning_owner(setup: &Setup, start_us: u64) -> Vec<Fault> {
     ]
 }
 
-/// Whether calls go over IPv6, and whether tunnels do, each in every fourth plan.
+/// Returns whether clients use IPv6 and whether tunnels use IPv6. Each is true in one plan in four.
 fn plan_ipv6(seed: u64) -> (bool, bool) {
     let mut random = Random::new(seed ^ 0x6270_7636_6f75_7473);
     let mut is_drawn = || random.chance(250);
     (is_drawn(), is_drawn())
 }
 
-/// One or two more Child SAs of the first peer, where there are workers for them.
+/// Returns one or two requests by the first peer for extra Child SAs, for plans with several
+/// workers.
 fn more_children(seed: u64, start_us: u64) -> Vec<Fault> {
     let mut random = Random::new(seed ^ 0x6d6f_7265_2053_4173);
     let count = 1 + random.below(2);
@@ -357,8 +362,8 @@ fn more_children(seed: u64, start_us: u64) -> Vec<Fault> {
     (0..count).map(&mut draw).collect()
 }
 
-/// What operators change of the configuration that the members share, in every fourth plan. Their numbers go on
-/// behind the last one, so that those of all other faults are the same with and without.
+/// Returns changes to the cluster-wide configuration for one plan in four. They are numbered from
+/// `last`, so they do not change the numbers of other faults.
 fn changes(setup: &Setup, start_us: u64, last: usize) -> Vec<Fault> {
     let mut random = Random::new(setup.seed ^ 0x696e_2066_6f72_6365);
     if !random.chance(250) {
@@ -371,7 +376,7 @@ fn changes(setup: &Setup, start_us: u64, last: usize) -> Vec<Fault> {
         let change = match random.below(8) {
             0..=2 => Change::Unusable(other),
             3 => Change::Trial,
-            // A network of IPv4 alone would end SAs of both versions.
+            // An IPv4-only network would delete dual-stack SAs.
             4 if !setup.ipv6 => Change::Network(8),
             5 if !setup.ipv6 => Change::Network(9),
             _ => Change::Weight,
@@ -381,13 +386,14 @@ fn changes(setup: &Setup, start_us: u64, last: usize) -> Vec<Fault> {
     (last..last + count).map(&mut draw).collect()
 }
 
-/// What handing an SA to a worker takes, in every fourth plan; nothing in the others.
+/// Returns the time to install an SA in a worker, which is 0 in three plans out of four.
 fn plan_load_us(seed: u64) -> u64 {
     let mut random = Random::new(seed ^ 0x6669_6c6c_696e_6721);
     if random.chance(250) { 200 + random.below(LOAD_US_MAX) } else { 0 }
 }
 
-/// Mostly nobody is preferred; else the last member gets the address back soon.
+/// Returns the default policy for most plans, and otherwise a policy with quick failback to
+/// member 3.
 fn succession(random: &mut Random) -> SuccessionPolicy {
     if random.chance(900) {
         return SuccessionPolicy::default();

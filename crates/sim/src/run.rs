@@ -1,4 +1,5 @@
-//! One run of a plan: connect, let things go wrong, heal, see that all is well.
+//! Runs one plan: connects the peers, injects the faults, heals them, and checks that the cluster
+//! recovers.
 
 use crate::act::ends;
 use crate::configure::Changes;
@@ -12,41 +13,41 @@ use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Timing;
 use std::collections::BTreeMap;
 
-/// How long a healthy cluster may take to connect its peers.
+/// The timeout for a healthy cluster to connect its peers.
 const CONNECT_MS: u64 = 3_000;
 
-/// The stated time after healing within which every SA carries traffic in both directions: the
-/// longest pause between two repetitions of a peer's IKE message within the safety phase, an
-/// exchange or two, and an election.
+/// The time after healing within which every SA must carry traffic in both directions. It covers a
+/// peer's longest IKE retransmission interval during the fault phase, one or two exchanges, and an
+/// election.
 pub const LIVENESS_MS: u64 = 8_000;
 
-/// Time between the requests of peers that have to count beyond a horizon.
+/// The request interval of peers whose sequence numbers must advance past the replay horizon.
 const COUNTING_US: u64 = 1_000;
 
-/// When a peer takes the cluster for dead, where nobody else can find out: its ports changed in front of a new owner,
-/// or the cluster has lost what it knew of it.
+/// The peers' dead peer timeout in plans where only the peer can detect the problem: its NAT ports
+/// changed during a failover, or the cluster lost its state.
 const DEAD_PEER_MS: u64 = 2_000;
 
-/// How long nothing may have been wrong before a kill whose outage counts.
+/// The time without faults that must precede a kill for its outage to be measured.
 pub const QUIET_MS: u64 = 60;
 
-/// A killed member is started again after this long at least.
+/// The minimum time before a killed member is restarted.
 const BOOT_US: u64 = 5_000;
 
-/// What a run showed.
+/// The result of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// What was broken; nothing, one hopes.
+    /// The failed checks. Empty if the run passed.
     pub failures: Vec<String>,
-    /// A digest of everything that happened.
+    /// A hash of all events.
     pub trace_hash: u64,
-    /// Things that happened.
+    /// The number of simulation steps.
     pub steps: u64,
-    /// Times a member took the address from another one.
+    /// The number of times that a member took over the address from an earlier owner.
     pub takeovers: u64,
     /// Virtual outages of the unplanned takeovers in an otherwise healthy cluster.
     pub outages: Vec<Outage>,
-    /// What the members said, and how they stood at the end; for a person to read.
+    /// The members' events and final states, in human-readable form.
     pub log: Vec<String>,
 }
 
@@ -57,7 +58,7 @@ impl Outcome {
     }
 }
 
-/// What ends a fault.
+/// The start or end of a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Event {
     Begin(Fault),
@@ -67,19 +68,20 @@ enum Event {
 pub(crate) struct Run<'a> {
     pub(crate) plan: &'a Plan,
     pub(crate) world: World,
-    /// By time and order.
+    /// The pending events, sorted by time and then by insertion order.
     events: BTreeMap<(Nanos, usize), Event>,
     scheduled: usize,
-    /// Whom a fault of the owner hit.
+    /// The member that each fault affected, by fault number.
     pub(crate) hit: BTreeMap<usize, MemberId>,
-    /// What was on the disks that a fault puts back, by the number of that.
+    /// The disk copies that each rollback fault will restore, by fault number.
     pub(crate) copies: BTreeMap<usize, Vec<(MemberId, Disk)>>,
     pub(crate) failures: Vec<String>,
     pub(crate) changes: Changes,
-    /// Faults under way, and when something was wrong last.
+    /// The number of active faults.
     under_way: usize,
     disturbed: Nanos,
-    /// When an owner was killed in a healthy cluster, until something else happens.
+    /// The time at which the owner of a healthy cluster was killed. Cleared at the next fault
+    /// event.
     killed: Option<Nanos>,
     outages: Vec<Outage>,
 }
@@ -90,7 +92,7 @@ pub fn run(plan: &Plan) -> Outcome {
     run_all(plan, false)
 }
 
-/// Runs a plan and tells what happened also when all is well.
+/// Runs a plan and returns the log even if the run passes.
 #[must_use]
 pub fn tell(plan: &Plan) -> Outcome {
     run_all(plan, true)
@@ -222,7 +224,7 @@ impl<'a> Run<'a> {
             && self.world.peers().iter().all(Peer::is_connected)
     }
 
-    /// Counts the outage of the last kill when a peer was answered before anything else happened.
+    /// Records the outage of the last kill if a peer received a reply before the next fault event.
     fn note_outage(&mut self) {
         let Some(killed) = self.killed.take() else { return };
         self.outages.extend(Outage::since(&self.world, killed, self.plan.setup.guardians));
@@ -263,7 +265,8 @@ impl<'a> Run<'a> {
             return;
         }
         let healed = self.world.now();
-        // Under the strict policy a peer is answered once it has counted beyond the horizon.
+        // Under the strict policy, a peer is answered only after its sequence numbers pass the
+        // replay horizon.
         if self.plan.setup.policy == TakeoverPolicy::Strict {
             let peers = self.world.peers_mut().iter_mut();
             peers.for_each(|peer| peer.set_traffic(healed, Some(COUNTING_US)));
@@ -282,7 +285,8 @@ impl<'a> Run<'a> {
             self.failures.push(format!("{missing} {LIVENESS_MS} ms after healing"));
         }
         if self.plan.loses_history() && self.is_well() {
-            // A member that was restarted just now still has the lost history. The verdict compares the states.
+            // A member that was restarted just now still has the lost history. The verdict compares
+            // the states.
             let _ = self.world.run_until(LIVENESS_MS, states_agree);
         }
         if self.plan.setup.shared_settings

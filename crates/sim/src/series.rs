@@ -1,21 +1,22 @@
-//! Meetings that chance brings about too rarely: of each plan one kind, several times in a row.
+//! Series of fault combinations that random faults rarely produce. A plan repeats one kind of
+//! combination several times.
 //!
-//! What a takeover rests on shows only when the last moment before it was a bad one: a voter that had just forgotten
-//! its promise, an answer that was lost with its owner, a number that was the last of its range. Each kind here
-//! aims at one such moment and leaves its exact place to chance.
+//! Some failover bugs show only at a bad moment: a voter has just lost its promise not to vote, a
+//! response is lost with its owner, or a sequence number is the last of its range. Each kind of
+//! series aims at one such moment and randomizes the exact timing.
 
 use crate::plan::{Action, Difference, Fault};
 use holdfast_cluster::MemberId;
 use holdfast_member::testing::{DiskHealth, Random, Setup};
 
-/// Of so many of a thousand plans nothing is made worse.
+/// The number of plans per thousand that get no series.
 const PLAIN_PER_MILLE: u64 = 200;
-/// One plan of so many has its owners cut off while numbers run low.
+/// One in this many plans isolates its owners while their sequence numbers run low.
 const CUT_OFF_EVERY: u64 = 25;
-/// One of so many has voters forget whom they voted for.
+/// One in this many plans makes voters lose their recorded votes.
 const FORGETTING_EVERY: u64 = 25;
 
-/// The series of a plan; nothing in some.
+/// Returns the fault series of a plan, which may be empty.
 pub(crate) fn series(setup: &Setup, start_us: u64) -> Vec<Fault> {
     let mut random = Random::new(setup.seed ^ 0x6f6e_6520_616e_6420);
     if random.chance(PLAIN_PER_MILLE) {
@@ -63,15 +64,15 @@ struct Series {
     random: Random,
     members: u64,
     peers: usize,
-    /// How long a voter is bound: what matters happens within one of these.
+    /// The duration of a voter's promise not to vote. The faults are timed relative to it.
     promise_us: u64,
-    /// When the next round begins.
+    /// The start time of the next round.
     at_us: u64,
     faults: Vec<Fault>,
 }
 
 impl Series {
-    /// `in_us` from the beginning of the round.
+    /// Adds a fault that begins `in_us` after the start of the round.
     fn add(&mut self, in_us: u64, lasts_us: u64, action: Action) {
         self.faults.push(Fault { number: 0, at_us: self.at_us + in_us, lasts_us, action });
     }
@@ -88,10 +89,12 @@ impl Series {
         low + self.random.below(high - low)
     }
 
-    /// One member hears the owner no more and asks for votes, just when who could give one has forgotten its promise.
+    /// Partitions a member from the owner so that it requests votes, just as the other voters
+    /// restart and lose their promises.
     fn forgotten_promises(&mut self) {
         let promise_us = self.promise_us;
-        // The log rests, or who was cut off could not be elected.
+        // The log must be idle, or the partitioned member would fall behind and could not be
+        // elected.
         self.each_peer(0, 52 * promise_us, Action::Pause);
         for _ in 0..12 {
             let member = self.member();
@@ -102,8 +105,8 @@ impl Series {
         }
     }
 
-    /// An owner is followed; then the next one dies as well, the first is back, which knows nothing of that one, and a
-    /// voter is put back to before it voted.
+    /// Kills the owner and then its successor. The first owner returns without knowing of the
+    /// successor, and a voter's disk is rolled back to before its vote.
     fn forgotten_votes(&mut self) {
         for _ in 0..3 {
             let (voter, round_us) = (self.member(), self.between(5, 9) * self.promise_us);
@@ -114,7 +117,7 @@ impl Series {
         }
     }
 
-    /// One member hears the owner no more and asks for votes; then the owner is cut off from all.
+    /// Partitions a member from the owner so that it requests votes, and then isolates the owner.
     fn borrowed_time(&mut self) {
         let promise_us = self.promise_us;
         self.each_peer(0, 40 * promise_us, Action::Pause);
@@ -126,7 +129,7 @@ impl Series {
         }
     }
 
-    /// Peers ask for something, the answer does not reach them, and who gave it dies.
+    /// Makes peers send IKE requests, drops the responses, and kills the owner that responded.
     fn lost_answers(&mut self) {
         for _ in 0..2 {
             self.each_peer(0, 60_000, Action::Deaf);
@@ -141,12 +144,13 @@ impl Series {
             }
             let in_us = self.between(2_000, 40_000);
             self.add(in_us, 60_000, Action::KillOwner);
-            // A peer repeats its request half a second later.
+            // A peer retransmits its request after half a second.
             self.at_us += 620_000;
         }
     }
 
-    /// Nothing can be granted, and what there is is used up; then everything is sent once more to who comes next.
+    /// Stalls all disks while peers use up the granted sequence numbers, then kills the owner and
+    /// replays all packets to its successor.
     fn last_numbers(&mut self) {
         for _ in 0..4 {
             self.each_peer(0, 70_000, Action::Rush);
@@ -161,7 +165,8 @@ impl Series {
         }
     }
 
-    /// An owner whom nobody hears asks for numbers that the next one does not know of.
+    /// Isolates the owner while it requests sequence numbers, so that its successor does not know
+    /// of the request.
     fn cut_off(&mut self) {
         for _ in 0..4 {
             self.each_peer(0, 90_000, Action::Rush);
@@ -171,7 +176,7 @@ impl Series {
         }
     }
 
-    /// The address goes from one to the next, and everything is sent once more.
+    /// Performs repeated handovers and replays all packets after each handover.
     fn handovers(&mut self) {
         for _ in 0..7 {
             self.add(0, 0, Action::Handover(None));
@@ -191,7 +196,8 @@ impl Series {
         }
     }
 
-    /// A member that lost the last of its log is asked for its vote at once.
+    /// Rolls back a member's disk and kills the owner, so that the member must vote right after
+    /// losing the end of its log.
     fn one_put_back(&mut self) {
         let member = self.member();
         for _ in 0..3 {
@@ -203,7 +209,7 @@ impl Series {
         }
     }
 
-    /// Members change slowly, and the network parts meanwhile.
+    /// Replaces a member while disks are slow, and disturbs the owner during the change.
     fn replaced(&mut self) {
         for _ in 0..2 {
             let (member, slow_us) = (self.member(), self.between(2_000, 40_000));
@@ -246,7 +252,7 @@ impl Series {
         }
     }
 
-    /// One member is so far away that a lease may not last there and back.
+    /// Gives one member a round-trip time that may exceed the lease, and kills owners.
     fn far(&mut self) {
         let (member, way_us) = (self.member(), self.between(self.promise_us / 8, self.promise_us));
         self.add(0, 1_200_000, Action::Far(member, way_us));
@@ -282,7 +288,7 @@ impl Series {
         }
     }
 
-    /// Who has just taken over is next.
+    /// Kills each new owner soon after it takes over.
     fn kills(&mut self) {
         for _ in 0..8 {
             self.add(0, 20_000, Action::KillOwner);

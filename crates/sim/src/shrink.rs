@@ -1,12 +1,13 @@
-//! Fewer faults that still fail.
+//! Reduces a failing plan to fewer faults that still fail.
 
 use crate::plan::Plan;
 use crate::run::run;
 
-/// Runs spent on one failure: a few seconds.
+/// The maximum number of runs for one failure, which take a few seconds.
 const RUNS_MAX: usize = 400;
 
-/// Leaves faults out of a failing plan while it still fails; first halves, then single ones.
+/// Removes faults from a failing plan as long as it still fails, first in halves and finally one by
+/// one.
 #[must_use]
 pub fn shrink(plan: &Plan) -> Plan {
     let mut smallest = plan.clone();

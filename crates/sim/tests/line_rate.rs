@@ -1,4 +1,5 @@
-//! Replication costs no packets at line rate. `holdfast-sim --line-rate` runs the same scenarios at full size.
+//! Replication costs no packets at line rate. `holdfast-sim --line-rate` runs the same scenarios at
+//! full size.
 
 use holdfast_sim::line_rate::{DISKS_US, ManySas, OneTunnel, Row};
 

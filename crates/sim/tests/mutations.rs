@@ -1,7 +1,8 @@
-//! Each check bites: a law, or something that a takeover rests on, is broken by the least step, and noticed.
+//! Mutation tests: each test injects a minimal bug that breaks an invariant or a failover
+//! precondition, and expects the simulator to detect it.
 //!
-//! Behind the name of each mutation stands a seed that shows it. Where another plan comes from that seed by now, all of
-//! them are searched, and the one to put there instead is printed.
+//! Each mutation is followed by a seed that is known to detect it. If that seed no longer does, the
+//! test searches all seeds and prints a replacement.
 
 #![allow(
     clippy::expect_used,
@@ -13,10 +14,11 @@
 use holdfast_member::testing::{Setup, Violation, World};
 use holdfast_sim::{Mutation, Plan, run};
 
-/// Seeds within which each of them is noticed.
+/// The number of seeds within which each mutation must be detected.
 const SEEDS: u64 = 500;
 
-/// A seed that fails with `mutation` for a reason that is looked for, and the reason; `known` is tried first.
+/// Returns the first seed that fails under `mutation` with a failure that `wanted` accepts, and
+/// that failure. Tries `known` first.
 fn first(
     (mutation, known): (Mutation, u64),
     wanted: impl Fn(&str) -> bool,
@@ -30,7 +32,7 @@ fn first(
     })
 }
 
-/// Whatever notices `mutation` first must be one of these.
+/// Asserts that `mutation` is detected, and that the first failure matches an entry of `expected`.
 fn bites(mutation: Mutation, known: u64, expected: &[&str]) {
     let Some((seed, failure)) = first((mutation, known), |_| true) else {
         panic!("{mutation:?} went unnoticed over {SEEDS} seeds")
@@ -40,7 +42,8 @@ fn bites(mutation: Mutation, known: u64, expected: &[&str]) {
     assert!(is_known, "seed {seed}: {failure}, not one of {expected:?}");
 }
 
-/// A check that mostly comes second is the first to notice, too.
+/// Asserts that, for some seed, the check `expected` is the first to detect `mutation`, although
+/// another check usually fires earlier.
 fn shows(mutation: Mutation, known: u64, expected: &str) {
     match first((mutation, known), |failure| failure.contains(expected)) {
         Some((seed, failure)) => println!("{mutation:?}: seed {seed}: {failure}"),
@@ -66,7 +69,7 @@ macro_rules! shows {
     };
 }
 
-/// What peers see when something was lost: they get no further.
+/// The text of a liveness failure, which occurs when lost state leaves peers stuck.
 const STUCK: &str = "ms after healing";
 
 bites! {
@@ -88,7 +91,7 @@ bites! {
     a_vote_that_a_restored_disk_has_forgotten: TermUsedAgain, 132 => ["TwoLeaders"];
     a_log_that_is_taken_for_all_there_was: ContinuityAssumed, 25 => ["NumberTwice", "DeliveredTwice", "IvTwice"];
 
-    // The numbers of Child SAs.
+    // Sequence numbers of Child SAs.
     a_forgotten_incarnation: IncarnationForgotten, 15 => ["NumberTwice", "DeliveredTwice"];
     a_range_used_by_two_owners: RangeReused, 2 => ["NumberTwice"];
     one_number_used_by_two_owners: RangeOneBack, 234 => ["NumberTwice"];
@@ -109,22 +112,22 @@ bites! {
     a_question_that_standbys_forget: IkeRequestForgotten, 231 => [STUCK, "ForgottenSa", "RepeatedDifferently"];
     a_question_under_a_used_number: IkeRequestBehind, 1 => ["RepeatedDifferently", STUCK];
 
-    // What leaves, and where.
+    // Outgoing packets and queues.
     a_packet_that_leaves_unsealed: SealSkipped, 1 => ["ClearOutside"];
     a_takeover_nobody_hears_of: NotAnnounced, 6 => [STUCK, "does not connect"];
     a_queue_without_a_bound: QueueUnbounded, 10 => ["QueueTooLong"];
 
-    // An owner that cannot serve gives way, and only such an owner.
+    // An owner steps down if and only if it cannot serve.
     unanswered_probes_that_are_ignored: SilenceIgnored, 18 => ["has not given way"];
     lost_probes_that_are_ignored: LossIgnored, 25 => ["has not given way"];
     a_stalled_disk_that_is_ignored: StalledDiskIgnored, 81 => ["has not given way"];
     a_bad_replication_link_that_is_ignored: BadLinkIgnored, 215 => ["no service"];
     a_member_that_is_blamed_for_everybodys_silence: SilenceUnconfirmed, 3 => ["was blamed"];
 
-    // The configuration that members share.
+    // The cluster-wide configuration.
     a_change_that_nobody_has_read: SettingsUnread, 4 => ["cannot use"];
 
-    // Access follows replicated facts.
+    // Access control follows the replicated state.
     a_successor_that_does_not_review_its_sas: TakeoverUnreviewed, 12 => ["withdrawn peer"];
     a_withdrawal_that_only_asks_the_peer: WithdrawalOnlyAsks, 7 => ["withdrawn peer"];
 }
@@ -138,9 +141,9 @@ shows! {
     a_change_that_was_said_to_be_in_force: PersistedEarly, 193 => "was said to be";
 }
 
-/// It takes a disk that has lost what was synced, and a leader that knows it.
+/// A halt requires a disk that has lost synced data and a leader that knows about the data.
 #[test]
-fn a_member_that_cannot_go_on() {
+fn halt_after_a_disk_rollback_is_reported_as_a_violation() {
     let mut world = World::new(Setup::default()).expect("a world");
     world.run_until(3_000, |world| world.owner().is_some()).expect("an owner");
     let owner = world.owner();

@@ -1,4 +1,4 @@
-//! A fixed set of seeds, on every change.
+//! A fixed set of simulator seeds and regression seeds that run on every change.
 
 #![allow(
     clippy::expect_used,
@@ -8,7 +8,8 @@
 
 use holdfast_sim::{Campaign, Plan, campaign, run};
 
-/// Seeds run on every change; `scripts/test long` runs three times as many, `holdfast-sim --seeds N` as many as one likes.
+/// The number of seeds that run on every change. `scripts/test long` runs three times as many, and
+/// `holdfast-sim --seeds N` runs any number.
 const SEEDS: u64 = 100;
 
 #[test]
@@ -23,83 +24,92 @@ fn a_fixed_set_of_seeds_is_clean() {
     assert!(slow.count() > 11, "in every fourth or so loading takes time");
 }
 
-/// An owner that still gave its workers their SAs had a handover under way that could not stop them: an IKE
-/// message went from controller to worker and back without end.
+/// Regression: a handover began while the owner was still loading SAs and could not stop its
+/// workers. An IKE message then looped between the controller and a worker forever.
 #[test]
-fn a_controller_and_its_worker_do_not_throw_a_frame_to_and_fro() {
+fn ike_frame_does_not_loop_between_controller_and_worker() {
     let outcome = run(&Plan::new(213_911));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
 /// A port lost 28 % of its frames, and the few probes to hosts were all answered by chance.
 #[test]
-fn a_lucky_path_to_hosts_does_not_hide_a_lossy_port() {
+fn lossy_port_is_detected_even_if_host_probes_succeed() {
     let outcome = run(&Plan::new(7_000_576).keep(&[]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// All five members lost 26 % of their incoming frames, and one of them had a few replies in a row by chance.
+/// All five members lost 26 % of their incoming frames, and one of them had a few replies in a row
+/// by chance.
 #[test]
-fn a_lucky_member_does_not_get_the_ownership_when_all_lose_frames() {
+fn ownership_does_not_move_when_all_members_lose_frames() {
     let outcome = run(&Plan::new(9_500_116).keep(&[]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// The owner's link was too slow to win an election, and its requests for votes kept the others from standing.
+/// Regression: the owner's link was too slow to win an election, and its vote requests kept the
+/// other members from becoming candidates.
 #[test]
 fn a_member_with_a_slow_link_does_not_block_elections() {
     let outcome = run(&Plan::new(9_500_454).keep(&[]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// A successor completed a new IKE SA, assumed that its request had carried INITIAL_CONTACT, and dropped the old one.
+/// A successor completed a new IKE SA, assumed that its request had carried INITIAL_CONTACT, and
+/// dropped the old one.
 #[test]
 fn a_replaced_ike_sa_is_deleted_at_the_peer_unless_initial_contact_was_sent() {
     let outcome = run(&Plan::new(41_001_531).keep(&[0, 1, 2, 5, 6, 7, 10, 11]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// The run ended before a restarted member had heard of the new history, which had the same length as its own.
+/// The run ended before a restarted member had heard of the new history, which had the same length
+/// as its own.
 #[test]
 fn states_are_compared_after_a_restarted_member_has_left_a_lost_history() {
     let outcome = run(&Plan::new(43_001_257).keep(&[13, 14, 15, 16, 17]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// A member was stopped when its file was put right, and went on with the old one.
+/// Regression: a member was suspended when its configuration file was corrected, and resumed with
+/// the old file.
 #[test]
-fn a_file_that_was_put_right_counts_for_a_stopped_member_too() {
+fn corrected_config_file_also_applies_to_a_suspended_member() {
     let outcome = run(&Plan::new(7_000_932).keep(&[0, 1, 3]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// Disks were put back while an answer was under way: its peer was told of a Child SA that nobody knew any more.
+/// Regression: disks were rolled back while a response was in flight, so the peer learned of a
+/// Child SA that no member knew.
 #[test]
-fn an_answer_may_arrive_after_the_disks_went_back() {
+fn ike_response_in_flight_during_a_disk_rollback_is_not_a_violation() {
     let outcome = run(&Plan::new(9_101_015).keep(&[0, 1, 6, 7, 8, 9]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// An answer was lost, and the cluster gave up the Child SA it names; repeated, it made the peer use that one.
+/// Regression: a response was lost, and the cluster abandoned the Child SA in it. The retransmitted
+/// response made the peer use that SA.
 #[test]
-fn an_answer_given_again_leaves_no_child_sa_that_was_given_up() {
+fn retransmitted_response_does_not_leave_an_abandoned_child_sa() {
     let outcome = run(&Plan::new(9_101_226).keep(&[0, 5, 14, 15, 17, 19, 24, 29]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// Disks were stuck and owners killed while an IKE SA was being begun, so it was given up; then its request came once
-/// more, the peer made it and sent into it for good.
+/// Regression: the cluster abandoned an IKE SA that it was initiating while disks were stuck and
+/// owners were killed. The request then arrived again, and the peer created the SA and sent into it
+/// forever.
 #[test]
-fn an_ike_sa_that_was_given_up_is_closed_when_its_peer_makes_it_yet() {
+fn abandoned_ike_sa_is_closed_if_the_peer_creates_it_late() {
     let faults = [0, 1, 2, 6, 7, 8, 9, 12, 13, 14, 15, 16, 17, 25, 35, 38, 42];
     let outcome = run(&Plan::new(9_200_503).keep(&faults));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// A disk went back while another member was cut off, and the third one had what they lost: the snapshot it asked for
-/// ended before what it had acknowledged, and it took its own disk for the one that had lost data.
+/// Regression: one member's disk was rolled back while a second member was partitioned, so only the
+/// third had the lost entries. The snapshot that the third member requested ended before its
+/// acknowledged index, and it wrongly concluded that its own disk had lost data.
 #[test]
-fn who_alone_has_what_the_others_lost_follows_them() {
+fn only_member_with_rolled_back_entries_follows_the_majority() {
     let outcome = run(&Plan::new(9_301_676).keep(&[0, 1, 3]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }

@@ -6,7 +6,8 @@ use holdfast_dpdk_sys as sys;
 use holdfast_packet::MacAddr;
 use std::ffi::c_int;
 
-/// The addresses that a port must receive beside its own, even if it may not be promiscuous.
+/// The MAC addresses that a port must receive in addition to its own, even if promiscuous mode is
+/// not allowed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MacFilters {
     /// Unicast addresses.
@@ -16,15 +17,17 @@ pub struct MacFilters {
 }
 
 impl Port<Stopped> {
-    /// Sets the filters that the next start asks the driver for. See [`Port::refusals`] for the outcome.
+    /// Sets the filters that the next start asks the driver for. See [`Port::refusals`] for the
+    /// outcome.
     pub fn set_filters(&mut self, filters: MacFilters) {
         self.state.filters = filters;
     }
 }
 
 impl OpenDevice {
-    /// Asks a started device for the frames that `filters` name, and for all others if `promiscuous` is set. Returns
-    /// the refusals. A driver that lacks a call is not reported, because virtual devices receive everything anyway.
+    /// Asks a started device for the frames that `filters` name, and for all others if
+    /// `promiscuous` is set. Returns the refusals. A driver that lacks a call is not reported,
+    /// because virtual devices receive everything anyway.
     pub(super) fn receive(&self, filters: &MacFilters, promiscuous: bool) -> Vec<DpdkError> {
         // The list comes first, because bnxt leaves all-multicast mode when it gets one.
         let list = self.set_multicast_list(&filters.multicast);
@@ -40,10 +43,12 @@ impl OpenDevice {
             (all_unicast, "rte_eth_promiscuous_enable"),
             (all_multicast, "rte_eth_allmulticast_enable"),
         ];
-        // A unicast filter is the last resort. It makes the NIC's embedded switch deliver the frames of the other
-        // virtual functions here, even while the member that owns the address is on another host.
+        // A unicast filter is the last resort. It makes the NIC's embedded switch deliver the
+        // frames of the other virtual functions here, even while the member that owns the address
+        // is on another host.
         let unicast = filters.unicast.iter().filter(|_| all_unicast != 0);
-        // Drivers without a multicast list, such as i40e, ice and virtio, take groups as ordinary filters.
+        // Drivers without a multicast list, such as i40e, ice and virtio, take groups as ordinary
+        // filters.
         let multicast = filters.multicast.iter().filter(|_| list != 0 && all_multicast != 0);
         let added = unicast.chain(multicast).map(|mac| self.add_filter(*mac));
         calls.extend(added.map(|code| (code, "rte_eth_dev_mac_addr_add")));

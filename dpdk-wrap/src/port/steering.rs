@@ -1,4 +1,4 @@
-//! The choice of a receive queue: receive side scaling (RSS) and flow rules for ESP.
+//! Receive queue selection: receive side scaling (RSS) and flow rules for ESP.
 
 use super::{Port, Started};
 use crate::error::{DpdkError, check};
@@ -15,7 +15,8 @@ pub struct RssInfo {
     pub hashes_addresses: [bool; 2],
     /// Whether UDP datagrams are hashed by their addresses and ports.
     pub hashes_udp_ports: [bool; 2],
-    /// Whether the driver starts with the key of Microsoft's RSS specification and has no call to change it.
+    /// Whether the driver starts with the key of Microsoft's RSS specification and has no call to
+    /// change it.
     pub has_standard_key: bool,
 }
 
@@ -61,8 +62,8 @@ impl Port<Started> {
         check(code, "rte_eth_dev_rss_hash_update", self.name())
     }
 
-    /// Sets the RSS redirection table, which names a queue for each value of the hash's low bits. Call this before
-    /// the queues are polled.
+    /// Sets the RSS redirection table, which names a queue for each value of the hash's low bits.
+    /// Call this before the queues are polled.
     ///
     /// # Errors
     /// [`DpdkError::Refused`] if the driver cannot change its table, or needs another size.
@@ -75,8 +76,9 @@ impl Port<Started> {
         check(code, "rte_eth_dev_rss_reta_update", self.name())
     }
 
-    /// Makes the device put the ESP packets that match `rule` into the queue that the low bits of their SPI name.
-    /// `queues` is the number that the port was started with, a power of two. Returns whether the driver agreed.
+    /// Installs flow rules that steer ESP packets that match `rule` to the queue selected by the
+    /// low bits of their SPI. `queues` is the number of queues that the port was started with, and
+    /// must be a power of two. Returns whether the driver accepted the rules.
     pub fn steer_esp(&self, queues: u16, rule: EspRule) -> bool {
         let kind = match (rule.in_udp, rule.ipv6) {
             (false, false) => sys::HOLDFAST_ESP_V4,

@@ -1,14 +1,14 @@
-//! The control of a storm: nothing is done to any member, all work as hard as the machine allows,
-//! and their own network loses packets. Nobody may take the address over.
+//! The control run for the chaos test. No member fails, but the cluster runs at full load and the
+//! management network drops packets. No failover may occur.
 //!
 //! ```text
-//!   clients --> unpaced downloads, probes, rekeys        members' network --> loses some of every hundred
+//!   clients --> unthrottled downloads, probes, rekeys     management network --> random packet loss
 //!                                       |
-//!                 gratuitous ARP on both wires, owner and epoch before and after --> CalmReport
+//!                 gratuitous ARP, ownership epoch before and after --> CalmReport
 //! ```
 //!
-//! Announcements are captured, and nothing else: at full load whole captures would outgrow memory
-//! and be load themselves.
+//! Only the members' ARP packets are captured. At full load, complete captures would exhaust memory
+//! and add load of their own.
 
 use super::client::{CLIENTS, Client, Seen, Tally};
 use super::fault::Rekey;
@@ -30,71 +30,72 @@ use crate::wire::{Sender, Tap};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
-/// As in a storm.
+/// The timeout for the cluster to become ready, as in the chaos test.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
-/// Each download: long enough that TCP reaches its pace.
+/// The size of each download, large enough for TCP to reach full speed.
 const DOWNLOAD_BYTES: u64 = 32 << 20;
-/// nginx sends as fast as it can.
+/// The rate limit that lets nginx send at full speed.
 const UNPACED: u64 = 0;
-/// How often downloads are begun anew and members looked at.
+/// The interval at which finished downloads are restarted and members are checked.
 const ROUND: Duration = Duration::from_millis(100);
-/// Rounds between two rekeys, and between two words about progress.
+/// The number of rounds between rekeys, and between progress messages.
 const ROUNDS_TO_REKEY: u64 = 300;
 const ROUNDS_TO_TELL: u64 = 600;
-/// Name of the rules that lose packets.
+/// The name of the nftables rules that drop packets.
 const LOSSY: &str = "calm";
 
-/// What is asked for.
+/// Options for the control run.
 #[derive(Debug, Clone)]
 pub struct CalmOptions {
-    /// The product.
+    /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing.
+    /// The members' timing profile.
     pub profile: Profile,
-    /// How long.
+    /// The duration of the run.
     pub time: Duration,
-    /// Of a hundred packets between members, so many are lost, each way at each member.
+    /// The percentage of packets between members to drop, in each direction at each member.
     pub loss_percent: f64,
 }
 
-/// What a calm time found.
+/// The results of the control run.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct CalmReport {
-    /// Every entry of `promises` is kept.
+    /// Whether every guarantee in `promises` held.
     pub ok: bool,
     /// Timing profile of the members.
     pub profile: String,
-    /// How long it lasted.
+    /// The duration of the run.
     pub minutes: f64,
-    /// Loss between members, each way at each member.
+    /// The packet loss between members, in each direction at each member.
     pub loss_percent: f64,
-    /// Changes of the speaking member on the wires.
+    /// Owner changes seen in the packet captures.
     pub owner_changes: u64,
-    /// By how much the owner's epoch grew: takeovers, those too short to be heard included.
+    /// The increase of the ownership epoch. This counts failovers, including any too short to
+    /// appear in the captures.
     pub epochs: u64,
-    /// Members that ended.
+    /// Unexpected exits of members.
     pub ended: u64,
-    /// Downloads that were whole.
+    /// Completed downloads.
     pub downloads: u64,
     /// Downloads that ended early.
     pub downloads_failed: u64,
-    /// Downloads that were whole and wrong.
+    /// Completed downloads with the wrong SHA-256.
     pub sha256_mismatches: u64,
-    /// Bytes of whole downloads a second, all clients.
+    /// The throughput of completed downloads, summed over all clients.
     pub mbit_per_s: f64,
     /// TCP resets on the clients' tunnel devices.
     pub tcp_resets: u64,
-    /// Frames that the captures missed: above 0, the zeros above prove less.
+    /// Frames that the captures missed. If this is not 0, the other counters may be too low.
     pub capture_dropped_frames: u64,
-    /// Longest gap between answers to the first client's prober.
+    /// The longest gap between replies to the first client's probes.
     pub longest_gap_ms: f64,
-    /// Probes of the first client.
+    /// Probes sent by the first client.
     pub probes_sent: u64,
-    /// Of these, not answered.
+    /// Probes of the first client that got no reply.
     pub probes_lost: u64,
-    /// The machine.
+    /// The machine that ran the test.
     pub machine: Machine,
-    /// Each promise, what was found, and whether it is kept.
+    /// Each guarantee, with the measured result and whether it held.
     pub promises: Vec<Promise>,
 }
 
@@ -118,10 +119,10 @@ impl CalmReport {
     }
 }
 
-/// Lets everything work. Everything made for it is gone when this returns.
+/// Runs the control test and removes everything that it created.
 ///
 /// # Errors
-/// When the bed fails or the product does not even come up.
+/// Fails if the testbed fails or Holdfast does not start.
 pub fn run(options: &CalmOptions, progress: &mut dyn Progress) -> Result<CalmReport, BedError> {
     let mut calm = Calm::set(options, progress)?;
     let begin = Instant::now();
@@ -151,7 +152,7 @@ pub fn run(options: &CalmOptions, progress: &mut dyn Progress) -> Result<CalmRep
 }
 
 struct Calm {
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Drop order matters: processes must stop before their namespaces are removed.
     announcements: Vec<(Sender, Capture)>,
     clients: Vec<Client>,
     cluster: Cluster,
@@ -206,7 +207,7 @@ impl Calm {
         let_pass(ROUND)
     }
 
-    /// The newest epoch that any member knows of.
+    /// Returns the highest ownership epoch that any member reports.
     fn epoch(&self) -> Result<u64, BedError> {
         let epoch = |number| Ok(self.cluster.status(number)?.epoch().unwrap_or(0));
         let epochs =
@@ -214,7 +215,7 @@ impl Calm {
         Ok(epochs.into_iter().max().unwrap_or(0))
     }
 
-    /// Ends everything and adds what it showed.
+    /// Stops everything and adds the results to `report`.
     fn finish(self, report: &mut CalmReport) -> Result<(), BedError> {
         report.epochs = self.epoch()?.saturating_sub(self.first_epoch);
         report.ended = self.ended;
@@ -245,7 +246,7 @@ impl Calm {
     }
 }
 
-/// What members announce on the outside wire.
+/// Starts capturing the members' ARP packets on the outside network.
 fn capture_announcements(bed: &Bed) -> Result<Vec<(Sender, Capture)>, BedError> {
     let start = |number: u8| {
         let file = bed.memory_path(&format!("m{number}-announcements.pcap"));
@@ -256,7 +257,7 @@ fn capture_announcements(bed: &Bed) -> Result<Vec<(Sender, Capture)>, BedError> 
     (1..).take(bed.topology.members.len()).map(start).collect()
 }
 
-/// Has the network between members lose packets at `member`, each way.
+/// Drops `percent` of the management packets at `member`, in each direction.
 fn lose(bed: &Bed, member: u8, percent: f64) -> Result<(), BedError> {
     let host = bed.topology.member(member)?;
     let which = format!("numgen random mod 10000 < {}", (percent * 100.0).round());
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_takeover_breaks_the_calm_and_so_does_idleness() {
+    fn control_run_fails_on_a_failover_or_without_traffic() {
         assert!(broken(|_| ()).is_empty());
         assert_eq!(broken(|r| r.owner_changes = 1), ["no owner change in the packet captures"]);
         assert_eq!(broken(|r| r.epochs = 1), ["no failover reported by the members"]);

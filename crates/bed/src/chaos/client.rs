@@ -1,5 +1,5 @@
-//! The clients of a storm: strongSwan each, with a prober, downloads one after the other, and
-//! rekeys from their side.
+//! The clients of the chaos test. Each runs strongSwan, sends probes, downloads continuously and
+//! initiates rekeys.
 
 use super::fault::Rekey;
 use super::resets::{self, Resets};
@@ -18,67 +18,69 @@ use std::net::SocketAddrV4;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The first client probes once a millisecond, for outages; the others to keep their SAs in use.
+/// The probe interval of each client. The first client probes every millisecond to measure outages;
+/// the others only keep their SAs in use.
 const PACES: [Duration; 3] =
     [Duration::from_millis(1), Duration::from_millis(5), Duration::from_millis(20)];
-/// How many there are.
+/// The number of clients.
 pub const CLIENTS: u8 = PACES.len() as u8;
 
-/// Short lifetimes, so that the members begin rekeys as well.
+/// Short SA lifetimes, so that the members also initiate rekeys.
 const LIFETIMES: &str = "child_lifetime_s = 60\nike_lifetime_s = 90\n";
 
-/// Settings of the first client's `[[connection]]`, and the others' tables behind it.
+/// Returns the options of the first client's `[[connection]]`, followed by the tables for the other
+/// clients.
 pub fn connection_settings() -> String {
     LIFETIMES.to_owned() + &connection_tables(CLIENTS, LIFETIMES)
 }
 
-/// One client.
+/// A strongSwan client with its prober, download and capture.
 #[derive(Debug)]
 pub struct Client {
-    /// Which one, from 1.
+    /// The client's number, starting at 1.
     pub number: u8,
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Drop order matters: processes must stop before their namespaces are removed.
     prober: Option<Prober>,
     download: Option<Download>,
     resets: Option<Capture>,
     swan: StrongSwan,
-    /// Of its own unless it is the bed's.
+    /// The client's own namespace, or `None` if it uses the testbed's client namespace.
     namespace: Option<Namespace>,
     /// Downloads that have ended.
     pub downloads: Vec<DownloadLog>,
 }
 
-/// What a client saw.
+/// The observations of one client.
 #[derive(Debug)]
 pub struct Seen {
-    /// Its probes.
+    /// The client's probes.
     pub probes: ProbeLog,
-    /// The segments on its tunnel device that open, close or reset a TCP connection.
+    /// The segments on the client's tunnel device that open, close or reset a TCP connection.
     pub resets: Option<CaptureFile>,
-    /// Its downloads.
+    /// The client's downloads.
     pub downloads: Vec<DownloadLog>,
 }
 
-/// What all clients saw together.
+/// Totals over all clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tally {
-    /// TCP resets on their tunnel devices.
+    /// TCP resets on the clients' tunnel devices.
     pub resets: Resets,
-    /// Frames that those captures missed.
+    /// Frames that the tunnel captures missed.
     pub capture_dropped_frames: u64,
-    /// Downloads that were whole.
+    /// Completed downloads.
     pub downloads: u64,
     /// Downloads that ended early.
     pub downloads_failed: u64,
-    /// Downloads that were whole and wrong.
+    /// Completed downloads with the wrong SHA-256.
     pub sha256_mismatches: u64,
 }
 
 impl Tally {
-    /// Counts what was `seen` of downloads of `content`.
+    /// Adds up the observations in `seen`, and checks the downloads against `content`.
     ///
     /// # Errors
-    /// When a capture cannot be read.
+    /// Fails if a capture cannot be read.
     pub fn of(seen: &[Seen], content: &Content) -> Result<Self, BedError> {
         let mut tally = Self::default();
         for file in seen.iter().filter_map(|seen| seen.resets.as_ref()) {
@@ -97,10 +99,10 @@ impl Tally {
 }
 
 impl Client {
-    /// Starts client `number` and connects it.
+    /// Starts client `number` and establishes its tunnel.
     ///
     /// # Errors
-    /// When strongSwan does not come up or the negotiation fails.
+    /// Fails if strongSwan does not start or the negotiation fails.
     pub fn connect(bed: &Bed, number: u8, folder: PathBuf) -> Result<Self, BedError> {
         let namespace = match number {
             1 => None,
@@ -135,10 +137,10 @@ impl Client {
         self.namespace.as_ref().unwrap_or(&bed.topology.client)
     }
 
-    /// Begins the next download when the last one has ended.
+    /// Starts the next download if the previous download has ended.
     ///
     /// # Errors
-    /// When it cannot begin.
+    /// Fails if the download cannot start.
     pub fn keep_busy(&mut self, bed: &Bed) -> Result<(), BedError> {
         if self.download.as_ref().is_some_and(|download| !download.is_done()) {
             return Ok(());
@@ -150,23 +152,24 @@ impl Client {
         Ok(())
     }
 
-    /// Answers to probes so far.
+    /// Returns the number of probe replies so far.
     pub fn answered(&self) -> u64 {
         self.prober.as_ref().map_or(0, Prober::answered)
     }
 
-    /// The probes so far.
+    /// Returns the log of the probes so far.
     pub fn probes(&self) -> ProbeLog {
         self.prober.as_ref().map(Prober::log).unwrap_or_default()
     }
 
-    /// Whether an answer came within the last `time`.
+    /// Returns whether a probe reply arrived within the last `time`.
     pub fn is_served(&self, time: Duration) -> bool {
         let newest = self.prober.as_ref().and_then(Prober::last_answer).unwrap_or_default();
         Wall::now().ms_since(newest) <= time.as_secs_f64() * 1e3
     }
 
-    /// Begins a rekey. That one is under way already, or there is no SA, is no error.
+    /// Initiates a rekey. Errors are ignored, because a rekey may already be in progress or there
+    /// may be no SA.
     pub fn rekey(&self, rekey: Rekey) {
         let _ = match rekey {
             Rekey::None => return,
@@ -175,25 +178,25 @@ impl Client {
         };
     }
 
-    /// Negotiates anew, after its SAs were found dead.
+    /// Reconnects after the client's SAs were found to be dead.
     ///
     /// # Errors
-    /// When the negotiation fails.
+    /// Fails if the negotiation fails.
     pub fn begin_anew(&mut self) -> Result<(), BedError> {
-        // The other end may not know what is to be terminated.
+        // The gateway may no longer know the SA.
         let _ = self.swan.control(&["--terminate", "--ike", "home", "--force", "--timeout", "1"]);
         self.swan.initiate().map(drop)
     }
 
-    /// Charon's last words.
+    /// Returns the last lines of charon's log.
     pub fn last_words(&self) -> String {
         self.swan.last_words(20)
     }
 
-    /// Ends its work and tells what it saw. A download in its middle counts as none.
+    /// Stops the client and returns its observations. A download in progress is not counted.
     ///
     /// # Errors
-    /// When the capture is not known to be complete.
+    /// Fails if the completeness of the capture cannot be determined.
     pub fn finish(mut self) -> Result<Seen, BedError> {
         let probes = match self.prober.take() {
             Some(prober) => prober.finish()?,

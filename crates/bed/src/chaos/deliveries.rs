@@ -1,8 +1,7 @@
-//! What reaches the targets, and whether anything reaches them twice. Pure: frames in, findings
-//! out.
+//! Counts the probes that reach the targets and detects duplicates, from captured frames alone.
 //!
-//! Every probe carries a number of its own, so an inner packet that a target gets a second time is
-//! a replay that was accepted.
+//! Every probe carries a unique number, so an inner packet that reaches a target twice is a replay
+//! that the gateway accepted.
 
 use crate::capture::read_frames;
 use crate::error::BedError;
@@ -15,21 +14,21 @@ const ETHERNET_LEN: usize = 14;
 const UDP_LEN: usize = 8;
 const PROTOCOL_UDP: u8 = 17;
 
-/// The probes that were delivered.
+/// The probes that were delivered to the targets.
 #[derive(Debug, Default)]
 pub struct Deliveries {
-    /// How many.
+    /// The number of probes delivered.
     pub probes: u64,
-    /// Of these, delivered before.
+    /// The number of deliveries that repeated an earlier probe.
     pub repeated: u64,
     seen: HashSet<(Ipv4Addr, u16, u32)>,
 }
 
 impl Deliveries {
-    /// Reads the captures at the targets' ports.
+    /// Reads the captures from the targets' ports.
     ///
     /// # Errors
-    /// When a file cannot be read.
+    /// Fails if a file cannot be read.
     pub fn read(files: &[&Path]) -> Result<Self, BedError> {
         let mut deliveries = Self::default();
         for file in files {
@@ -38,7 +37,7 @@ impl Deliveries {
         Ok(deliveries)
     }
 
-    /// Takes one frame on its way to a target.
+    /// Records one frame that was sent to a target.
     pub fn take(&mut self, frame: &[u8]) {
         if let Some(probe) = probe(frame) {
             self.probes += 1;
@@ -47,7 +46,7 @@ impl Deliveries {
     }
 }
 
-/// Source, source port and number of a probe.
+/// Returns the source address, source port and number of a probe.
 fn probe(frame: &[u8]) -> Option<(Ipv4Addr, u16, u32)> {
     let packet = frame.get(ETHERNET_LEN..)?;
     let header_length = usize::from(packet.first()? & 15) * 4;
@@ -73,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_comes_again_is_a_replay() {
+    fn repeated_probe_number_counts_as_a_replay() {
         let mut deliveries = Deliveries::default();
         for number in [1, 2, 3, 2] {
             deliveries.take(&frame(ECHO_PORT, number));

@@ -1,9 +1,11 @@
-//! A member's disk: a small file system of its own that can be filled, can fail, and can be slow.
+//! A small per-member file system for injecting disk faults.
 //!
-//! An ext4 file system in a file on the memory file system, mounted through a loop device. Full:
-//! the rest of it is taken. Failing: the kernel is told of an error and allows no more writing, as
-//! it does when a real disk has one; checked and mounted anew afterwards, nothing is lost that was
-//! acknowledged. Stalled or slow: the file system is frozen, so that every write waits.
+//! The disk is an ext4 image on tmpfs, mounted through a loop device. The faults are:
+//!
+//! * Full: a file takes up all free space.
+//! * Failing: an error is injected and the kernel makes the file system read-only, as it does after
+//!   a real disk error. After fsck and a remount, no acknowledged write is lost.
+//! * Stalled or slow: the file system is frozen, so every write blocks.
 
 use crate::error::BedError;
 use crate::process::{finish_with, run};
@@ -15,13 +17,13 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// Room for a member's log and snapshots of the bed's few SAs.
+/// Enough space for a member's log and snapshots with the testbed's few SAs.
 const DISK_BYTES: u64 = 160 << 20;
 const FILLING: &str = "filling";
 /// A write to a slow disk waits for up to this long.
 const SLOW_WRITE: Duration = Duration::from_millis(700);
 
-/// The file system. Dropping it unmounts it.
+/// A mounted file system, which is unmounted on drop.
 #[derive(Debug)]
 pub struct Disk {
     image: PathBuf,
@@ -30,10 +32,10 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Makes the file system in `image` and mounts it on `mount`.
+    /// Creates the file system in `image` and mounts it on `mount`.
     ///
     /// # Errors
-    /// When the machine has no loop device to spare, or refuses.
+    /// Fails if no loop device is free or a system operation fails.
     pub fn mount_new(image: &Path, mount: &Path) -> Result<Self, BedError> {
         let file = File::create(image).map_err(|e| BedError::file("create", image, e))?;
         file.set_len(DISK_BYTES).map_err(|e| BedError::file("size", image, e))?;
@@ -50,37 +52,37 @@ impl Disk {
             .map(drop)
     }
 
-    /// Takes all room that is left.
+    /// Fills all free space with a filler file.
     ///
     /// # Errors
-    /// When the file that takes it cannot be made.
+    /// Fails if the filler file cannot be created.
     pub fn fill(&self) -> Result<(), BedError> {
         let path = self.mount.join(FILLING);
         let mut file = File::create(&path).map_err(|e| BedError::file("create", &path, e))?;
         let block = vec![0u8; 1 << 20];
         for size in [block.len(), 4096, 1] {
             let part = block.get(..size).unwrap_or_default();
-            // Until it fails, which is what is wanted.
+            // Write until the disk is full.
             while file.write_all(part).is_ok() {}
         }
-        // There may be room no more even for this.
+        // The sync may also fail for lack of space.
         let _ = file.sync_all();
         Ok(())
     }
 
-    /// Gives the room back.
+    /// Frees the space that [`Self::fill`] took.
     ///
     /// # Errors
-    /// When the file that took it cannot be removed.
+    /// Fails if the filler file cannot be removed.
     pub fn relieve(&self) -> Result<(), BedError> {
         let path = self.mount.join(FILLING);
         fs::remove_file(&path).map_err(|e| BedError::file("remove", &path, e))
     }
 
-    /// Lets it have an error: no more writing.
+    /// Injects a file system error, which makes the disk read-only.
     ///
     /// # Errors
-    /// When the kernel has no such switch.
+    /// Fails if the kernel does not support `trigger_fs_error`.
     pub fn break_down(&self) -> Result<(), BedError> {
         let device = run("findmnt", &["-no", "SOURCE", &text(&self.mount)])?;
         let name = device.trim().trim_start_matches("/dev/").to_owned();
@@ -92,7 +94,7 @@ impl Disk {
     /// Makes every write wait until the returned guard is dropped.
     ///
     /// # Errors
-    /// When the file system cannot be frozen.
+    /// Fails if the file system cannot be frozen.
     pub fn stall(&self) -> Result<Stall, BedError> {
         self.freeze(Duration::MAX)
     }
@@ -100,7 +102,7 @@ impl Disk {
     /// Lets writes through only every 700 ms, until the returned guard is dropped.
     ///
     /// # Errors
-    /// When the file system cannot be frozen.
+    /// Fails if the file system cannot be frozen.
     pub fn slow_down(&self) -> Result<Stall, BedError> {
         self.freeze(SLOW_WRITE)
     }
@@ -119,20 +121,20 @@ impl Disk {
         Ok(Stall { running, thread: Some(thread) })
     }
 
-    /// Checks and mounts it anew. Nothing may use it meanwhile.
+    /// Checks the file system and remounts it. The disk must not be in use.
     ///
     /// # Errors
-    /// When it cannot be repaired.
+    /// Fails if the file system cannot be repaired.
     pub fn repair(&mut self) -> Result<(), BedError> {
         run("umount", &["-l", &text(&self.mount)])?;
-        // Namespaces of older processes still have the old one mounted: only a copy of what is on
-        // it can be mounted for writing.
+        // The mount namespaces of older processes still have the old image mounted, so only a copy
+        // can be mounted for writing.
         self.repairs += 1;
         let copy = self.image.with_extension(format!("{}.img", self.repairs));
         run("cp", &["--sparse=always", &text(&self.image), &text(&copy)])?;
         fs::remove_file(&self.image).map_err(|e| BedError::file("remove", &self.image, e))?;
         self.image = copy;
-        // 1: errors were corrected.
+        // Exit status 1 means that errors were corrected.
         let mut check = Command::new("e2fsck");
         check.args(["-f", "-y"]).arg(&self.image);
         finish_with("e2fsck", &mut check, None, &[0, 1])?;
@@ -140,7 +142,8 @@ impl Disk {
     }
 }
 
-/// A guard that keeps a disk stalled or slow. Drop it before the cluster: a member that waits for its disk cannot be killed.
+/// A guard that keeps a disk stalled or slow. Drop it before the cluster: a member that waits for
+/// its disk cannot be killed.
 #[derive(Debug)]
 #[must_use = "the disk recovers when this is dropped"]
 pub struct Stall {

@@ -1,4 +1,4 @@
-//! Which fault comes next: drawn from a seed, nothing else.
+//! The faults of the chaos test, and their schedule, which is drawn from a seed.
 
 use crate::impair::{Impairment, Link};
 use crate::member::Profile;
@@ -17,7 +17,7 @@ fn scaled(limit_ms: u64, profile: Profile) -> u64 {
     if profile == Profile::Relaxed { limit_ms * RELAXED_FACTOR } else { limit_ms }
 }
 
-/// Something bad that happens to one member, or something planned.
+/// A fault, or a planned switchover, that is applied to one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
@@ -25,38 +25,39 @@ pub enum Fault {
     Kill,
     /// SIGKILL, a restart at once, and SIGKILL for the successor as soon as it has taken over.
     KillTwice,
-    /// SIGSTOP, and SIGCONT later: the member wakes up believing what it believed.
+    /// SIGSTOP, and SIGCONT later. The member resumes with stale state.
     Zombie,
-    /// SIGKILL and every link down; links and member come back later.
+    /// SIGKILL with every link down. The links and the member are restored later.
     PowerOff,
-    /// SIGSTOP, never continued: the host is silent, its links stay up. Restarted later.
+    /// SIGSTOP without SIGCONT: the host is silent, but its links stay up. The member is restarted
+    /// later.
     KernelPanic,
-    /// One link without carrier.
+    /// One link loses its carrier.
     LinkDown(Link),
-    /// What other members send does not arrive; what this one sends does.
+    /// Packets from other members are dropped; packets to them get through.
     Deaf,
-    /// What this member sends to the others does not leave; what they send arrives.
+    /// Packets to other members are dropped; packets from them get through.
     Mute,
-    /// The file system of its log is full.
+    /// The file system that holds the member's log is full.
     FullDisk,
-    /// The file system of its log has an error and allows no more writing.
+    /// The file system that holds the member's log has an error and becomes read-only.
     FailingDisk,
-    /// One worker thread does not run; the rest of the process does.
+    /// One worker thread is stopped while the rest of the process runs.
     StuckWorker,
     /// SIGKILL, and a restart with a clock that differs by days.
     ClockJump,
-    /// Handover on purpose.
+    /// A planned switchover.
     Handover,
     /// One link keeps its carrier but drops or delays frames.
     Impaired(Link, Impairment),
-    /// Writes to its log take hundreds of milliseconds.
+    /// Writes to the member's log take hundreds of milliseconds.
     SlowDisk,
-    /// Writes to its log do not finish.
+    /// Writes to the member's log never finish.
     StalledDisk,
 }
 
 impl Fault {
-    /// Its name in reports.
+    /// Returns the fault's name in reports.
     pub fn name(self) -> String {
         let name = match self {
             Self::Kill => "kill",
@@ -81,12 +82,14 @@ impl Fault {
         name.to_owned()
     }
 
-    /// Returns whether the member goes on running and sees no error, so that only results can reveal the fault.
+    /// Returns whether the member goes on running and sees no error, so that only results can
+    /// reveal the fault.
     pub fn is_partial(self) -> bool {
         Self::PARTIAL.contains(&self)
     }
 
-    /// Returns whether `holdfast status` must name the member. It need not while the member may still be keeping up.
+    /// Returns whether `holdfast status` must name the member. It need not while the member may
+    /// still be keeping up.
     pub fn must_be_reported(self) -> bool {
         match self {
             Self::Impaired(link, how) => link != Link::Management || how == Impairment::Silent,
@@ -94,7 +97,8 @@ impl Fault {
         }
     }
 
-    /// Returns the longest time without service that is allowed, unless the fault can take away the majority.
+    /// Returns the longest time without service that is allowed, unless the fault can take away the
+    /// majority.
     pub fn limit_ms(self, profile: Profile) -> Option<u64> {
         use Impairment::{Deaf, Mute, Silent};
         let limit_ms = match self {
@@ -174,36 +178,35 @@ impl Fault {
     ];
 }
 
-/// What happens next.
+/// One step of the fault schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Turn {
-    /// What.
+    /// The fault to inject.
     pub fault: Fault,
-    /// Whether it meets the owner, else one of the others.
+    /// Whether the fault hits the owner rather than a standby.
     pub meets_owner: bool,
-    /// Choice among the others.
+    /// The index that selects the standby, and the client that rekeys.
     pub choice: u8,
-    /// How long it lasts.
+    /// The duration of the fault.
     pub lasts_ms: u64,
-    /// Quiet time before it.
+    /// The pause before the fault.
     pub pause_ms: u64,
-    /// What the clients do just before: rekeys in flight are the hard case.
+    /// The rekey that a client starts just before the fault. Rekeys in flight are the hard case.
     pub rekey: Rekey,
 }
 
-/// A rekey that a client begins at a fault.
+/// A rekey that a client initiates just before a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rekey {
-    /// None.
+    /// No rekey.
     None,
-    /// Of its Child SA.
+    /// A Child SA rekey.
     Child,
-    /// Of its IKE SA.
+    /// An IKE SA rekey.
     Ike,
 }
 
-/// An endless sequence of turns, the same for the same seed. Every fault comes before any comes
-/// a second time.
+/// An endless, reproducible fault schedule. Every fault occurs once before any fault is repeated.
 #[derive(Debug, Clone)]
 pub struct Plan {
     random: Random,
@@ -218,7 +221,7 @@ impl Plan {
         Self { random: Random(seed), faults: faults.to_vec(), profile, hand: Vec::new() }
     }
 
-    /// The next turn.
+    /// Returns the next step of the schedule.
     pub fn next_turn(&mut self) -> Turn {
         if self.hand.is_empty() {
             self.hand.extend(&self.faults);
@@ -226,7 +229,7 @@ impl Plan {
         }
         let fault = self.hand.pop().unwrap_or(Fault::Kill);
         let random = &mut self.random;
-        // Two of three meet the owner: the others' faults must not be noticed at all.
+        // Two thirds of the faults hit the owner. Faults of a standby must have no visible effect.
         let meets_owner = random.below(3) > 0 || fault == Fault::Handover;
         let rekey = match random.below(4) {
             0 => Rekey::Child,
@@ -237,7 +240,7 @@ impl Plan {
         let lasts_ms = if fault.is_partial() {
             scaled(OTHER_LIMIT_MS, self.profile) + BEYOND_LIMIT_MS
         } else {
-            // From shorter than an election to much longer.
+            // The durations range from shorter than an election to much longer.
             [60, 300, 1_000, 2_500][random.below(4) as usize]
         };
         Turn {
@@ -258,7 +261,7 @@ impl Plan {
     }
 }
 
-/// SplitMix64 (public domain, Sebastiano Vigna): reproducible, of no other use.
+/// SplitMix64 (public domain, Sebastiano Vigna), used only to make schedules reproducible.
 #[derive(Debug, Clone)]
 struct Random(u64);
 
@@ -287,13 +290,13 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_is_a_plan() {
+    fn same_seed_gives_the_same_fault_schedule() {
         assert_eq!(turns(7), turns(7));
         assert_ne!(turns(7), turns(8));
     }
 
     #[test]
-    fn every_fault_comes_before_any_comes_again() {
+    fn every_fault_is_scheduled_before_any_is_repeated() {
         for seed in 0..20 {
             let names: BTreeSet<_> =
                 turns(seed).iter().take(Fault::all().len()).map(|turn| turn.fault.name()).collect();
@@ -320,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_and_others_are_met() {
+    fn faults_hit_both_owners_and_standbys() {
         let met = turns(1).iter().filter(|turn| turn.meets_owner).count();
         assert!((20..60).contains(&met), "{met}");
     }

@@ -1,4 +1,4 @@
-//! Faults done to members, and undone.
+//! Injects faults into members and reverts them.
 
 use super::disk::{Disk, Stall};
 use super::fault::Fault;
@@ -18,12 +18,12 @@ use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Name of the rules that cut a member off one way.
+/// The name of the nftables rules that partition a member in one direction.
 const CUT: &str = "chaos";
-/// A clock that differs by days, for a restarted member.
+/// A command prefix that restarts a member with its clocks shifted by days.
 const OTHER_CLOCK: [&str; 5] =
     ["unshare", "--time", "--boottime=777777", "--monotonic=777777", "--"];
-/// Stops one thread by ptrace (which stops no other), until it is killed itself.
+/// A Python script that stops a single thread with ptrace for a given number of seconds.
 const STOP_THREAD: &str = "
 import ctypes, os, sys, time
 libc = ctypes.CDLL(None, use_errno=True)
@@ -36,19 +36,19 @@ os.waitpid(thread, WALL)
 time.sleep(float(sys.argv[2]))
 ";
 
-/// Every member's disk, and what is to be undone.
+/// The fault injector, which owns the members' disks.
 #[derive(Debug)]
 pub struct Faults {
-    // Order matters: disks are unmounted before their files go.
+    // Drop order matters: disks must be unmounted before their images are removed.
     disks: BTreeMap<u8, Disk>,
     _images: TempDir,
 }
 
 impl Faults {
-    /// Gives every member a disk of its own, before it starts.
+    /// Gives every member its own disk. Call this before the members start.
     ///
     /// # Errors
-    /// When the machine refuses.
+    /// Fails if a disk cannot be created or mounted.
     pub fn prepare(bed: &Bed) -> Result<Self, BedError> {
         let images = folder_in(Path::new(crate::leftovers::MEMORY_FOLDER))?;
         let mut disks = BTreeMap::new();
@@ -63,16 +63,16 @@ impl Faults {
     /// Returns the disk of member `number`.
     ///
     /// # Errors
-    /// When there is no such member.
+    /// Fails if there is no such member.
     pub fn disk(&self, number: u8) -> Result<&Disk, BedError> {
         self.disks.get(&number).ok_or(BedError::Interrupted)
     }
 
-    /// Injects `fault` into `member`. Returns the start time and, for a slow or stalled disk, a guard that ends the
-    /// fault when it is dropped. Handovers are requested elsewhere.
+    /// Injects `fault` into `member`. Returns the start time and, for a slow or stalled disk, a
+    /// guard that ends the fault when it is dropped. Switchovers are requested elsewhere.
     ///
     /// # Errors
-    /// When the bed cannot.
+    /// Fails if the testbed cannot inject the fault.
     pub fn begin(
         &self,
         bed: &Bed,
@@ -117,10 +117,10 @@ impl Faults {
         Ok((at?, None))
     }
 
-    /// Undoes it: afterwards the member runs, its links and disk are well.
+    /// Reverts `fault`. Afterwards the member is running, and its links and disk are healthy.
     ///
     /// # Errors
-    /// When the bed cannot.
+    /// Fails if the testbed cannot revert the fault.
     pub fn end(
         &mut self,
         bed: &Bed,
@@ -149,7 +149,8 @@ impl Faults {
             }
             Fault::FullDisk => self.disk(member)?.relieve(),
             Fault::FailingDisk => {
-                // Whatever it does with such a disk, only a restart can use a repaired one.
+                // However the member reacted to the error, it needs a restart to use the repaired
+                // disk.
                 if cluster.process_id(member).is_some() {
                     cluster.kill(member)?;
                 }
@@ -165,10 +166,10 @@ impl Faults {
     }
 }
 
-/// Starts a member that does not run, and tells whether it did not.
+/// Restarts `member` if it is not running, and returns whether it was restarted.
 ///
 /// # Errors
-/// When it cannot start.
+/// Fails if the member cannot start.
 pub fn restart_if_ended(bed: &Bed, cluster: &mut Cluster, member: u8) -> Result<bool, BedError> {
     if cluster.process_id(member).is_some() {
         return Ok(false);
@@ -178,7 +179,8 @@ pub fn restart_if_ended(bed: &Bed, cluster: &mut Cluster, member: u8) -> Result<
     Ok(true)
 }
 
-/// A link without carrier: its far end is taken down, as when a cable is pulled.
+/// Sets the far end of a link up or down. A link that is down has no carrier, as if its cable were
+/// pulled.
 fn set_link(bed: &Bed, member: u8, link: Link, up: bool) -> Result<(), BedError> {
     let state = if up { "up" } else { "down" };
     bed.topology.wires.links(&format!("link set {} {state}\n", link.far_end(member)))
@@ -192,7 +194,7 @@ fn cut_one_way(bed: &Bed, member: u8, incoming: bool) -> Result<(), BedError> {
     }
 }
 
-/// Stops the thread of a member's first worker for a while.
+/// Stops a member's first worker thread for `lasts`.
 fn stop_worker(
     bed: &Bed,
     cluster: &mut Cluster,
@@ -208,7 +210,7 @@ fn stop_worker(
     let at = Wall::now();
     let seconds = lasts.as_secs_f64().to_string();
     run("python3", &[&script.display().to_string(), &thread.to_string(), &seconds])?;
-    // A moment for the thread to go on after its tracer has ended.
+    // Give the thread time to resume after its tracer has exited.
     let_pass(Duration::from_millis(1))?;
     Ok(at)
 }

@@ -1,23 +1,24 @@
-//! A storm of faults over a cluster that serves: drawn from a seed, done to real processes, links
-//! and disks, while strongSwan clients download, probe and rekey, and a stranger replays what it
-//! heard.
+//! The chaos test: injects faults, drawn from a seed, into the real processes, links and disks of a
+//! running cluster. Meanwhile strongSwan clients download, probe and rekey, and an unauthenticated
+//! host replays captured packets.
 //!
 //! ```text
 //!   Plan (seed) --> Faults --> members          clients --> downloads, probes, rekeys
 //!                                  |               |
 //!                       captures of what each sends and of what reaches the targets
 //!                                  |               |
-//!                Speech, OutsideWire, Deliveries (pure) --> Report: promises, outage per fault
+//!                Speech, OutsideWire, Deliveries (pure) --> Report: guarantees, outage per fault
 //! ```
 //!
-//! One fault at a time (two for `kill_twice`), then everything must be well again: every member
-//! caught up, every client served by the SAs it had. A long storm is cut into acts, each with a
-//! cluster of its own, so that captures and memory stay bounded.
+//! One fault is active at a time (two for `kill_twice`). The cluster must then recover: every
+//! member catches up, and every client is served by its existing SAs. A long test is split into
+//! rounds, each with a new cluster, to bound capture sizes and memory use.
 //!
-//! The control is [`calm`]: no fault, full load, a lossy network between members, and no takeover.
+//! The control run is [`calm`]: no faults, full load, a lossy management network, and no failover
+//! allowed.
 //!
-//! Members are captured at their own ports, outgoing: a capture at a link's far end would end with
-//! the link.
+//! Members' outgoing packets are captured on their own interfaces, because a capture at the far end
+//! of a link would stop when the link goes down.
 
 pub mod calm;
 pub mod client;
@@ -52,49 +53,49 @@ use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// An act is no longer: its captures stay within some hundred MiB.
+/// The maximum length of a round, which limits its captures to a few hundred MiB.
 const ACT: Duration = Duration::from_secs(8 * 60);
-/// Anything that has not come up by then has failed.
+/// The timeout for the cluster to start or recover.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
-/// An SA must carry traffic so soon after its fault has ended; strongSwan repeats an unanswered
-/// request after 4 s, and once more after 7 s.
+/// An SA must carry traffic within this time after a fault ends. strongSwan retransmits an
+/// unanswered request after 4 s, and again after 7 s.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(15);
-/// An answer so recent means service.
+/// A client counts as served if its last probe reply is at most this old.
 const SERVED: Duration = Duration::from_millis(250);
-/// Of each fault, this much is heard before and replayed after.
+/// The time for which packets are recorded before each fault, to be replayed after it.
 const HEARD: Duration = Duration::from_millis(200);
 const REPLAYS_MAX: usize = 200;
-/// A second kill waits so long for a successor.
+/// The timeout for a new owner to appear, before a second kill or after a switchover.
 const SUCCESSOR_LIMIT: Duration = Duration::from_secs(10);
 const BEFORE_MS: u64 = 50;
 /// The interval between two checks of the members' status during a partial fault.
 const STATUS_PAUSE: Duration = Duration::from_millis(100);
-/// Each download: some seconds, so that faults meet it in its middle.
+/// The size of each download. A download takes several seconds, so that faults occur while it runs.
 const DOWNLOAD_BYTES: u64 = 4 << 20;
 const DOWNLOAD_BYTES_PER_S: u64 = 512 << 10;
 
-/// What the storm is asked to do.
+/// Options for the chaos test.
 #[derive(Debug, Clone)]
 pub struct ChaosOptions {
-    /// The product.
+    /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing.
+    /// The members' timing profile.
     pub profile: Profile,
-    /// Which faults, when, to whom.
+    /// The seed that selects the faults, their timing and the affected members.
     pub seed: u64,
     /// The faults to draw from.
     pub faults: Vec<Fault>,
-    /// How long.
+    /// The duration of the test.
     pub time: Duration,
-    /// Where logs and captures of the last act are kept, if they are.
+    /// The directory in which to save the logs and captures of the last round, if any.
     pub keep: Option<PathBuf>,
 }
 
-/// Lets it storm. Everything made for it is gone when this returns.
+/// Runs the chaos test and removes everything that it created.
 ///
 /// # Errors
-/// When the bed fails or the product does not even come up. Broken promises are no error: they
-/// stand in the report.
+/// Fails if the testbed fails or Holdfast does not start. Violated guarantees are not errors; they
+/// are listed in the report.
 pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report, BedError> {
     let mut report = Report {
         seed: options.seed,
@@ -130,7 +131,7 @@ pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report
     Ok(report)
 }
 
-/// Three members that have a connection for every client.
+/// Prepares the cluster with a connection for every client.
 fn prepare_cluster(bed: &Bed, programs: &Programs, profile: Profile) -> Result<Cluster, BedError> {
     let (programs, connection_settings) = (programs.clone(), connection_settings());
     Cluster::prepare(bed, ClusterOptions { programs, profile, connection_settings })
@@ -149,9 +150,9 @@ struct Reaction {
     owned_ms: f64,
 }
 
-/// One act's cluster, clients, stranger and captures.
+/// The cluster, clients, replaying host and captures of one round.
 struct Storm {
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Drop order matters: processes must stop before their namespaces are removed.
     captures: Captures,
     /// Sends large probes through the first client's tunnel.
     service: Prober,
@@ -181,8 +182,8 @@ impl Storm {
         })?;
         let mut cluster = prepare_cluster(&bed, &options.programs, options.profile)?;
         let faults = Faults::prepare(&bed)?;
-        // Members are captured before they run, so that the first owner's announcement is seen too;
-        // clients as soon as they are.
+        // Capture the members before they start, to record the first owner's announcement. Each
+        // client is captured as soon as it exists.
         let mut captures = Captures::of_members(&bed)?;
         cluster.start_all(&bed)?;
         cluster.wait_for_owner(SETTLE_LIMIT)?;
@@ -224,7 +225,7 @@ impl Storm {
             let turn = plan.next_turn();
             self.wait(Duration::from_millis(turn.pause_ms))?;
             if !self.turn(turn, report, progress)? {
-                // Without a whole cluster a further fault proves nothing.
+                // Further faults prove nothing unless the cluster has recovered.
                 break;
             }
         }
@@ -256,7 +257,7 @@ impl Storm {
         let (at, stall) = match begun {
             Ok(begun) => begun,
             Err(error @ BedError::Tool { .. }) => {
-                // This machine cannot do it: say so once, and go on.
+                // This machine cannot inject the fault. Report that once and continue.
                 let words = format!("{}: {error}", turn.fault.name());
                 if !report.not_done.contains(&words) {
                     report.not_done.push(words);
@@ -313,7 +314,8 @@ impl Storm {
         Ok(is_settled)
     }
 
-    /// Waits until every member is fit again after the last fault, and returns whether that happened.
+    /// Waits until every member is fit again after the last fault, and returns whether that
+    /// happened.
     fn wait_until_healthy(&mut self, report: &mut Report) -> Result<bool, BedError> {
         let end = Instant::now() + SETTLE_LIMIT;
         while let Some(owner) = self.settle(None, report)? {
@@ -377,7 +379,7 @@ impl Storm {
         }
     }
 
-    /// Starts the killed member again at once, and kills whoever took over from it.
+    /// Restarts the killed member immediately, and kills the member that took over from it.
     fn kill_successor(&mut self, killed: u8) -> Result<(), BedError> {
         self.cluster.bury(killed)?;
         self.cluster.start(&self.bed, killed)?;
@@ -399,7 +401,7 @@ impl Storm {
         self.cluster.start(&self.bed, successor)
     }
 
-    /// Lets time pass while the clients go on.
+    /// Restarts the clients' finished downloads, then sleeps for `time`.
     fn wait(&mut self, time: Duration) -> Result<(), BedError> {
         for client in &mut self.clients {
             client.keep_busy(&self.bed)?;
@@ -407,8 +409,8 @@ impl Storm {
         let_pass(time)
     }
 
-    /// Waits until every member runs, knows the same owner and has applied what is committed, and
-    /// every SA can be taken over. Tells the owner, if that came.
+    /// Waits until every member is running, agrees on the owner and has applied all committed
+    /// entries, and every SA is ready for failover. Returns the owner, or `None` on timeout.
     fn settle(
         &mut self,
         fault: Option<Fault>,
@@ -439,7 +441,8 @@ impl Storm {
         }
     }
 
-    /// A member that cannot write its log ends by itself, and says so.
+    /// Records an unexpected exit. A member that cannot write its log exits on purpose, so exits
+    /// after such disk faults are not counted.
     fn note_end(&self, number: u8, fault: Option<Fault>, report: &mut Report) {
         if matches!(fault, Some(Fault::FullDisk | Fault::FailingDisk)) {
             return;
@@ -450,7 +453,8 @@ impl Storm {
         report.troubles.push(format!("member {number} exited unexpectedly after {name}:\n{words}"));
     }
 
-    /// The owner that all name, when all have what it has committed; else what is amiss.
+    /// Returns the owner if all members agree on it and have applied what it committed. Otherwise
+    /// returns a description of the problem.
     fn agreed_owner(&self) -> Result<u8, String> {
         let ask = |number| {
             let status = self.cluster.status(number);
@@ -460,7 +464,7 @@ impl Storm {
         let first = *numbers.first().ok_or("there is no member")?;
         let owner =
             ask(first)?.owner().ok_or_else(|| format!("member {first} reports no owner"))?;
-        // Asked first: what it commits meanwhile the others need not have.
+        // Query the owner first: the others need not have entries that it commits later.
         let of_owner = ask(owner)?;
         let (children, ready) = of_owner.child_sas();
         if children != ready {
@@ -486,8 +490,8 @@ impl Storm {
         Ok(owner)
     }
 
-    /// Every client must be served by the SAs it has. One that is not begins anew, so that the
-    /// storm can go on.
+    /// Checks that every client is served by its existing SAs. A client that is not served is
+    /// reported and reconnected, so that the test can continue.
     fn expect_service(
         &mut self,
         settled: Wall,
@@ -521,7 +525,8 @@ impl Storm {
         Ok(())
     }
 
-    /// Sends again what was heard around the fault, evenly chosen, the newest included.
+    /// Replays an even sample of the ESP packets recorded around the fault, including the newest
+    /// packet.
     fn replay(&self, overheard: &Overheard) -> Result<u64, BedError> {
         let heard = overheard.messages(Kind::Esp)?;
         let step = heard.len().div_ceil(REPLAYS_MAX).max(1);
@@ -542,7 +547,7 @@ impl Storm {
         Ok(())
     }
 
-    /// Ends everything and adds what the act showed.
+    /// Stops everything and adds the results of this round to `report`.
     fn finish(self, report: &mut Report) -> Result<(), BedError> {
         let Self {
             captures,

@@ -1,4 +1,4 @@
-//! A storm's findings as one JSON object, and which promises they keep.
+//! The JSON report of the chaos test, and the guarantees that it checks.
 
 use super::deliveries::Deliveries;
 use super::fault::Fault;
@@ -17,42 +17,44 @@ use std::fmt::Write;
 /// The name of the only guarantee that depends on the machine's speed.
 pub const SERVICE_IN_TIME: &str = "service resumed within the time limit";
 
-/// One fault that happened.
+/// The record of one injected fault.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Episode {
-    /// What.
+    /// The name of the fault.
     pub fault: String,
-    /// To which member.
+    /// The affected member.
     pub member: u8,
-    /// Whether it owned the address.
+    /// Whether the affected member was the owner.
     pub met_owner: bool,
-    /// When, from the start of the storm.
+    /// The time of the fault, from the start of the round.
     pub at_s: f64,
-    /// Longest gap between answers to the first client's prober, until all was well again.
+    /// The longest gap between replies to the first client's probes, up to the cluster's recovery.
     pub outage_ms: f64,
-    /// Probes that were not answered.
+    /// Probes that got no reply.
     pub probes_lost: u64,
-    /// The longest time in which the first client's large probes were not reliably answered. An owner with a stalled disk
-    /// can finish no login or rekey, so the time until it gave way counts too.
+    /// The longest time in which the first client's large probes were not reliably answered. An
+    /// owner with a stalled disk cannot finish a login or rekey, so the time until it gave up
+    /// ownership also counts.
     pub without_service_ms: f64,
-    /// The part of that time in which the machine did not run the prober.
+    /// The part of `without_service_ms` in which the machine did not schedule the prober.
     pub machine_stalled_ms: f64,
     /// The longest allowed time without service, if a majority and a healthy standby existed.
     pub limit_ms: Option<u64>,
     /// Whether another member's status named this member, for faults that must be reported.
     pub reported: Option<bool>,
-    /// From the end of the fault until every member had caught up.
+    /// The time from the end of the fault until every member had caught up.
     pub settled_after_ms: f64,
-    /// When it began, for the analysis.
+    /// The time at which the fault began.
     #[serde(skip)]
     pub at: Wall,
-    /// When all was well again.
+    /// The time at which the cluster had recovered.
     #[serde(skip)]
     pub end: Wall,
 }
 
 impl Episode {
-    /// Returns whether service was away for longer than allowed, not counting the machine's own stalls.
+    /// Returns whether service was away for longer than allowed, not counting the machine's own
+    /// stalls.
     pub fn is_late(&self) -> bool {
         let counted_ms = self.without_service_ms - self.machine_stalled_ms;
         self.limit_ms.is_some_and(|limit_ms| counted_ms > limit_ms as f64)
@@ -80,102 +82,104 @@ impl Episode {
     }
 }
 
-/// Everything a storm found.
+/// The results of a chaos test.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Report {
-    /// Every entry of `promises` is kept.
+    /// Whether every guarantee in `promises` held.
     pub ok: bool,
-    /// The seed: the same one draws the same faults.
+    /// The seed. The same seed gives the same faults.
     pub seed: u64,
     /// Timing profile of the members.
     pub profile: String,
-    /// How long it stormed.
+    /// The duration of the test.
     pub minutes: f64,
-    /// Faults in all.
+    /// The total number of faults.
     pub faults: u64,
-    /// Processes killed, for whatever reason.
+    /// Processes killed, by any kind of fault.
     pub kills: u64,
-    /// Members stopped and continued.
+    /// Members that were suspended and resumed.
     pub zombies: u64,
-    /// Members cut off: one way, a link, or power.
+    /// Partitions: one-way packet loss, a management link down, or power loss.
     pub partitions: u64,
     /// Links that dropped or delayed frames with their carrier up, and slow or stalled disks.
     pub partial_faults: u64,
-    /// Handovers on purpose.
+    /// Planned switchovers.
     pub handovers: u64,
-    /// Of these, not carried out within their time.
+    /// Switchovers that failed or timed out.
     pub handovers_refused: u64,
-    /// Changes of the speaking member on the wire.
+    /// Owner changes seen in the packet captures.
     pub owner_changes: u64,
     /// ESP packets that repeat an SPI and sequence number.
     pub duplicate_spi_seq: u64,
     /// ESP packets that repeat an SPI and IV.
     pub duplicate_spi_iv: u64,
-    /// ESP frames seen a second time, every captured byte the same and from the same sender: not in
-    /// the two figures above.
+    /// ESP frames that were captured twice from the same sender with identical bytes. These do not
+    /// count toward `duplicate_spi_seq` or `duplicate_spi_iv`.
     pub repeated_frames: u64,
-    /// The first of all these, with times, senders and missing neighbours.
+    /// The first few duplicates and repeated frames, with times, senders and missing neighbouring
+    /// sequence numbers.
     pub repeats: Vec<ToldRepeat>,
     /// ESP packets seen.
     pub esp_packets: u64,
-    /// ESP packets of the client that a stranger sent again after faults.
+    /// Client ESP packets that an unauthenticated host replayed after faults.
     pub replays_sent: u64,
     /// Inner packets that reached a target a second time.
     pub replays_accepted: u64,
     /// Probes that reached a target.
     pub probes_delivered: u64,
-    /// IKE messages of members that were not the owner.
+    /// IKE messages sent by members that were not the owner.
     pub ike_from_non_owner: u64,
-    /// Packets of members on the outside wire that belong into the tunnel.
+    /// Packets that members sent in cleartext on the outside network instead of through the tunnel.
     pub clear_packets: u64,
-    /// Time during which two members spoke for the cluster's addresses.
+    /// The time during which two members sent from the cluster's addresses (split brain).
     pub owners_at_once_ms: f64,
-    /// Frames of a former owner that were the rest of a burst its process was stopped in.
+    /// Frames that a previous owner sent late, to finish a burst during which its process was
+    /// suspended.
     pub residual_frames: u64,
-    /// The latest of these, after the new owner's announcement.
+    /// The longest delay of a residual frame after the new owner's announcement.
     pub residual_latest_ms: f64,
     /// TCP resets on the clients' tunnel devices.
     pub tcp_resets: u64,
-    /// The same resets by kind.
+    /// The TCP resets by kind.
     pub tcp_resets_by_kind: Resets,
-    /// Downloads that were whole.
+    /// Completed downloads.
     pub downloads: u64,
     /// Downloads that ended early.
     pub downloads_failed: u64,
-    /// Downloads that were whole and wrong.
+    /// Completed downloads with the wrong SHA-256.
     pub sha256_mismatches: u64,
-    /// SAs that carried no traffic within the stated time after a fault had ended.
+    /// SAs that carried no traffic within the time limit after a fault ended.
     pub unrecovered_sas: u64,
-    /// IKE_SA_INIT and IKE_AUTH exchanges during the storm.
+    /// IKE_SA_INIT and IKE_AUTH exchanges during the test.
     pub negotiations: u64,
-    /// CREATE_CHILD_SA requests of clients and members: rekeys and renewals.
+    /// CREATE_CHILD_SA requests (rekeys) sent by clients and members.
     pub rekeys: u64,
-    /// Times after which the cluster was not whole within its time.
+    /// The number of times that the cluster did not recover within the time limit.
     pub unsettled: u64,
-    /// Members that ended although nothing had been done to them that allows for it.
+    /// Member exits that no injected fault accounts for.
     pub unexpected_ends: u64,
-    /// Frames the kernel could not hand to a capture: above 0, the zeros above prove less.
+    /// Frames that the captures missed. If this is not 0, the other counters may be too low.
     pub capture_dropped_frames: u64,
-    /// Outages by fault, of the owner and of others.
+    /// Outage statistics by fault, separately for owners and standbys.
     pub outage: BTreeMap<String, Summary>,
     /// The longest time without service for each key of `outage`.
     pub without_service_ms: BTreeMap<String, f64>,
     /// The longest time without service of all faults.
     pub longest_without_service_ms: f64,
-    /// What went wrong, in words.
+    /// Descriptions of what went wrong.
     pub troubles: Vec<String>,
-    /// What cannot be done to members on this machine.
+    /// Faults that cannot be injected on this machine.
     pub not_done: Vec<String>,
     /// Every fault.
     pub episodes: Vec<Episode>,
-    /// The machine.
+    /// The machine that ran the test.
     pub machine: Machine,
-    /// Each promise, what was found, and whether it is kept.
+    /// Each guarantee, with the measured result and whether it held.
     pub promises: Vec<Promise>,
 }
 
 impl Report {
-    /// Counts a fault that was done.
+    /// Counts an injected fault.
     pub fn count(&mut self, fault: Fault) {
         self.faults += 1;
         match fault {
@@ -195,7 +199,7 @@ impl Report {
         }
     }
 
-    /// Adds what the captures of one act show, which began at `begin`.
+    /// Adds the results from the captures of one round, which started at `begin`.
     pub fn add_wires(
         &mut self,
         begin: Wall,
@@ -219,7 +223,7 @@ impl Report {
         self.replays_accepted += deliveries.repeated;
     }
 
-    /// Summarises and judges.
+    /// Computes the summary statistics and checks the guarantees.
     pub fn judge(&mut self) {
         let mut outages: BTreeMap<String, Vec<f64>> = BTreeMap::new();
         for episode in &self.episodes {
@@ -288,7 +292,7 @@ impl Report {
         self.ok = self.promises.iter().all(|promise| promise.kept);
     }
 
-    /// Outages by fault, for a terminal.
+    /// Formats the outages by fault as a table for the terminal.
     pub fn table(&self) -> String {
         let mut out = format!(
             "{:<34} {:>4} {:>9} {:>9} {:>9} {:>16}\n",
@@ -338,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn harmless_resets_and_excused_outages_are_reported_but_break_no_promise() {
+    fn harmless_resets_and_exempt_outages_are_reported_but_violate_no_guarantee() {
         let mut report = calm();
         report.tcp_resets_by_kind.by_target_after_close = 80;
         report.episodes = vec![episode(5_000.0, 0.0, None), episode(1_100.0, 200.0, Some(1_000))];
@@ -348,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flaw_breaks_its_promise_alone() {
+    fn each_chaos_failure_violates_only_its_own_guarantee() {
         type Spoil = fn(&mut Report);
         let flaws: [(Spoil, &str); 8] = [
             (|r| r.tcp_resets_by_kind.while_open = 1, "no TCP reset of an open flow"),
@@ -370,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_counted_by_what_they_do() {
+    fn faults_are_counted_by_category() {
         let mut report = Report::default();
         Fault::all().into_iter().for_each(|fault| report.count(fault));
         let counts = [report.kills, report.zombies, report.partitions, report.handovers];

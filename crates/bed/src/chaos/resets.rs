@@ -1,7 +1,8 @@
 //! Sorts the TCP resets on a client's tunnel device by sender and by the state of their connection.
 //!
-//! A host answers a segment with a reset when it no longer has the connection (RFC 9293, 3.10.7.1). That is harmless once both
-//! ends have closed, because the application has already read everything. Any other reset ends a connection that is in use.
+//! A host answers a segment with a reset when it no longer has the connection (RFC 9293, 3.10.7.1).
+//! That is harmless once both ends have closed, because the application has already read
+//! everything. Any other reset ends a connection that is in use.
 
 use crate::capture::{CaptureFile, read_frames};
 use crate::error::BedError;
@@ -20,7 +21,8 @@ const ACK: u8 = 0x10;
 /// Numbers of TCP resets by kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Resets {
-    /// Sent by a target or a client before both had closed the connection. A user would notice these.
+    /// Sent by a target or a client before both had closed the connection. A user would notice
+    /// these.
     pub while_open: u64,
     /// Sent by a target in answer to a late segment of a closed connection.
     pub by_target_after_close: u64,
@@ -32,7 +34,7 @@ impl Resets {
     /// Adds the resets in one client's capture, which was taken with [`FILTER`].
     ///
     /// # Errors
-    /// When the file cannot be read.
+    /// Fails if the file cannot be read.
     pub fn read(&mut self, file: &CaptureFile) -> Result<(), BedError> {
         let mut connections = HashMap::new();
         read_frames(&file.path, |_, packet| self.count(&mut connections, packet)).map(drop)
@@ -122,14 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_at_any_earlier_stage_is_noticed() {
+    fn reset_before_both_fins_counts_as_a_reset_of_an_open_flow() {
         for stage in 0..CLOSED.len() {
             assert_eq!(sorted(&CLOSED[..stage], &[(TARGET, 7, RST | ACK)]), [1, 0, 0]);
         }
     }
 
     #[test]
-    fn a_closed_connection_does_not_excuse_another_one() {
+    fn reset_of_an_open_flow_is_counted_after_another_flow_has_closed() {
         assert_eq!(sorted(&CLOSED, &[(TARGET, 8, RST)]), [1, 0, 0]);
         assert_eq!(sorted(&CLOSED, &[(CLIENT, 7, SYN), (TARGET, 7, RST)]), [1, 0, 0]);
     }

@@ -1,20 +1,21 @@
-//! Who speaks for the cluster's addresses, and whether two ever do at once. Pure: frames in,
-//! findings out.
+//! Detects split brain from captured frames: finds which member sends from the cluster's addresses,
+//! and whether two members ever do so at once.
 //!
-//! A member speaks when it sends as the common address on the outside wire (IKE, ESP, ICMP, ARP),
-//! or as the inside address or with an inner source address on the inside wire.
+//! A member acts as the owner when it sends from the common address (the cluster VIP) on the
+//! outside network (IKE, ESP, ICMP, ARP), or from the inside address or an inner source address on
+//! the inside network.
 //!
 //! ```text
-//!   A  a||||||      |             a: announcement (gratuitous ARP, on either wire)
-//!   B          a||||||||||        the late frame of A has no announcement of A before it
+//!   A  a||||||      |             a: announcement (gratuitous ARP, on either network)
+//!   B          a||||||||||        A's late frame is not preceded by a new announcement from A
 //! ```
 //!
-//! An owner announces itself first, so from an announcement until another member's nobody else may
-//! speak. A worker checks the lease once a burst: a process that is stopped or crowded out in the
-//! middle of one sends its rest when it runs again, at most one burst, back to back; their sequence
-//! numbers are its own. So a member's late frames within one ownership of another are a *residual*
-//! when they are no more than a burst and come within a moment; anything else is two owners at
-//! once.
+//! A new owner announces itself first, so no other member may send between that announcement and
+//! the next one. However, a worker checks the ownership lease only once per burst. A process that
+//! is suspended or preempted during a burst sends the rest of it, back to back, when it runs again.
+//! Those frames use the sender's own sequence numbers. A member's late frames during another
+//! member's ownership therefore count as a *residual* if they fit in one burst and are sent within
+//! 2 ms. Anything else is split brain.
 
 use crate::capture::read_frames;
 use crate::error::BedError;
@@ -24,25 +25,25 @@ use crate::topology::{COMMON, INSIDE};
 use crate::wire::{Sender, Tap};
 use std::collections::BTreeMap;
 
-/// Frames of one burst of a worker on each of its two sides.
+/// The maximum number of frames in one worker burst, summed over the outside and inside ports.
 const BURST_FRAMES: usize = 2 * 64;
-/// A burst leaves within this time.
+/// The maximum time that sending one burst takes.
 const BURST_MS: f64 = 2.0;
 
-/// What was found about owners.
+/// The results of the ownership analysis.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Owners {
-    /// Changes of the speaking member.
+    /// The number of owner changes.
     pub changes: u64,
-    /// Time during which two members spoke, residuals left out.
+    /// The time during which two members acted as the owner, excluding residual frames.
     pub owners_at_once_ms: f64,
-    /// Late frames that were the rest of a burst.
+    /// Late frames that were the remainder of an interrupted burst.
     pub residual_frames: u64,
-    /// The latest of them, after the owner's announcement.
+    /// The longest delay of a residual frame after the new owner's announcement.
     pub residual_latest_ms: f64,
 }
 
-/// A frame in which a member spoke for the cluster.
+/// A frame that a member sent on behalf of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Spoken {
     at: Wall,
@@ -50,17 +51,17 @@ struct Spoken {
     announces: bool,
 }
 
-/// Every frame in which a member spoke for the cluster.
+/// All frames that members sent on behalf of the cluster.
 #[derive(Debug, Default)]
 pub struct Speech {
     spoken: Vec<Spoken>,
 }
 
 impl Speech {
-    /// Reads what the members sent on the outside and on the inside wire.
+    /// Reads the frames that the members sent on the outside and inside networks.
     ///
     /// # Errors
-    /// When a file cannot be read.
+    /// Fails if a file cannot be read.
     pub fn read(outside: &[Tap], inside: &[Tap]) -> Result<Self, BedError> {
         let mut speech = Self::default();
         let sides =
@@ -78,12 +79,12 @@ impl Speech {
         Ok(speech)
     }
 
-    /// Notes a frame of a member.
+    /// Records a frame that `member` sent on behalf of the cluster.
     pub fn note(&mut self, at: Wall, member: u8, announces: bool) {
         self.spoken.push(Spoken { at, member, announces });
     }
 
-    /// Looks at every ownership.
+    /// Checks every ownership period for frames from other members.
     pub fn owners(&mut self) -> Owners {
         self.spoken.sort();
         let mut found = Owners::default();
@@ -110,11 +111,11 @@ impl Speech {
     }
 }
 
-/// From a member's announcement until another's.
+/// The period from one member's announcement until another member's announcement.
 struct Ownership {
     member: u8,
     begin: Wall,
-    /// Frames of other members meanwhile.
+    /// The times of other members' frames during the period.
     late: BTreeMap<u8, Vec<Wall>>,
 }
 
@@ -136,7 +137,8 @@ impl Ownership {
     }
 }
 
-/// Whether a frame on the outside wire speaks for the cluster, and whether it announces.
+/// Returns whether an outside frame is an owner announcement, or `None` if it was not sent on
+/// behalf of the cluster.
 fn speaks_outside(frame: &Frame) -> Option<bool> {
     match frame {
         Frame::Arp(arp) => (arp.sender == COMMON).then(|| arp.announces(COMMON)),
@@ -145,7 +147,8 @@ fn speaks_outside(frame: &Frame) -> Option<bool> {
     }
 }
 
-/// Whether a frame on the inside wire speaks for the cluster, and whether it announces.
+/// Returns whether an inside frame is an owner announcement, or `None` if it was not sent on behalf
+/// of the cluster.
 fn speaks_inside(frame: &Frame) -> Option<bool> {
     match frame {
         Frame::Arp(arp) => (arp.sender == INSIDE).then(|| arp.announces(INSIDE)),
@@ -161,7 +164,8 @@ fn speaks_inside(frame: &Frame) -> Option<bool> {
 mod tests {
     use super::*;
 
-    /// A frame a millisecond of each member in its range, the first an announcement.
+    /// Analyses one frame per millisecond from each member in its range, plus the `late` frames.
+    /// The first frame of each range is an announcement.
     fn speech(owners: &[(std::ops::Range<u64>, u8)], late: &[(u64, u8)]) -> Owners {
         let mut speech = Speech::default();
         let at = |ms| Wall::default().plus_ms(ms);
@@ -173,33 +177,33 @@ mod tests {
     }
 
     #[test]
-    fn owners_one_after_the_other_never_overlap() {
+    fn consecutive_owners_are_not_split_brain() {
         let owners = speech(&[(0..100, 1), (150..152, 2), (200..300, 1)], &[]);
         assert_eq!((owners.changes, owners.owners_at_once_ms, owners.residual_frames), (2, 0.0, 0));
     }
 
     #[test]
-    fn two_who_both_announce_and_speak_are_two_at_once() {
+    fn overlapping_owners_are_split_brain() {
         let owners = speech(&[(0..100, 1), (50..200, 2)], &[]);
         assert_eq!((owners.owners_at_once_ms, owners.residual_frames), (49.0, 0));
     }
 
     #[test]
-    fn a_zombie_that_goes_on_speaking_is_found() {
+    fn previous_owner_that_keeps_sending_is_split_brain() {
         let zombie: Vec<_> = (500..540).map(|ms| (ms, 1)).collect();
         let owners = speech(&[(0..100, 1), (150..1000, 2)], &zombie);
         assert_eq!(owners.owners_at_once_ms, 389.0);
     }
 
     #[test]
-    fn the_rest_of_one_burst_is_a_residual() {
+    fn remainder_of_one_burst_is_not_split_brain() {
         let owners = speech(&[(0..100, 1), (150..1000, 2)], &[(500, 1); 10]);
         assert_eq!((owners.owners_at_once_ms, owners.residual_frames), (0.0, 10));
         assert_eq!(owners.residual_latest_ms, 350.0);
     }
 
     #[test]
-    fn two_bursts_are_not_one() {
+    fn two_late_bursts_are_split_brain() {
         let owners = speech(&[(0..100, 1), (150..1000, 2)], &[(300, 1), (600, 1)]);
         assert_eq!(owners.owners_at_once_ms, 450.0);
     }

@@ -1,4 +1,5 @@
-//! The certificates of both ends: a company for the gateway and its people, another one for offices.
+//! Test certificates for both ends: a company CA for the gateway and remote-access users, and a
+//! second CA for offices.
 
 use super::profiles::Identity;
 use crate::error::BedError;
@@ -17,22 +18,22 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// What the clients of a person are called by name and by e-mail address.
+/// The DNS name and e-mail address of a remote-access client.
 pub(super) const PERSON: [&str; 2] = ["laptop.holdfast.example", "ann@holdfast.example"];
-/// The same of an office's device.
+/// The DNS name and e-mail address of an office gateway.
 pub(super) const OFFICE: [&str; 2] = ["office.holdfast.example", "office@holdfast.example"];
-/// Most certificates that a client asks for and that are of no use.
+/// The maximum number of unrelated CAs that a client lists in its certificate request.
 const OTHERS: usize = 40;
 
-/// The folder with `company.pem` and `offices.pem`, `gateway`, `person` and `office` (each `.pem` and `.key`), and
-/// `others` with many authorities.
+/// The certificate directory. It holds the CAs `company.pem` and `offices.pem`, a `.pem` and a
+/// `.key` file for each of `gateway`, `person` and `office`, and unrelated CAs in `others`.
 #[derive(Debug)]
 pub(super) struct Certificates {
     pub(super) folder: PathBuf,
 }
 
 impl Certificates {
-    /// Makes them all, for devices that are at `outside`.
+    /// Creates all certificates, for clients at the locations in `outside`.
     pub(super) fn make(folder: PathBuf, outside: &[Place]) -> Result<Self, BedError> {
         let others = folder.join("others");
         fs::create_dir_all(&others).map_err(|e| BedError::file("create", &others, e))?;
@@ -49,7 +50,8 @@ impl Certificates {
         Ok(Self { folder })
     }
 
-    /// Puts the keys of clients, and the authorities that one of them trusts, where its strongSwan looks for them.
+    /// Installs the client keys, the company CA and `others` unrelated CAs in a client's `swanctl`
+    /// directory.
     pub(super) fn hand_over(&self, swanctl: &Path, others: usize) -> Result<(), BedError> {
         for name in ["person.key", "office.key"] {
             let copy = swanctl.join("private").join(name);
@@ -57,7 +59,7 @@ impl Certificates {
                 .map_err(|e| BedError::file("write", &copy, e))?;
         }
         let trusted = swanctl.join("x509ca");
-        // What the client before trusted.
+        // Remove the CAs that the previous client trusted.
         let _ = fs::remove_dir_all(&trusted);
         fs::create_dir_all(&trusted).map_err(|e| BedError::file("create", &trusted, e))?;
         let others = (0..others.min(OTHERS)).map(|number| format!("others/other-{number}.pem"));
@@ -70,7 +72,8 @@ impl Certificates {
     }
 }
 
-/// What a client is called, as its certificate says it.
+/// Returns the client's IKE identity, matching its certificate, or `None` if the identity is the
+/// subject.
 pub(super) fn called(identity: Identity, [name, email]: [&str; 2], place: Place) -> Option<String> {
     match identity {
         Identity::Address => Some(place.own_address().to_string()),
@@ -110,7 +113,7 @@ fn authority(
     Ok(Issuer::new(parameters, key))
 }
 
-/// Domain names, e-mail addresses and addresses.
+/// Builds subject alternative names from DNS names, e-mail addresses and IP addresses.
 fn names(texts: &[&str], addresses: &[Ipv4Addr]) -> Result<Vec<SanType>, BedError> {
     let text = |text: &&str| {
         let value = (*text).try_into().map_err(fault)?;
@@ -121,7 +124,7 @@ fn names(texts: &[&str], addresses: &[Ipv4Addr]) -> Result<Vec<SanType>, BedErro
     Ok(names)
 }
 
-/// With RSA, which every client knows.
+/// Issues a certificate with an RSA key, because every client supports RSA.
 fn issue(
     issuer: &Issuer<'_, KeyPair>,
     folder: &Path,

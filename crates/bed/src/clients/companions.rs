@@ -1,6 +1,6 @@
-//! Clients of other kinds beside the bed's own, which is an office with a pre-shared key: a phone whose user logs in, and
-//! a laptop with a certificate. They share a cluster and its wires, and each has a host, an address and a download of its
-//! own.
+//! Additional clients for the demo: a phone that logs in with a password, and a laptop with a
+//! certificate. The testbed's default client is an office with a pre-shared key. All clients share
+//! one cluster and network, and each has its own host, address and download.
 
 use super::certificates::Certificates;
 use super::profiles::{PROFILES, Profile, Way};
@@ -18,24 +18,25 @@ use crate::topology::{COMMON, HTTP_PORT};
 use crate::wire::{Sender, Tap, tcp_resets};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-/// What the bed's own client is called among them.
+/// The display name of the testbed's default client.
 pub(crate) const OFFICE: &str = "office, pre-shared key";
-/// Who they are: one word, what they are called, the client they stand in for, and how it proves who it is.
+/// The additional clients: short name, display name, emulated profile and authentication method.
 const KINDS: [(&str, &str, &str, Way); 2] = [
     ("phone", "phone, username and password", "apple", Way::Password),
     ("laptop", "laptop, certificate", "windows", Way::Certificate),
 ];
-/// Packets of interest on a tunnel device.
+/// The capture filter for TCP resets on a tunnel device.
 const RESETS_ONLY: &str = "tcp[tcpflags] & tcp-rst != 0";
 
-/// What the members have to know of them, before they start.
+/// The configuration that the members need for the additional clients before they start.
 #[derive(Debug)]
 pub(crate) struct Invitation {
     certificates: Certificates,
 }
 
 impl Invitation {
-    /// Makes the certificates of both ends, and has the targets serve an address that phones reach.
+    /// Creates the certificates for both ends, and adds a service address that phones can reach to
+    /// the targets.
     pub(crate) fn write(bed: &Bed) -> Result<Self, BedError> {
         settings::serve(bed)?;
         let places: Vec<Place> =
@@ -44,48 +45,51 @@ impl Invitation {
         Ok(Self { certificates })
     }
 
-    /// The members' connections for them, to stand behind the bed's own.
+    /// Returns the members' connections for the additional clients, to be appended to the default
+    /// connection.
     pub(crate) fn connections(&self) -> String {
         settings::of_members(&self.certificates, outer(2))
     }
 
-    /// Tells the members, which do not run yet, the rest.
+    /// Adds the service address and gateway identity to the members' configuration. Call this
+    /// before the members start.
     pub(crate) fn hand_in(&self, cluster: &Cluster) -> Result<(), BedError> {
         cluster.change_settings(|text| settings::for_clients(text, &[COMMON, SERVICE]))
     }
 }
 
-/// A client of another kind.
+/// One additional client.
 #[derive(Debug)]
 struct Companion {
     called: &'static str,
     outside: Capture,
     tunnel: Option<Capture>,
     download: Option<Download>,
-    // Order matters: what runs ends before the namespace it runs in.
+    // Drop order matters: processes must stop before their namespace is removed.
     swan: StrongSwan,
     host: Namespace,
 }
 
-/// All of them.
+/// All additional clients.
 #[derive(Debug, Default)]
 pub(crate) struct Companions {
     all: Vec<Companion>,
 }
 
-/// What one of them saw.
+/// The observations of one additional client.
 #[derive(Debug)]
 pub(crate) struct Seen {
-    /// What it is called.
+    /// The client's display name.
     pub(crate) called: &'static str,
-    /// Its download.
+    /// The client's download.
     pub(crate) download: DownloadLog,
-    /// TCP resets on its tunnel device.
+    /// TCP resets on the client's tunnel device.
     pub(crate) tcp_resets: u64,
 }
 
 impl Companions {
-    /// Connects their hosts to the outside wire and starts their daemons. None dials yet.
+    /// Attaches the clients' hosts to the outside network and starts their daemons, without
+    /// initiating tunnels.
     pub(crate) fn join(bed: &Bed, invitation: &Invitation) -> Result<Self, BedError> {
         let join =
             |(number, (name, called, profile, way)): (u8, (&str, &'static str, &str, Way))| {
@@ -104,7 +108,7 @@ impl Companions {
         Ok(Self { all })
     }
 
-    /// Has each of them dial.
+    /// Initiates each client's tunnel.
     pub(crate) fn connect(&mut self, bed: &Bed) -> Result<(), BedError> {
         for it in &mut self.all {
             it.swan.initiate()?;
@@ -115,12 +119,12 @@ impl Companions {
         Ok(())
     }
 
-    /// What they are called.
+    /// Returns the clients' display names.
     pub(crate) fn called(&self) -> impl Iterator<Item = &'static str> {
         self.all.iter().map(|it| it.called)
     }
 
-    /// Has each of them load the large file.
+    /// Starts a download of the large file on each client.
     pub(crate) fn start_downloads(&mut self) -> Result<(), BedError> {
         for it in &mut self.all {
             it.download =
@@ -129,12 +133,12 @@ impl Companions {
         Ok(())
     }
 
-    /// Whether all downloads have ended, well or not.
+    /// Returns whether all downloads have ended, successfully or not.
     pub(crate) fn are_done(&self) -> bool {
         self.all.iter().all(|it| it.download.as_ref().is_none_or(Download::is_done))
     }
 
-    /// Ends them. What their links carried is added to `wires`.
+    /// Stops the clients and adds the captures of their links to `wires`.
     pub(crate) fn finish(self, wires: &mut CapturedWires) -> Result<Vec<Seen>, BedError> {
         let finish = |it: Companion| {
             let download = it.download.map(Download::finish).transpose()?.unwrap_or_default();
@@ -147,7 +151,7 @@ impl Companions {
     }
 }
 
-/// Starts the daemon that plays a client.
+/// Starts the strongSwan daemon that emulates a client.
 fn start(
     bed: &Bed,
     host: &Namespace,

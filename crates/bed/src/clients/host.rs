@@ -1,4 +1,5 @@
-//! The host of a client: a kernel of its own, on the outside wire or behind a NAT, with the program that is the client.
+//! A client's host: a separate kernel, on the outside network or behind a NAT, that runs the client
+//! software.
 
 use super::certificates::Certificates;
 use super::profiles::{Profile, Way};
@@ -16,7 +17,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Longer than any exchange takes that succeeds, with a resent message.
+/// A timeout longer than any successful exchange, including a retransmission.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A host for clients.
@@ -25,24 +26,24 @@ pub(super) struct Host {
     pub(super) place: Place,
     pub(super) guest: Guest,
     pub(super) folder: PathBuf,
-    /// How it proves who it is.
+    /// The current client's authentication method.
     pub(super) way: Cell<Way>,
     software: &'static dyn Software,
-    /// How long the program's log was when it became the client it is.
+    /// The length of the software's log when the current client was configured.
     log_bytes: Cell<usize>,
 }
 
-/// What the operator of the members hands out.
+/// The material that the cluster's operator provides to clients.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HandedOut<'a> {
     pub(super) certificates: &'a Certificates,
-    /// The operator's tool.
+    /// The path of the `holdfast` CLI.
     pub(super) holdfast: &'a Path,
-    /// A member's settings.
+    /// The path of a member's configuration file.
     pub(super) member: &'a Path,
 }
 
-/// The SPIs of what stands between a client and the cluster.
+/// The SPIs of the SAs between a client and the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Standing {
     pub(super) ike: BTreeSet<String>,
@@ -50,10 +51,10 @@ pub(super) struct Standing {
 }
 
 impl Standing {
-    /// Reads what `swanctl --list-sas` prints.
+    /// Parses the output of `swanctl --list-sas`.
     pub(super) fn of_strongswan(list: &str) -> Self {
         let (mut ike, mut child) = (BTreeSet::new(), BTreeSet::new());
-        // A Child SA that was replaced is listed for some seconds.
+        // A replaced Child SA remains listed for a few seconds.
         let mut is_installed = false;
         for line in list.lines() {
             if let Some((_, spis)) = line.split_once("IKEv2, ") {
@@ -72,13 +73,14 @@ impl Standing {
         Self { ike, child }
     }
 
-    /// Whether there is one IKE SA with one pair of Child SAs.
+    /// Returns whether there is exactly one IKE SA with one pair of Child SAs.
     pub(super) fn is_whole(&self) -> bool {
         (self.ike.len(), self.child.len()) == (1, 2)
     }
 
-    /// Whether there is one IKE SA with one pair of Child SAs: the same IKE SA unless it was to be renewed, and another pair
-    /// if that was.
+    /// Returns whether these SAs are the result of rekeying `before`. There must be one IKE SA,
+    /// which is new exactly if `ike` is set, and one pair of Child SAs, which must be new if
+    /// `child` is set.
     fn follows(&self, before: &Self, ike: bool, child: bool) -> bool {
         self.is_whole()
             && self.ike.is_disjoint(&before.ike) == ike
@@ -87,7 +89,7 @@ impl Standing {
 }
 
 impl Host {
-    /// Boots it for a program; it is no client yet.
+    /// Boots a host for `software`, without configuring a client.
     pub(super) fn boot(
         bed: &Bed,
         name: &str,
@@ -105,7 +107,7 @@ impl Host {
         Ok(Self { place, guest, folder, way, software, log_bytes })
     }
 
-    /// Makes it another client.
+    /// Configures the host as the client in `profile`.
     pub(super) fn become_client(
         &self,
         profile: &Profile,
@@ -130,17 +132,17 @@ impl Host {
         self.software.disconnect(self)
     }
 
-    /// Whether its log has this since it is the client it is.
+    /// Returns whether `text` has been logged since the current client was configured.
     pub(super) fn has_logged(&self, text: &str) -> bool {
         self.log().get(self.log_bytes.get()..).is_some_and(|log| log.contains(text))
     }
 
-    /// Whether it asks the DNS server that came with its lease.
+    /// Returns whether the client uses the DNS server that came with its address lease.
     pub(super) fn has_resolver(&self) -> Result<bool, BedError> {
         self.software.has_resolver(self)
     }
 
-    /// A question of several packets to a target, and its answer.
+    /// Sends a request of several packets to a target and checks the response.
     pub(super) fn call(&self) -> Result<(), BedError> {
         let answer = self.guest.run(&self.get(WHO))?;
         if answer.contains("target") {
@@ -154,7 +156,7 @@ impl Host {
         self.guest.begin(&format!("{} | sha256sum\n", self.get(&format!("/{LARGE_FILE}")).trim()))
     }
 
-    /// The SHA-256 of what was loaded.
+    /// Waits for a download and returns its SHA-256.
     pub(super) fn finish_download(&self, job: u32) -> Result<String, BedError> {
         let printed = self.guest.finish(job, Duration::from_secs(30))?;
         Ok(printed.split_whitespace().next().unwrap_or_default().to_owned())
@@ -165,12 +167,12 @@ impl Host {
         format!("timeout 20 bash {} {SERVICE} {HTTP_PORT} {path}\n", get.display())
     }
 
-    /// What stands between it and the cluster.
+    /// Returns the SAs between the client and the cluster.
     pub(super) fn standing(&self) -> Result<Standing, BedError> {
         self.software.standing(self)
     }
 
-    /// Renews its Child SA or its IKE SA, and waits for that.
+    /// Rekeys the IKE SA if `ike` is set, otherwise the Child SA, and waits for completion.
     pub(super) fn renew(&self, ike: bool) -> Result<(), BedError> {
         let before = self.standing()?;
         self.software.rekey(self, ike)?;
@@ -178,7 +180,7 @@ impl Host {
         self.wait_for(&before, ike, !ike, patience)
     }
 
-    /// Waits until what stood before has new keys.
+    /// Waits until the selected SAs in `before` have been rekeyed.
     pub(super) fn wait_for_renewal(
         &self,
         before: &Standing,
@@ -200,13 +202,13 @@ impl Host {
         })
     }
 
-    /// The last thing that its program complained of.
+    /// Returns the most relevant error in the current client's log.
     pub(super) fn complaint(&self) -> Option<String> {
         self.log().get(self.log_bytes.get()..).and_then(complaint_in)
     }
 }
 
-/// What marks the lines of a log that tell why something did not work, the most telling first.
+/// Substrings of log lines that explain a failure, the most specific first.
 const COMPLAINTS: [&str; 8] = [
     "notify error",
     "received EAP_FAILURE",
@@ -221,11 +223,11 @@ const COMPLAINTS: [&str; 8] = [
 fn complaint_in(log: &str) -> Option<String> {
     let of = |mark: &&str| log.lines().rev().find(|line| line.contains(*mark));
     let line = COMPLAINTS.iter().find_map(of)?;
-    // Time, thread and subsystem stand in brackets in front.
+    // Strip the prefix with the time, thread and subsystem.
     Some(line.rsplit_once("] ").map_or(line, |(_, text)| text).trim().to_owned())
 }
 
-/// Asks a web server with more octets than a packet has, and prints the answer's body.
+/// A shell script that sends an HTTP request larger than one packet and prints the response body.
 const GET: &str = r#"exec 3<>/dev/tcp/$1/$2 || exit 1
 printf 'GET %s HTTP/1.0\r\nFiller: %05000d\r\n\r\n' "$3" 0 >&3
 while IFS= read -r line <&3 && [ "$line" != $'\r' ]; do :; done
@@ -243,7 +245,7 @@ mod tests {
 ";
 
     #[test]
-    fn new_keys_are_told_from_old_ones() {
+    fn rekeyed_sas_are_distinguished_from_the_previous_sas() {
         let before = Standing::of_strongswan(BEFORE);
         assert_eq!((before.ike.len(), before.child.len()), (1, 2));
         let child = Standing::of_strongswan(
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_telling_line_of_a_log_is_found() {
+    fn most_specific_error_is_extracted_from_a_client_log() {
         let log = "10:00:00.1 09[ENC] parsed IKE_AUTH response 1 [ N(NO_PROP) ]\n\
                    10:00:00.2 09[IKE] received NO_PROPOSAL_CHOSEN notify error\n\
                    10:00:00.3 09[IKE] establishing connection 'home' failed\n";

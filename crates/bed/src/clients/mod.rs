@@ -1,18 +1,20 @@
-//! Which clients connect as they are shipped: the programs themselves where they run here, and strongSwan with the settings
-//! that make it send what the client sends first where they do not.
+//! Interoperability tests for VPN clients with their default settings. Clients that run on Linux
+//! are tested directly. The others are emulated by strongSwan, configured to send the same initial
+//! messages.
 //!
 //! ```text
-//!   profiles   a table of clients             certificates   of both ends
-//!       |--> settings   swanctl.conf of a client; connections of the members
-//!       '--> software   the programs
+//!   profiles   a table of clients             certificates   for both ends
+//!       |--> settings   a client's swanctl.conf; the members' connections
+//!       '--> software   the client programs
 //!                |
-//!   host, on the outside wire  ----.
-//!   host, behind a NAT  -----------+--> one cluster for all rows --> targets that serve another address
+//!   host, on the outside network --.
+//!   host, behind a NAT  -----------+--> one cluster for all rows --> targets with a separate service address
 //! ```
 //!
-//! A row is a client, one way to prove who it is and one place. It passes when the client connects, is answered, both
-//! sides renew IKE SA and Child SA, a download survives the kill of the owner, and it is answered by the successor,
-//! all within one IKE SA and its renewals. The cluster has an `eap`, an `eap-tls` and a `radius` connection side by side.
+//! Each row of the test matrix combines a client, an authentication method and a location. A row
+//! passes if the client connects and gets responses, both sides rekey the IKE SA and the Child SA,
+//! a download survives the kill of the owner, and the new owner serves the client, all without
+//! reconnecting. The cluster has an `eap`, an `eap-tls` and a `radius` connection side by side.
 
 mod certificates;
 pub(crate) mod companions;
@@ -38,37 +40,38 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Where clients are: on the outside wire, and behind a NAT there.
+/// The client locations: directly on the outside network, and behind a NAT.
 const PLACES: [(&str, Place); 2] = [
     ("direct", Place::Outside(Ipv4Addr::new(198, 51, 100, 77))),
     ("behind-nat", Place::BehindNat(Ipv4Addr::new(198, 51, 100, 78))),
 ];
-/// The same for programs that have a host for themselves.
+/// The locations for client software that needs a dedicated host.
 const OWN_PLACES: [(&str, Place); 2] = [
     ("own-direct", Place::Outside(Ipv4Addr::new(198, 51, 100, 79))),
     ("own-nat", Place::BehindNat(Ipv4Addr::new(198, 51, 100, 80))),
 ];
-/// A download of more than a second, in the middle of which an owner is killed.
+/// The size of the download during which the owner is killed. The download takes more than a
+/// second.
 const DOWNLOAD_BYTES: u64 = 640 << 10;
 const PACE_BYTES_PER_S: u64 = 512 << 10;
 const HALF_A_DOWNLOAD: Duration = Duration::from_millis(600);
-/// Long enough for a crowded machine.
+/// A timeout long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(40);
 
-/// What is to be tried.
+/// Options for the interoperability tests.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The product.
+    /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// Where the packages of clients are unpacked that are not installed here.
+    /// The directory with the unpacked packages of clients that are not installed on this machine.
     pub packages: PathBuf,
-    /// Only the rows whose names begin with one of these; all if there are none.
+    /// Name prefixes of the rows to run. If empty, all rows run.
     pub only: Vec<String>,
 }
 
 impl Options {
-    /// For the rows `only` with these programs, and the clients where `scripts/interop` puts them: in the folder `clients`
-    /// beside that of the programs.
+    /// Creates options for the rows in `only`. Client packages are expected where `scripts/interop`
+    /// puts them: in the `clients` directory next to the directory of the binaries.
     pub fn new(programs: Programs, only: Vec<String>) -> Self {
         let builds = programs.holdfastd.parent().and_then(Path::parent).unwrap_or(Path::new(".."));
         let packages = builds.join("clients");
@@ -76,32 +79,32 @@ impl Options {
     }
 }
 
-/// The findings.
+/// The results of the interoperability tests.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Matrix {
-    /// In the order of the table of clients.
+    /// The rows, in the order of the client table.
     pub rows: Vec<Row>,
 }
 
-/// What came of one client, one way to prove who it is, and one place.
+/// The result for one client, authentication method and location.
 #[derive(Debug, Clone, Serialize)]
 pub struct Row {
-    /// These three: `windows-password-nat`.
+    /// The row's name, such as `windows-password-nat`.
     pub name: String,
-    /// The client, and what of it is not as the client has it.
+    /// The client, and how an emulation differs from the real client.
     pub client: String,
-    /// Whether all of it worked.
+    /// Whether every step succeeded.
     pub passed: bool,
-    /// What did not; empty when it passed.
+    /// The reason for the failure; empty if the row passed.
     pub reason: String,
 }
 
-/// One row to be tried.
+/// One row of the test matrix, before it runs.
 #[derive(Debug, Clone, Copy)]
 struct Case {
     profile: &'static Profile,
     way: Way,
-    /// Which of [`PLACES`].
+    /// An index into [`PLACES`].
     place: usize,
 }
 
@@ -111,7 +114,8 @@ impl Case {
         format!("{}-{}{nat}", self.profile.name, self.way.word())
     }
 
-    /// The path of its program in a package that is not installed here, if it is in one.
+    /// Returns the path of the client binary within its unpacked package, or `None` if the client
+    /// is installed.
     fn program(self) -> Option<&'static str> {
         self.profile.software.unpacked()
     }
@@ -128,7 +132,7 @@ impl Case {
     }
 }
 
-/// Every row whose name begins with one of `only`.
+/// Returns every row whose name starts with a prefix in `only`, or all rows if `only` is empty.
 fn cases(only: &[String]) -> Vec<Case> {
     let all = PROFILES.iter().flat_map(|profile| {
         let places = if profile.is_dialled { 1 } else { PLACES.len() };
@@ -142,10 +146,11 @@ fn cases(only: &[String]) -> Vec<Case> {
     all.filter(|case| is_wanted(&case.name())).collect()
 }
 
-/// Tries every client; `tell` gets each row as soon as it is known.
+/// Tests the selected clients, and calls `tell` with each row as it finishes.
 ///
 /// # Errors
-/// When the bed cannot be built or breaks, or `only` names nobody. A client that does not connect is a row.
+/// Fails if the testbed cannot be built or breaks, or if `only` matches no row. A client that
+/// cannot connect is a failed row, not an error.
 pub fn run(options: &Options, tell: &mut dyn FnMut(&Row)) -> Result<Matrix, BedError> {
     let cases = cases(&options.only);
     if cases.is_empty() {
@@ -167,9 +172,9 @@ pub fn run(options: &Options, tell: &mut dyn FnMut(&Row)) -> Result<Matrix, BedE
     Ok(matrix)
 }
 
-/// A cluster and the hosts of clients.
+/// A cluster and the clients' hosts.
 struct Lab {
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Drop order matters: processes must stop before their namespaces are removed.
     hosts: Vec<Option<Host>>,
     options: Options,
     cluster: Cluster,
@@ -208,7 +213,7 @@ impl Lab {
         Ok(Self { hosts, options: options.clone(), cluster, _radius: radius, certificates, bed })
     }
 
-    /// Tries one row; what does not work is the inner error.
+    /// Runs one row. The inner error describes a failure of the row.
     fn attempt(&mut self, case: Case) -> Result<Result<(), String>, BedError> {
         let own = match case.program() {
             Some(program) if !self.options.packages.join(program).exists() => {
@@ -251,13 +256,13 @@ impl Lab {
         Ok(result)
     }
 
-    /// A host that only this row's program has.
+    /// Boots a dedicated host for this row's client software.
     fn boot_own(&self, case: Case) -> Result<Host, BedError> {
         let (name, place) = OWN_PLACES[usize::from(case.place > 0)];
         Host::boot(&self.bed, name, place, case.profile.software, &self.options.packages)
     }
 
-    /// Has the owner forget a client that may not have said goodbye.
+    /// Closes the SAs of a client that may not have disconnected cleanly.
     fn forget(&mut self, place: Place) {
         if let Ok(owner) = self.cluster.wait_for_owner(PATIENCE) {
             let address = place.outer_address().to_string();
@@ -273,14 +278,14 @@ impl Lab {
     }
 }
 
-/// A client that is tried.
+/// The test of one client.
 struct Trial<'a> {
     host: &'a Host,
     cluster: &'a mut Cluster,
     bed: &'a Bed,
 }
 
-/// Which step did not work, and why.
+/// The step that failed, and the error.
 type Failure = (&'static str, BedError);
 
 impl Trial<'_> {
@@ -307,15 +312,15 @@ impl Trial<'_> {
         self.host.call().map_err(at("no traffic after the failover"))
     }
 
-    /// The owner begins the connection.
+    /// Makes the owner initiate the connection.
     fn dial(&mut self) -> Result<(), BedError> {
         let owner = self.cluster.wait_for_owner(PATIENCE)?;
         self.cluster.ask(owner, &["connection", "start", settings::DIALLED]).map(drop)
     }
 
-    /// Who did not ask for a name compares the address that it dialled.
+    /// Checks that a client that sent no IDr saw the gateway's address as the gateway's identity.
     fn expect_identity(&self, profile: &Profile) -> Result<(), BedError> {
-        // Whoever is dialled sees it in the same way.
+        // A client that is the responder logs the same line.
         let expected = format!("authentication of '{COMMON}' with ");
         if profile.gateway == Gateway::Addressed && !self.host.has_logged(&expected) {
             return Err(unexpected("the identity is not the address that the client connected to"));
@@ -323,7 +328,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// The owner gives both SAs new keys.
+    /// Makes the owner rekey the IKE SA and the Child SA.
     fn be_renewed(&mut self) -> Result<(), BedError> {
         let before = self.host.standing()?;
         let owner = self.cluster.wait_for_owner(PATIENCE)?;
@@ -332,7 +337,8 @@ impl Trial<'_> {
         self.host.wait_for_renewal(&before, true, true)
     }
 
-    /// A download goes on while its owner dies, and the client has not connected anew.
+    /// Kills the owner during a download, and checks that the download completes without a
+    /// reconnect.
     fn survive(&mut self) -> Result<(), BedError> {
         let owner = self.cluster.wait_until_ready(PATIENCE)?;
         let before = self.host.standing()?;
@@ -365,7 +371,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn each_way_is_tried_with_and_without_a_nat() {
+    fn each_authentication_method_is_tested_with_and_without_nat() {
         let names: Vec<String> =
             cases(&["windows".to_owned()]).into_iter().map(Case::name).collect();
         let expected = ["certificate", "certificate-nat", "password", "password-nat"];
@@ -377,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_tells_what_is_not_as_the_client_has_it() {
+    fn interop_row_reports_that_a_client_is_emulated() {
         let case = cases(&["apple-psk".to_owned()])[0];
         let row = case.row(Err("does not connect: no".to_owned()));
         let text = serde_json::to_value(&row).expect("JSON");

@@ -1,24 +1,25 @@
-//! The clients: programs that run here, and for each other one what it sends first, as far as strongSwan's settings can
-//! say it.
+//! The table of clients. Some run here as real programs. For the others, a profile reproduces their
+//! initial messages as closely as strongSwan's settings allow.
 //!
-//! strongSwan sorts payloads and transforms in its own order, drops twin ESP proposals, adds two notifies and no
-//! vendor IDs, and refuses no rekey; what else differs stands at the profile. Proposals are in the client's order.
+//! strongSwan uses its own order for payloads and transforms, drops duplicate ESP proposals, adds
+//! two notifies, sends no vendor IDs and never refuses a rekey. Each profile lists any other
+//! differences. Proposals are in the real client's order.
 
 use super::software::{CharonCmd, Libreswan, NetworkManager, OpenIked, Software, Swanctl};
 
-/// How a client proves who it is.
+/// A client's authentication method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
-    /// With a pre-shared key, as the gateway does.
+    /// Both sides use a pre-shared key.
     Psk,
-    /// With a certificate, as the gateway does.
+    /// Both sides use certificates.
     Certificate,
-    /// With a name and a password, by EAP-MSCHAPv2; the gateway with a certificate.
+    /// The client uses a username and password with EAP-MSCHAPv2; the gateway uses a certificate.
     Password,
 }
 
 impl Way {
-    /// Its word in the names of rows.
+    /// Returns the method's label in row names.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Psk => "psk",
@@ -28,75 +29,76 @@ impl Way {
     }
 }
 
-/// Whom a client says it is.
+/// The type of IKE identity that a client sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Identity {
-    /// The address it has itself, also behind a NAT.
+    /// The client's own IP address, even behind a NAT.
     Address,
     /// A domain name.
     Name,
     /// An e-mail address.
     Email,
-    /// The subject of its certificate.
+    /// The subject of the client's certificate.
     Subject,
 }
 
-/// Which gateway a client wants.
+/// The gateway identity that a client expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gateway {
-    /// The one it asks for by name, in IDr.
+    /// A name, which the client requests in IDr.
     Asked,
-    /// Any that says to be the address that was dialled; no IDr.
+    /// The address that the client connected to. The client sends no IDr.
     Addressed,
 }
 
-/// What a client wants to have inside the tunnel.
+/// The addresses and traffic selectors that a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Inner {
-    /// An address of IPv4 and one of IPv6 from the gateway, and a way to everywhere.
+    /// An IPv4 and an IPv6 address from the gateway, with all traffic routed through the tunnel.
     Lease,
-    /// The way between its network and the service.
+    /// Traffic between the client's network and the service address.
     Network,
-    /// Everything to everywhere: routes decide.
+    /// Wildcard selectors, as in a route-based VPN.
     Any,
 }
 
-/// A client.
+/// The description of a VPN client.
 #[derive(Debug)]
 pub struct Profile {
-    /// One word.
+    /// The short name, used in row names.
     pub name: &'static str,
-    /// What people call it.
+    /// The display name.
     pub client: &'static str,
-    /// The program that is it, or plays it.
+    /// The software that runs as the client or emulates it.
     pub(super) software: &'static dyn Software,
-    /// What of it is not as the client has it, or not confirmed; empty where the program is the client itself.
+    /// Known or unverified differences between the emulation and the real client. Empty if the real
+    /// client runs.
     pub stand_in: &'static str,
-    /// Where it is known from.
+    /// The source of the information in this profile.
     pub source: &'static str,
-    /// Its ways to prove who it is, and whom it says it is then.
+    /// The supported authentication methods, each with the identity type that the client sends.
     pub ways: &'static [(Way, Identity)],
     /// See [`Gateway`].
     pub gateway: Gateway,
     /// See [`Inner`].
     pub inner: Inner,
-    /// Its IKE proposals; strongSwan's default if there are none.
+    /// The IKE proposals. If empty, strongSwan's defaults apply.
     pub ike: &'static [&'static str],
-    /// Its ESP proposals, with groups for rekeys; strongSwan's default if there are none.
+    /// The ESP proposals, with DH groups for rekeys. If empty, strongSwan's defaults apply.
     pub esp: &'static [&'static str],
-    /// Further settings of the connection, one a line.
+    /// Additional connection settings, one per line.
     pub connection: &'static str,
-    /// Further settings of the child, one a line.
+    /// Additional Child SA settings, one per line.
     pub child: &'static str,
-    /// Settings of the daemon, one a line.
+    /// Daemon settings, one per line.
     pub daemon: &'static str,
-    /// How many authorities it trusts and asks for, beside the right one.
+    /// The number of unrelated CAs that the client trusts and lists in its certificate request.
     pub other_authorities: usize,
-    /// Whether it waits to be dialled, and so is never behind a NAT.
+    /// Whether the client waits for the gateway to initiate. Such a client is never behind a NAT.
     pub is_dialled: bool,
 }
 
-/// A site's device: certificates with its address, one network, no MOBIKE.
+/// Defaults for a site-to-site gateway: its address as its identity, one network, no MOBIKE.
 const SITE: Profile = Profile {
     name: "",
     client: "",
@@ -115,7 +117,7 @@ const SITE: Profile = Profile {
     is_dialled: false,
 };
 
-/// A person's device: an address from the gateway, everything through the tunnel.
+/// Defaults for a remote-access client: an address from the gateway and a full tunnel.
 const PERSON: Profile = Profile {
     ways: &[
         (Way::Psk, Identity::Name),
@@ -129,10 +131,10 @@ const PERSON: Profile = Profile {
     ..SITE
 };
 
-/// A program that is its client itself, and is told by its own settings what the fields below tell a stand-in.
+/// Defaults for a real client, which uses its own configuration instead of the emulation fields.
 const REAL: Profile = Profile { stand_in: "", source: "the program itself", ..PERSON };
 
-/// As shipped it waits, and its key is a pre-shared one.
+/// AWS site-to-site VPN. By default it is the responder and uses a pre-shared key.
 const AWS: Profile = Profile {
     stand_in: "the payloads were not compared with the real product's",
     source: "EC2 API, ModifyVpnTunnelOptionsSpecification",
@@ -411,7 +413,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_client_has_a_name_a_source_and_a_way_of_its_own() {
+    fn every_client_profile_has_a_unique_name_a_source_and_an_auth_method() {
         let names: BTreeSet<&str> = PROFILES.iter().map(|profile| profile.name).collect();
         assert_eq!(names.len(), PROFILES.len());
         for profile in PROFILES {

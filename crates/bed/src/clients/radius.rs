@@ -13,8 +13,8 @@ use std::net::Ipv4Addr;
 const HOST: u8 = 1;
 pub(super) const ADDRESS: Ipv4Addr = target_management_address(HOST);
 pub(super) const SECRET: &str = "of-the-test";
-/// A configuration for loopback. Its only password is not that of the gateway's local user, so a row fails if that
-/// user's login is relayed.
+/// A configuration for loopback. Its only password is not that of the gateway's local user, so a
+/// row fails if that user's login is relayed.
 const TEMPLATE: &str = include_str!("../../../eap/tests/radiusd.conf");
 
 /// Starts the server and waits until it takes requests.

@@ -1,4 +1,4 @@
-//! What both ends are told: the members' connections, and a client's swanctl.conf.
+//! Configuration for both ends: the members' connections, and a client's swanctl.conf.
 
 use super::certificates::{Certificates, OFFICE, PERSON, called};
 use super::profiles::{Gateway, Inner, Profile, Way};
@@ -12,12 +12,13 @@ use std::fmt::Write;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// What the targets serve: not the address that clients dial, since many send packets for that one past their tunnels.
+/// The address that the targets serve. It differs from the gateway's address, because many clients
+/// route packets to the gateway outside the tunnel.
 pub(super) const SERVICE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 8);
-/// The network of an office, and the address that its client has in it.
+/// An office's network, and the client's address in it.
 pub(super) const OFFICE_NETWORK: &str = "10.77.80.0/24";
 pub(super) const OFFICE_INNER: Ipv4Addr = Ipv4Addr::new(10, 77, 80, 1);
-/// The same of an office that is dialled, and the name of its connection.
+/// The network, client address and connection name of the office to which the gateway initiates.
 const DIALLED_NETWORK: &str = "10.77.81.0/24";
 pub(super) const DIALLED_INNER: Ipv4Addr = Ipv4Addr::new(10, 77, 81, 1);
 pub(super) const DIALLED: &str = "dialled";
@@ -29,7 +30,8 @@ const PERSON_KEY: &str = "for people of the test bed, of no value";
 pub(super) const USER: &str = "ann";
 pub(super) const PASSWORD: &str = "of no value";
 
-/// The defaults, and what clients as they are shipped need beside them (docs/peers.md names it).
+/// The default proposals, plus the proposals that clients need with their default settings (see
+/// docs/peers.md).
 const PROPOSALS: &str = r#"ike_proposals = [
   "aes256gcm16-aes128gcm16-prfsha256-prfsha384-prfsha512-curve25519-ecp256-ecp384-ecp521-modp3072-modp4096-modp2048",
   "aes256-aes128-sha256-sha384-sha512-curve25519-ecp256-ecp384-ecp521-modp3072-modp4096-modp2048",
@@ -39,14 +41,14 @@ const PROPOSALS: &str = r#"ike_proposals = [
 esp_proposals = ["aes256gcm16-aes128gcm16", "aes256-aes128-sha256", "aes256-sha512", "aes256-sha1", "aes128-sha1"]
 "#;
 
-/// Has all targets serve it.
+/// Adds the service address to all targets.
 pub(super) fn serve(bed: &Bed) -> Result<(), BedError> {
     let add = format!("addr add {SERVICE}/32 dev lo\n");
     bed.topology.targets.iter().try_for_each(|target| target.links(&add))
 }
 
-/// A member's settings with these addresses served, and with the cluster being the dialled address to those who ask for no
-/// name.
+/// Returns a member's configuration with `services` as the service addresses, and with the common
+/// address as the identity for clients that send no IDr.
 pub(super) fn for_clients(member: &str, services: &[Ipv4Addr]) -> String {
     let services: String = services.iter().map(|service| format!("\"{service}\", ")).collect();
     member
@@ -57,7 +59,7 @@ pub(super) fn for_clients(member: &str, services: &[Ipv4Addr]) -> String {
         )
 }
 
-/// The members' connection for people who prove in this way who they are.
+/// Returns the name of the members' remote-access connection for an authentication method.
 pub(super) const fn connection_of_people(way: Way) -> &'static str {
     match way {
         Way::Psk => "people",
@@ -66,8 +68,9 @@ pub(super) const fn connection_of_people(way: Way) -> &'static str {
     }
 }
 
-/// The members' settings, to stand behind the bed's own connection: one connection for each way of people to prove who
-/// they are, one for each way of offices, and one for the office that is dialled, at `office`.
+/// Returns the members' configuration to append to the default connection. It has one connection
+/// per authentication method for remote-access users and for offices, and one connection that the
+/// gateway initiates to `office`.
 pub(super) fn of_members(certificates: &Certificates, office: Ipv4Addr) -> String {
     let at = certificates.folder.display();
     let mut text = format!(
@@ -122,8 +125,8 @@ password = \"{PASSWORD}\"
     text
 }
 
-/// Returns an `eap-tls` and a `radius` connection, to follow [`of_members`]. Their pool has no DNS server, so a row
-/// fails if its client is given one of these connections.
+/// Returns an `eap-tls` and a `radius` connection, to follow [`of_members`]. Their pool has no DNS
+/// server, so a row fails if its client is given one of these connections.
 pub(super) fn other_logins() -> String {
     format!(
         "
@@ -152,7 +155,7 @@ pool = \"others\"
     )
 }
 
-/// A client's swanctl.conf, for one of its ways to prove who it is and one place.
+/// Returns a client's swanctl.conf for one authentication method and location.
 pub(super) fn of_client(
     profile: &Profile,
     way: Way,
@@ -160,7 +163,7 @@ pub(super) fn of_client(
     certificates: &Certificates,
 ) -> String {
     let at = certificates.folder.display();
-    // Who logs in gets an address, whatever the device.
+    // Any client that logs in with a password gets an address lease.
     let is_person = profile.inner == Inner::Lease || way == Way::Password;
     let own = if is_person { "person" } else { "office" };
     let key = match profile.is_dialled {
@@ -176,7 +179,7 @@ pub(super) fn of_client(
         Way::Certificate => format!("auth = pubkey\ncerts = {at}/{own}.pem\n{id}"),
         Way::Password => format!("auth = eap-mschapv2\neap_id = {USER}\n{id}"),
     };
-    // strongSwan asks for the identity that it wants.
+    // strongSwan sends the configured remote identity as IDr.
     let gateway = match profile.gateway {
         Gateway::Asked => format!("id = {GATEWAY_IDENTITY}"),
         Gateway::Addressed => String::new(),
@@ -230,10 +233,10 @@ secret = \"{PASSWORD}\"
     )
 }
 
-/// The settings of a client's charon, with `settings` of its own.
+/// Returns the configuration of a client's charon, with additional `settings`.
 pub(super) fn of_daemon(settings: &str, folder: &Path) -> Daemon {
     Daemon {
-        // gcrypt has MD4 and DES, which OpenSSL gives up.
+        // gcrypt provides MD4 and DES, which OpenSSL is phasing out.
         plugins: "eap-identity eap-mschapv2 gcrypt resolve".to_owned(),
         settings: settings.to_owned(),
         plugin_settings: format!("resolve {{\nfile = {}/resolv.conf\n}}", folder.display()),
@@ -252,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_says_what_it_has_itself() {
+    fn client_configuration_uses_the_identity_and_proposals_of_its_profile() {
         let outside = Ipv4Addr::new(198, 51, 100, 77);
         let office = told("srx", Way::Psk, Place::Outside(outside));
         assert!(office.contains(&format!("id = {outside}\n")) && !office.contains("example"));

@@ -1,5 +1,5 @@
-//! The bench as a picture: every single outage as a dot on a logarithmic axis, and where the time
-//! of Holdfast's takeovers goes.
+//! The chart of the failover benchmark: each outage as a dot on a logarithmic axis, and the phases
+//! of Holdfast's failovers.
 
 use super::results::{Results, Series, System};
 use std::fmt::Write;
@@ -12,9 +12,9 @@ const ROW: f64 = 54.0;
 const DOT: f64 = 3.0;
 const PARTS_ROW: f64 = 34.0;
 const PARTS_BAR: f64 = 18.0;
-/// About how wide a character of the smaller text is.
+/// The approximate width of a character in the small font.
 const CHARACTER: f64 = 6.2;
-/// The axis' ends in milliseconds.
+/// The lower end of the axis, in milliseconds.
 const FROM_MS: f64 = 1.0;
 
 /// The style sheet of the benchmarks' charts, for light and dark pages.
@@ -143,7 +143,7 @@ fn draw_row(out: &mut String, axis: &Axis, results: &Results, series: &Series, t
     };
     let rows = results.rows.iter();
     for row in rows.filter(|row| row.system == series.system && row.sas == series.sas) {
-        // Spread over a few heights, or equal ones would hide each other.
+        // Vary the height so that equal values do not hide each other.
         let y = top + 14.0 + (row.round * 7 % 5) as f64 * 3.5;
         let x = axis.x(row.measured.outage_ms);
         let _ =
@@ -164,7 +164,7 @@ fn draw_row(out: &mut String, axis: &Axis, results: &Results, series: &Series, t
         span(summary.max_ms),
         summary.count,
     );
-    // All of it within the picture.
+    // Keep the label inside the image.
     let text_left = median.min(WIDTH - RIGHT - told.len() as f64 * CHARACTER).max(LEFT + 4.0);
     let _ = writeln!(
         out,
@@ -176,12 +176,12 @@ fn draw_row(out: &mut String, axis: &Axis, results: &Results, series: &Series, t
     );
 }
 
-/// A length of time with the unit that suits it.
+/// Formats a duration in milliseconds or seconds.
 fn span(ms: f64) -> String {
     if ms < 999.5 { format!("{ms:.0} ms") } else { format!("{:.2} s", ms / 1000.0) }
 }
 
-/// A bar for each number of SAs: the mean of each part, on a linear axis of its own.
+/// Draws one bar per series with the median of each phase, on a separate linear axis.
 fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
     let total = |series: &Series| series.parts.iter().map(|part| part.time.p50_ms).sum::<f64>();
     let longest = series.iter().map(|s| total(s)).fold(1.0, f64::max);

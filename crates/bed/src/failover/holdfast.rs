@@ -1,4 +1,4 @@
-//! Holdfast under the bench: one cluster for the whole run, its owner killed again and again.
+//! Holdfast's part of the failover benchmark: one cluster whose owner is killed repeatedly.
 
 use super::parts::{cut, events};
 use super::results::{Measured, Results, System};
@@ -18,20 +18,22 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// Starting up with many SAs takes its time; anything longer has failed.
+/// The timeout for the cluster to become ready, which is slow with many SAs.
 const SETTLE_LIMIT: Duration = Duration::from_secs(120);
-/// Between the last thing done to the cluster and the next failure: its noise is over.
+/// The pause before each failure, which lets the effects of the previous action subside.
 const QUIET: Duration = Duration::from_millis(600);
-/// The window of a failure: until this long after it, before the killed member starts again.
+/// The measurement window after a failure. The killed member restarts when the window ends.
 const WINDOW_MS: u64 = 1_000;
 const BEFORE_MS: u64 = 50;
-/// After SAs were made, until the next failure: those made within 13 s before a takeover count as
-/// active and are renewed at once, and here it counts what standing SAs cost.
+/// The pause between creating SAs and the next failure. SAs created within 13 s before a failover
+/// count as active and are rekeyed immediately, whereas this benchmark measures the cost of idle
+/// SAs.
 const SETTLED: Duration = Duration::from_secs(15);
-/// Steps of the pause before a failure, so that it meets heartbeats and ticks at any phase.
+/// The number of 1 ms steps by which the pause varies, so that failures hit every phase of the
+/// heartbeats and ticks.
 const PHASES: u64 = 13;
 
-/// A failure that was caused, for the analysis at the end.
+/// The record of an injected failure, for the final analysis.
 #[derive(Debug, Clone, Copy)]
 struct Caused {
     kind: Kind,
@@ -43,15 +45,15 @@ struct Caused {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Kill,
-    /// With a guardian beside every member.
+    /// A kill with a guardian (crash monitor) running for every member.
     GuardedKill,
     Handover,
 }
 
-/// The cluster, its client, the prober, the captures, and the peers that only have SAs.
+/// The cluster, its client, the prober, the captures, and the idle peers that only hold SAs.
 #[derive(Debug)]
 pub(crate) struct Holdfast {
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Drop order matters: processes must stop before their namespaces are removed.
     prober: Option<Prober>,
     captures: Option<Captures>,
     _client: StrongSwan,
@@ -98,7 +100,7 @@ impl Holdfast {
         Ok(holdfast)
     }
 
-    /// Brings the number of Child SA pairs to `sas`, the probed client's included.
+    /// Raises the number of Child SA pairs to `sas`, including the pair of the probing client.
     pub(crate) fn grow_to(&mut self, sas: u32) -> Result<(), BedError> {
         let more = sas > self.sas;
         self.swarm.grow_to(sas.saturating_sub(1) as usize)?;
@@ -111,7 +113,8 @@ impl Holdfast {
         self.prober.as_ref().ok_or(BedError::Interrupted)
     }
 
-    /// Lets the machine calm down; the length differs from round to round.
+    /// Waits until the cluster is ready, pauses for a time that varies by round, and returns the
+    /// owner.
     fn calm_down(&mut self) -> Result<u8, BedError> {
         let owner = self.cluster.wait_until_warm(SETTLE_LIMIT)?;
         let phase = Duration::from_millis(self.caused.len() as u64 % PHASES);
@@ -119,7 +122,7 @@ impl Holdfast {
         Ok(owner)
     }
 
-    /// The longest gap between answers while nothing is done for `time`.
+    /// Returns the longest gap between probe replies during `time` without any failure.
     pub(crate) fn quiet_gap_ms(&mut self, time: Duration) -> Result<f64, BedError> {
         self.calm_down()?;
         let from = Wall::now();
@@ -128,8 +131,9 @@ impl Holdfast {
         Ok(rounded(log.outage(from, Wall::now()).outage_ms))
     }
 
-    /// Kills the owner, waits for the recovery, brings the killed member back. Every member has a guardian
-    /// or none has. `by` is a command of the shell that does it in place of SIGKILL.
+    /// Kills the owner, waits for recovery, restarts the killed member and returns the outage in
+    /// milliseconds. If `guarded` is set, every member has a guardian; otherwise no member does.
+    /// `by` is a shell command to use instead of SIGKILL.
     pub(crate) fn kill_owner(&mut self, guarded: bool, by: Option<&str>) -> Result<f64, BedError> {
         self.cluster.set_guardians(&self.bed, guarded, SETTLE_LIMIT)?;
         let owner = self.calm_down()?;
@@ -146,8 +150,8 @@ impl Holdfast {
         Ok(measured.outage_ms)
     }
 
-    /// Hands the ownership over to the next member on purpose; also gives why that was refused, if it
-    /// was. The outage counts all the same.
+    /// Performs a planned switchover to the next member. Returns the outage in milliseconds, and
+    /// the error if the switchover was refused. The outage is recorded in either case.
     pub(crate) fn hand_over(&mut self) -> Result<(f64, Option<BedError>), BedError> {
         let owner = self.calm_down()?;
         let numbers = self.cluster.numbers();
@@ -174,7 +178,7 @@ impl Holdfast {
         Ok(end)
     }
 
-    /// Ends everything and adds what was found to `results`.
+    /// Stops everything and adds the measurements to `results`.
     pub(crate) fn finish(mut self, results: &mut Results) -> Result<(), BedError> {
         let probes = match self.prober.take() {
             Some(prober) => prober.finish()?,
@@ -220,7 +224,7 @@ impl Holdfast {
         Ok(())
     }
 
-    /// The end of every member's log, and the client's.
+    /// Returns the last lines of every member's log.
     pub(crate) fn last_words(&self) -> String {
         self.cluster.last_words(12)
     }

@@ -1,4 +1,4 @@
-//! A small network for the rivals: two gateways and a client on one wire.
+//! A small network for the baseline systems: two gateways and a client on one bridge.
 //!
 //! ```text
 //!   client .10        gateway a .1        gateway b .2
@@ -12,7 +12,7 @@ use crate::leftovers::unique_prefix;
 use crate::namespace::Namespace;
 use std::net::Ipv4Addr;
 
-/// The address both gateways serve, one after the other.
+/// The virtual IP address that moves between the two gateways.
 pub(crate) const SHARED: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 100);
 
 /// One of the two gateways.
@@ -41,7 +41,8 @@ impl Side {
         if self == Self::A { "02:68:66:10:00:01" } else { "02:68:66:10:00:02" }
     }
 
-    /// Who else is on the wire, for gateways that do not answer ARP.
+    /// Returns the other hosts' IP and MAC addresses, as static neighbour entries for gateways that
+    /// do not answer ARP.
     pub(crate) fn neighbours(self) -> [(Ipv4Addr, &'static str); 2] {
         [(CLIENT, CLIENT_MAC), (self.other().address(), self.other().mac())]
     }
@@ -50,7 +51,7 @@ impl Side {
 const CLIENT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 10);
 const CLIENT_MAC: &str = "02:68:66:10:00:10";
 
-/// The network. Dropping it removes it.
+/// The network, which is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Lab {
     pub(crate) client: Namespace,
@@ -91,7 +92,7 @@ impl Lab {
              link set eth0 up\naddr add {address}/24 dev eth0\n"
         ))?;
         self.wires.links(&format!("link set {end} master wire\nlink set {end} up\n"))?;
-        // As on Holdfast's bed, where no network card fills in checksums.
+        // Disable offloads, as in Holdfast's testbed, where no NIC fills in checksums.
         host.run(&["ethtool", "-K", "eth0", "tx", "off", "tso", "off", "gso", "off"]).map(drop)
     }
 
@@ -102,7 +103,7 @@ impl Lab {
         }
     }
 
-    /// Cuts a gateway off, as when its host loses power.
+    /// Disconnects a gateway, as if its host had lost power.
     pub(crate) fn unplug(&self, side: Side) -> Result<(), BedError> {
         self.wires.links(&format!("link set {} down\n", side.name()))
     }
@@ -111,8 +112,8 @@ impl Lab {
         self.wires.links(&format!("link set {} up\n", side.name()))
     }
 
-    /// Points the client's frames for the shared address at a gateway, faster than any
-    /// announcement could.
+    /// Points the client's neighbour entry for the shared address at a gateway. This is faster than
+    /// any gratuitous ARP.
     pub(crate) fn point_client_at(&self, side: Side) -> Result<(), BedError> {
         let mac = side.mac();
         self.client.links(&format!("neigh replace {SHARED} lladdr {mac} nud permanent dev eth0\n"))

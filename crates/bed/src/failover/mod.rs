@@ -1,15 +1,16 @@
-//! The bench of takeovers: how long the service is away when its owner dies, and what the same
-//! failure costs with other means, in the same run on the same machine.
+//! The failover benchmark. It measures the outage when the owner dies, and the outage of the same
+//! failure with other systems, in the same run on the same machine.
 //!
 //! ```text
 //!   start all --> per round: kill Holdfast's owner, kill keepalived's master,
-//!                 now and then a strongSwan gateway (DPD, ha plugin)
-//!             --> handovers --> grow to 1000 SAs: kills, handovers --> grow again
+//!                 and in some rounds a strongSwan gateway (DPD, ha plugin)
+//!             --> switchovers --> grow to 1000 SAs: kills, switchovers --> grow again
 //!             --> a second cluster with brisk timing: kills
-//!             --> captures and logs --> parts, summaries, CSV, JSON, chart
+//!             --> captures and logs --> phases, summaries, CSV, JSON, chart
 //! ```
 //!
-//! Every outage is the longest gap between answers to one UDP echo a millisecond.
+//! An outage is the longest gap between replies to UDP echo probes, which are sent once per
+//! millisecond.
 
 pub mod chart;
 mod holdfast;
@@ -36,45 +37,46 @@ use std::time::Duration;
 use swan::{Gateways, Way};
 use vrrp::Keepalived;
 
-/// Kills between two of a rival that takes seconds.
+/// The number of Holdfast kills per measurement of a slow baseline, whose failover takes seconds.
 const KILLS_PER_SLOW_RIVAL: usize = 8;
-/// Nothing happens for so long, to tell the machine's own gaps.
+/// The length of the failure-free period that measures gaps caused by the machine itself.
 const QUIET: Duration = Duration::from_secs(5);
-/// With this many SAs or more, a tenth of the kills are made: each restart takes long.
+/// With this many SAs or more, only a tenth of the rounds run, because each restart is slow.
 const MANY_SAS: u32 = 10_000;
-/// But never fewer.
+/// The minimum number of rounds after that reduction.
 const FEWEST: usize = 5;
 
-/// What the bench is asked to do.
+/// Options for the failover benchmark.
 #[derive(Debug, Clone)]
 pub struct FailoverOptions {
-    /// The product.
+    /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing.
+    /// The members' timing profile.
     pub profile: Profile,
     /// Kills of the owner for each number of SAs.
     pub kills: usize,
     /// Kills of the owner of a second cluster with one SA and `brisk` timing.
     pub brisk_kills: usize,
-    /// Handovers for each number of SAs.
+    /// Switchovers for each number of SAs.
     pub handovers: usize,
     /// Numbers of Child SA pairs, ascending.
     pub sas: Vec<u32>,
-    /// Whether each kill is followed by one with a guardian beside every member.
+    /// Whether each kill is followed by another kill with a guardian (crash monitor) for every
+    /// member.
     pub guardians: bool,
-    /// A command of the shell that ends the owner, whose process id it gets as `$1`; `None` for SIGKILL.
+    /// A shell command that kills the owner, given its process ID as `$1`. `None` means SIGKILL.
     pub by: Option<String>,
-    /// Whether the rivals are measured beside.
+    /// Whether to also measure the baselines, keepalived and strongSwan.
     pub rivals: bool,
-    /// Where captures and logs are kept, if they are.
+    /// The directory in which to save captures and logs, if any.
     pub keep: Option<PathBuf>,
 }
 
-/// Runs the bench. Everything made for it is gone when this returns.
+/// Runs the benchmark and removes everything that it created.
 ///
 /// # Errors
-/// When the bed fails or the product does not come up. With a number of SAs that cannot be
-/// reached the results say so.
+/// Fails if the testbed fails or Holdfast does not start. A large number of SAs that cannot be
+/// reached is noted in the results instead.
 pub fn run(options: &FailoverOptions, progress: &mut dyn Progress) -> Result<Results, BedError> {
     let mut results = Results {
         profile: options.profile.name().to_owned(),
@@ -90,11 +92,11 @@ pub fn run(options: &FailoverOptions, progress: &mut dyn Progress) -> Result<Res
     Ok(results)
 }
 
-/// What is done to a cluster.
+/// A sequence of measurements to run on a cluster.
 type Performance =
     fn(&FailoverOptions, &mut Holdfast, &mut Results, &mut dyn Progress) -> Result<(), BedError>;
 
-/// Starts a cluster with `profile`, does `what` to it and adds what was found to `results`.
+/// Starts a cluster with `profile`, runs `what` on it and adds the measurements to `results`.
 fn with_cluster(
     options: &FailoverOptions,
     profile: Profile,
@@ -156,7 +158,7 @@ fn perform(
     for &sas in &options.sas {
         match perform_with(options, holdfast, &mut rivals, sas, results, progress) {
             Ok(()) => {}
-            // What was measured before is worth telling.
+            // Keep the measurements made so far.
             Err(error) if sas >= MANY_SAS && !matches!(error, BedError::Interrupted) => {
                 progress.tell(&format!("Cannot measure with {sas} Child SAs: {error}"));
                 results.skipped.push(format!("{sas} SAs: {}", first_line(&error.to_string())));
@@ -164,7 +166,7 @@ fn perform(
             }
             Err(error) => return Err(error),
         }
-        // One comparison is enough: theirs does not depend on our SAs.
+        // Measure the baselines only once: their outage does not depend on Holdfast's SA count.
         rivals = Rivals::default();
     }
     Ok(())
@@ -204,7 +206,7 @@ fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
 
-/// The rivals that take part.
+/// The baseline systems that are measured for comparison.
 #[derive(Default)]
 struct Rivals {
     fast: Vec<(System, Box<dyn Rival>)>,

@@ -1,4 +1,4 @@
-//! The parts of a takeover: where its time went, from the members' event logs and the captures.
+//! Splits a failover into phases, using the members' event logs and the packet captures.
 //!
 //! ```text
 //!   SIGKILL --detect--> campaign --agree--> elected --install--> owner --announce--> ARP
@@ -6,29 +6,30 @@
 //!                                                     --first packet--> first ESP (capture)
 //! ```
 //!
-//! All members log with the one clock of the machine, which the captures use as well.
+//! All members and captures take their timestamps from the same system clock.
 
 use crate::time::Wall;
 use crate::wire::OutsideWire;
 use serde::Serialize;
 
-/// One takeover, cut into consecutive parts that add up to the time until the first ESP packet.
+/// The consecutive phases of one failover, which add up to the time until the first ESP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Default)]
 pub struct Parts {
-    /// From the kill until the successor stands for election.
+    /// The time from the kill until the new owner starts an election.
     pub detect_ms: f64,
-    /// Until a majority has elected it.
+    /// The time until a majority has elected the new owner.
     pub agree_ms: f64,
-    /// Until its ownership is committed, its lease valid, and the workers have the first SAs.
+    /// The time until the ownership is committed, the lease is valid and the workers have the first
+    /// SAs.
     pub install_ms: f64,
-    /// Until its first gratuitous ARP is on the outside wire.
+    /// The time until the new owner's first gratuitous ARP appears on the outside network.
     pub announce_ms: f64,
-    /// Until its first ESP packet is on the outside wire.
+    /// The time until the new owner's first ESP packet appears on the outside network.
     pub first_packet_ms: f64,
 }
 
 impl Parts {
-    /// Names and lengths, in order.
+    /// Returns the name and duration of each phase, in order.
     pub fn named(&self) -> [(&'static str, f64); 5] {
         [
             ("detect", self.detect_ms),
@@ -40,27 +41,27 @@ impl Parts {
     }
 }
 
-/// An event of a member's log, as far as it matters here.
+/// A failover-related event from a member's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Event {
-    /// When.
+    /// The time of the event.
     pub at: Wall,
-    /// What.
+    /// The type of the event.
     pub kind: EventKind,
 }
 
-/// Events that delimit the parts.
+/// The events that delimit the phases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
-    /// It knows of no leader in its term.
+    /// The member knows of no leader in its term.
     NobodyLeads,
-    /// A member leads.
+    /// The given member is the Raft leader.
     Leads(u8),
-    /// It became the owner.
+    /// The member became the owner.
     OwnershipTaken,
 }
 
-/// Reads the events out of a member's log.
+/// Extracts the events from a member's log.
 pub fn events(log: &str) -> Vec<Event> {
     log.lines().filter_map(parse_line).collect()
 }
@@ -78,7 +79,7 @@ fn parse_line(line: &str) -> Option<Event> {
     Some(Event { at, kind })
 }
 
-/// The value of `name=value` or `name="value"`.
+/// Returns the value of `name=value` or `name="value"` in `line`.
 fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     let words = line.split_whitespace();
     let value = words.filter_map(|word| word.strip_prefix(name)?.strip_prefix('=')).next()?;
@@ -102,18 +103,19 @@ fn parse_time(text: &str) -> Option<Wall> {
     Some(Wall(whole * 1_000_000_000 + nanoseconds))
 }
 
-/// Days from 1970-01-01, Gregorian. Years begin in March here, so that the leap day comes last.
+/// Returns the days since 1970-01-01 in the Gregorian calendar. The calculation starts years in
+/// March, so that the leap day comes last.
 fn days_since_epoch(year: u64, month: u64, day: u64) -> Option<u64> {
     let since_march = (month + 9) % 12;
     let year = if month <= 2 { year.checked_sub(1)? } else { year };
     let leap_days = year / 4 - year / 100 + year / 400;
     let days = year * 365 + leap_days + (since_march * 153 + 2) / 5 + day;
-    // Days of that calendar before 1970-01-01.
+    // Subtract the days before 1970-01-01.
     days.checked_sub(719_469)
 }
 
-/// Cuts the takeover by `successor` after a kill at `kill` into its parts. `None` when a milestone
-/// is missing from its log or from the wire before `end`.
+/// Splits the failover to `successor`, after a kill at `kill`, into its phases. Returns `None` if a
+/// milestone is missing from the log before `end`, or from the capture.
 pub fn cut(
     kill: Wall,
     end: Wall,
@@ -124,13 +126,14 @@ pub fn cut(
     let in_time = |event: &&Event| event.at >= kill && event.at <= end;
     let first = |kind| log.iter().filter(in_time).find(|e| e.kind == kind).map(|e| e.at);
     let elected = first(EventKind::Leads(successor))?;
-    // It may know of a vacancy for a while before it stands: the last notice counts.
+    // The member may be without a leader for a while before it starts an election, so use the last
+    // such event.
     let vacancies = log.iter().filter(in_time).filter(|e| e.kind == EventKind::NobodyLeads);
     let stood = vacancies.map(|e| e.at).filter(|at| *at <= elected).max()?;
     let owned = first(EventKind::OwnershipTaken)?;
     let announced = wire.announcements.iter().find(|a| a.at >= kill && a.member == successor)?.at;
     let spoke = wire.first_esp_after(successor, kill)?;
-    // The log is written beside the announcement and may be a little later.
+    // The log line is written concurrently with the announcement and may be slightly later.
     let announced_after = announced.max(owned);
     Some(Parts {
         detect_ms: stood.ms_since(kill),
@@ -155,7 +158,7 @@ mod tests {
 not a line of a log";
 
     #[test]
-    fn times_are_read_as_the_captures_have_them() {
+    fn log_timestamps_are_parsed_as_nanoseconds_since_the_epoch() {
         assert_eq!(parse_time("1970-01-01T00:00:00.5Z"), Some(Wall(500_000_000)));
         // 2024-02-29 and 2026-11-25, from `date -u +%s`.
         assert_eq!(parse_time("2024-02-29T12:00:00.0Z"), Some(Wall(1_709_208_000_000_000_000)));
@@ -165,7 +168,7 @@ not a line of a log";
     }
 
     #[test]
-    fn a_takeover_is_cut_into_parts_that_add_up() {
+    fn failover_is_split_into_phases_that_add_up() {
         let log = events(LOG);
         assert_eq!(log.len(), 4);
         let at = |ms: u64| Wall(log[0].at.0 - 40_000_000).plus_ms(ms);
@@ -179,7 +182,7 @@ not a line of a log";
     }
 
     #[test]
-    fn an_announcement_before_its_log_line_takes_no_time() {
+    fn announce_phase_is_zero_if_the_arp_precedes_the_log_line() {
         let log = events(LOG);
         let at = |ms: u64| Wall(log[0].at.0 - 40_000_000).plus_ms(ms);
         let mut wire = OutsideWire::default();

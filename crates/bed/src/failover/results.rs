@@ -1,4 +1,5 @@
-//! The bench's findings: one row per failure, summaries per system, as table, CSV and JSON.
+//! The results of the failover benchmark: one row per failure and a summary per system, as a table,
+//! CSV and JSON.
 
 use super::parts::Parts;
 use super::stats::Summary;
@@ -8,28 +9,29 @@ use crate::tool::counted;
 use serde::Serialize;
 use std::fmt::Write;
 
-/// Who failed over, and how.
+/// The system under test and the kind of failure.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum System {
     /// Holdfast, its owner killed.
     HoldfastKill,
-    /// Holdfast with a guardian beside every member, its owner killed.
+    /// Holdfast with a guardian (crash monitor) for every member, its owner killed.
     HoldfastGuarded,
     /// Holdfast with its `brisk` timing, its owner killed.
     HoldfastBrisk,
-    /// Holdfast, ownership handed over on purpose.
+    /// Holdfast with a planned switchover.
     HoldfastHandover,
     /// keepalived, its master's host powered off.
     Keepalived,
-    /// strongSwan gateways sharing SAs by the `ha` plugin, the active one's host powered off.
+    /// strongSwan gateways that share SAs through the `ha` plugin, with the active gateway powered
+    /// off.
     StrongswanHa,
-    /// strongSwan gateways without shared SAs; the client notices by DPD.
+    /// strongSwan gateways without shared SAs. The client detects the failure with DPD.
     StrongswanDpd,
 }
 
 impl System {
-    /// Its name in CSV and JSON.
+    /// Returns the system's name in CSV and JSON.
     pub fn key(&self) -> &'static str {
         match self {
             Self::HoldfastKill => "holdfast_kill",
@@ -42,7 +44,7 @@ impl System {
         }
     }
 
-    /// What it is, for people.
+    /// Returns the system's display name.
     pub fn title(&self) -> &'static str {
         match self {
             Self::HoldfastKill => "Holdfast, kill -9 of the owner",
@@ -55,7 +57,7 @@ impl System {
         }
     }
 
-    /// What it carries on, and under which conditions.
+    /// Returns a note on what survives the failover, and under which conditions.
     pub fn remark(&self) -> &'static str {
         match self {
             Self::HoldfastKill | Self::HoldfastGuarded | Self::HoldfastBrisk => {
@@ -72,31 +74,31 @@ impl System {
 /// One failure and its outage.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Default)]
 pub struct Measured {
-    /// When it was caused.
+    /// The time at which the failure was injected.
     #[serde(skip)]
     pub at: Wall,
-    /// Longest gap between answers to the 1 kHz prober.
+    /// The longest gap between replies to the 1 kHz prober.
     pub outage_ms: f64,
     /// Probes that were never answered.
     pub probes_lost: u64,
-    /// Longest gap between sent probes: the machine's own stalls.
+    /// The longest gap between sent probes, which shows stalls of the machine itself.
     pub longest_send_gap_ms: f64,
-    /// Whether service came back by itself within the bench's patience.
+    /// Whether service recovered on its own within the timeout.
     pub recovered: bool,
-    /// Where the time went, when every milestone was seen.
+    /// The phases of the failover, if every milestone was seen.
     pub parts: Option<Parts>,
 }
 
 /// A row of the results.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Row {
-    /// Who.
+    /// The system under test.
     pub system: System,
-    /// With how many ESP SAs (two for each tunnel); 0 where there is none.
+    /// The number of Child SA pairs; 0 for a system without IPsec.
     pub sas: u32,
-    /// How often before in this run.
+    /// The round number for this system and SA count, starting at 1.
     pub round: usize,
-    /// What was measured.
+    /// The measurement.
     #[serde(flatten)]
     pub measured: Measured,
 }
@@ -104,45 +106,45 @@ pub struct Row {
 /// All rows of one system with one number of SAs.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Series {
-    /// Who.
+    /// The system under test.
     pub system: System,
-    /// With how many ESP SAs.
+    /// The number of Child SA pairs.
     pub sas: u32,
-    /// The outages.
+    /// The outage statistics.
     pub outage: Summary,
-    /// Probes lost in all.
+    /// The total number of lost probes.
     pub probes_lost: u64,
-    /// Of the rounds, how many lost no probe.
+    /// The number of rounds that lost no probe.
     pub without_loss: usize,
-    /// Rounds after which service did not come back.
+    /// The number of rounds in which service did not recover.
     pub not_recovered: usize,
-    /// Each part of the takeover by itself, where it is known.
+    /// Statistics for each phase of the failover, where known.
     pub parts: Vec<Part>,
 }
 
-/// One part of many takeovers.
+/// Statistics for one phase over many failovers.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Part {
-    /// Its name.
+    /// The name of the phase.
     pub name: &'static str,
-    /// How long it took.
+    /// The duration of the phase.
     pub time: Summary,
 }
 
-/// Everything the bench found.
+/// The results of a benchmark run.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Results {
     /// Timing profile of Holdfast's members.
     pub profile: String,
-    /// When it was run, seconds since 1970.
+    /// The time of the run, in seconds since the Unix epoch.
     pub unix_s: u64,
-    /// Where it was run.
+    /// The machine that ran the benchmark.
     pub machine: Machine,
-    /// Longest gap between answers while nothing was done to anybody.
+    /// The longest gap between probe replies without any failure.
     pub quiet_gap_ms: f64,
-    /// Summaries.
+    /// One summary per system and SA count.
     pub series: Vec<Series>,
-    /// What could not be measured, and why.
+    /// The measurements that were skipped, with reasons.
     pub skipped: Vec<String>,
     /// Every failure.
     pub rows: Vec<Row>,
@@ -186,7 +188,7 @@ impl Results {
         })
     }
 
-    /// The summaries for a terminal.
+    /// Formats the summaries as a table for the terminal.
     pub fn table(&self) -> String {
         let mut out = format!(
             "{:<40} {:>7} {:>4}  {:>8} {:>8} {:>8} {:>8}   lost probes\n",
@@ -226,7 +228,7 @@ impl Results {
         out
     }
 
-    /// Every row as CSV.
+    /// Formats all rows as CSV.
     pub fn csv(&self) -> String {
         let names = Parts::default().named().map(|(name, _)| name.replace(' ', "_") + "_ms");
         let mut out = format!(
@@ -296,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_tells_what_did_not_come_back() {
+    fn failover_table_flags_service_that_did_not_recover() {
         let table = results().table();
         assert!(
             table.contains("SERVICE DID NOT ALWAYS RECOVER") && table.contains("detect 40.0"),

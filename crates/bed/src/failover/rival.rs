@@ -1,4 +1,4 @@
-//! What the rivals have in common.
+//! Code shared by the baseline systems of the failover benchmark.
 
 use super::results::Measured;
 use crate::error::BedError;
@@ -7,22 +7,23 @@ use crate::time::{Wall, rounded};
 use crate::wait::{let_pass, wait_until};
 use std::time::Duration;
 
-/// A recovery that takes longer is put down as it stands.
+/// The recovery timeout. When it expires, the outage so far is recorded.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
-/// Answers after which service counts as back.
+/// The number of probe replies after which service counts as recovered.
 const RECOVERED_ANSWERS: u64 = 100;
-/// A little before the failure, so that the gap's begin is seen.
+/// The measurement starts this long before the failure, so that it includes the start of the
+/// outage.
 const BEFORE_MS: u64 = 50;
 
-/// Something that fails over, again and again.
+/// A baseline system whose failover can be measured repeatedly.
 pub(crate) trait Rival {
-    /// Kills who serves, waits for the recovery, restores redundancy.
+    /// Kills the active node, waits for recovery and restores redundancy.
     fn measure(&mut self) -> Result<Measured, BedError>;
 }
 
-/// Waits until `prober` is answered again after the failure at `at`, and tells the outage.
+/// Waits until `prober` gets replies again after the failure at `at`, and returns the outage.
 pub(crate) fn recover(prober: &Prober, at: Wall) -> Result<Measured, BedError> {
-    // Answers on their way at the failure must not count.
+    // Replies that were in flight at the time of the failure must not count.
     let_pass(Duration::from_millis(20))?;
     let before = prober.answered();
     let back = wait_until("answers after the failure", RECOVERY_LIMIT, || {

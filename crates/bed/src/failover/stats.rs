@@ -2,25 +2,25 @@
 
 use serde::Serialize;
 
-/// What is told of many measured times.
+/// Summary statistics of a set of durations.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Default)]
 pub struct Summary {
-    /// How many were measured.
+    /// The number of measurements.
     pub count: usize,
-    /// The shortest.
+    /// The minimum.
     pub min_ms: f64,
     /// The median.
     pub p50_ms: f64,
-    /// Nine of ten are no longer.
+    /// The 90th percentile.
     pub p90_ms: f64,
-    /// Ninety-nine of a hundred are no longer; of fewer than a hundred, the longest.
+    /// The 99th percentile, which is the maximum if there are fewer than 100 measurements.
     pub p99_ms: f64,
-    /// The longest.
+    /// The maximum.
     pub max_ms: f64,
 }
 
 impl Summary {
-    /// Summarises times in milliseconds; `None` of nothing.
+    /// Summarises durations in milliseconds. Returns `None` if there are none.
     pub fn of(times_ms: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut sorted: Vec<f64> = times_ms.into_iter().collect();
         sorted.sort_by(f64::total_cmp);
@@ -37,7 +37,7 @@ impl Summary {
     }
 }
 
-/// The nearest-rank percentile of ascending values: a value that was really measured.
+/// Returns the nearest-rank percentile of sorted values, which is always a measured value.
 fn percentile(ascending: &[f64], share: f64) -> f64 {
     let rank = (share * ascending.len() as f64).ceil() as usize;
     ascending.get(rank.saturating_sub(1)).copied().unwrap_or(0.0)
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn of_few_values_the_tail_is_the_longest() {
+    fn p99_of_few_values_is_the_maximum() {
         let summary = Summary::of([3.0, 1.0, 2.0]).expect("values");
         assert_eq!((summary.p50_ms, summary.p99_ms, summary.max_ms), (2.0, 3.0, 3.0));
         assert_eq!(Summary::of([]), None);

@@ -1,8 +1,8 @@
-//! The rivals that move an address with SAs: two strongSwan gateways, and a strongSwan client that
-//! notices by itself (DPD), or gateways that synchronise their SAs (the `ha` plugin).
+//! The IPsec baselines: two strongSwan gateways and a strongSwan client. Either the client detects
+//! the failure with DPD, or the gateways synchronise their SAs with the `ha` plugin.
 //!
-//! The bench itself moves the shared address, at once and without an announcement: what the rivals
-//! lose is lost in IKE and ESP alone.
+//! The benchmark itself moves the shared address, immediately and without ARP, so the measured
+//! outage is due to IKE and ESP alone.
 
 use super::lab::{Lab, SHARED, Side};
 use super::results::Measured;
@@ -20,29 +20,29 @@ use std::time::Duration;
 
 /// The service behind both gateways.
 const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 79, 2, 1);
-/// Traffic before each failure.
+/// The duration of traffic before each failure.
 const TRAFFIC: Duration = Duration::from_secs(3);
-/// The `ha` plugin's active node waits this long for another before it serves.
+/// The maximum wait for a gateway's `ha` role. The first node waits for a peer before it serves.
 const ACTIVE_LIMIT: Duration = Duration::from_secs(15);
 const SETTLE_LIMIT: Duration = Duration::from_secs(20);
-/// Answers that show a working tunnel.
+/// The number of probe replies that shows a working tunnel.
 const WORKING_ANSWERS: u64 = 100;
 
-/// How a pair of gateways carries on.
+/// The failover method of a pair of gateways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// The client notices and negotiates anew.
+    /// The client detects the failure and negotiates a new tunnel.
     DeadPeerDetection,
     /// The gateways share SAs; heartbeat 100 ms, timeout 300 ms.
     HaPlugin,
 }
 
-/// Two gateways, a client, a prober through its tunnel.
+/// Two gateways, a client, and a prober that uses the client's tunnel.
 #[derive(Debug)]
 pub(crate) struct Gateways {
     way: Way,
     prober: Option<Prober>,
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Drop order matters: processes must stop before their namespaces are removed.
     client: Option<StrongSwan>,
     a: Option<StrongSwan>,
     b: Option<StrongSwan>,
@@ -58,7 +58,8 @@ impl Gateways {
         let lab = Lab::build()?;
         let echo = |side| {
             let gateway = lab.gateway(side);
-            // Both have the address; which of them gets its packets is the client's neighbour entry.
+            // Both gateways have the address. The client's neighbour entry selects which one gets
+            // the packets.
             gateway.run(&["sysctl", "-q", "-w", "net.ipv4.conf.all.arp_ignore=8"])?;
             gateway.links(&format!(
                 "addr add {SHARED}/32 dev eth0\nlink add service type bridge\n\
@@ -131,7 +132,8 @@ impl Gateways {
         })
     }
 
-    /// Everything anew, as the `ha` plugin's numbers depend on the traffic before the failure.
+    /// Restarts the gateways and the client, because the `ha` plugin's outage depends on the
+    /// traffic before the failure.
     fn start_pair(&mut self) -> Result<(), BedError> {
         self.prober = None;
         (self.client, self.a, self.b) = (None, None, None);
@@ -155,7 +157,8 @@ impl Gateways {
         let heard = wait_until("the ha plugin's role", ACTIVE_LIMIT, || {
             Ok(words().contains(word).then_some(()))
         });
-        // The plugin's words differ between releases: what counts is that it had its time.
+        // The plugin's log messages differ between releases, so a timeout is acceptable: it has had
+        // enough time.
         if let Err(BedError::Timeout { .. }) = heard { Ok(()) } else { heard }
     }
 
@@ -186,7 +189,7 @@ impl Rival for Gateways {
         self.lab.plug(killed)?;
         match self.way {
             Way::DeadPeerDetection => self.start_gateway(killed)?,
-            // Nothing of it runs between measurements.
+            // Stop everything between measurements.
             Way::HaPlugin => {
                 self.prober = None;
                 (self.client, self.a, self.b) = (None, None, None);

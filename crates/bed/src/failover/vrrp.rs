@@ -1,5 +1,5 @@
-//! The rival that moves a bare address: keepalived's VRRP at its fastest, two routers, no SA and no
-//! quorum.
+//! The baseline that moves only an IP address: two keepalived routers with the fastest VRRP timing,
+//! without SAs or a quorum.
 
 use super::lab::{Lab, SHARED, Side};
 use super::results::Measured;
@@ -16,17 +16,17 @@ use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The smallest interval keepalived takes.
+/// The smallest advertisement interval that keepalived accepts.
 const ADVERT_S: &str = "0.01";
 const SETTLE_LIMIT: Duration = Duration::from_secs(20);
-/// From the recovery to the return of the killed router, and from there to the next kill.
+/// The pause before each kill, and after the killed router is restarted.
 const PAUSE: Duration = Duration::from_millis(700);
 
-/// Two keepalived routers and a prober of their address.
+/// Two keepalived routers and a prober for their shared address.
 #[derive(Debug)]
 pub(crate) struct Keepalived {
     prober: Prober,
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Drop order matters: processes must stop before their namespaces are removed.
     a: Option<Process>,
     b: Option<Process>,
     _echoes: [Echo; 2],
@@ -40,7 +40,7 @@ impl Keepalived {
         let lab = Lab::build()?;
         let address = SocketAddrV4::new(SHARED, ECHO_PORT);
         let echo = |side| {
-            // The echo serves the address on whichever router has it.
+            // Let the echo server bind the address even while the other router holds it.
             let gateway = lab.gateway(side);
             gateway.run(&["sysctl", "-q", "-w", "net.ipv4.ip_nonlocal_bind=1"])?;
             Echo::start(gateway, address)
@@ -58,7 +58,7 @@ impl Keepalived {
     fn start_router(&mut self, side: Side) -> Result<(), BedError> {
         let name = side.name();
         let file = |kind: &str| self.folder.join(format!("{name}.{kind}"));
-        // A former daemon's files would look like a running daemon.
+        // PID files of a previous daemon would look like a running daemon.
         for kind in ["pid", "vpid"] {
             let _ = fs::remove_file(file(kind));
         }
@@ -133,13 +133,15 @@ vrrp_instance rival {{
         })
     }
 
-    /// The host dies: its link first, so that no dying process can give the address up in order.
+    /// Simulates a power failure. The link goes down first, so that the dying process cannot
+    /// release the address gracefully.
     fn power_off(&mut self, side: Side) -> Result<Wall, BedError> {
         let file = self.folder.join(format!("{}.vpid", side.name()));
         let child = fs::read_to_string(&file).map_err(|e| BedError::file("read", &file, e))?;
         let at = Wall::now();
         self.lab.unplug(side)?;
-        // The parent first would have its child end in order; it may be gone by itself.
+        // Kill the child first: killing the parent would make the child exit gracefully. The child
+        // may already be gone.
         let _ = run("kill", &["-KILL", child.trim()]);
         *self.router(side) = None;
         Ok(at)
@@ -153,7 +155,7 @@ impl Rival for Keepalived {
         let at = self.power_off(master)?;
         let measured = recover(&self.prober, at)?;
         let gateway = self.lab.gateway(master);
-        // What a host that lost its power does not have any more.
+        // A host that lost power would no longer have the address.
         let _ = gateway.links(&format!("addr del {SHARED}/24 dev eth0\n"));
         self.lab.plug(master)?;
         self.start_router(master)?;

@@ -1,22 +1,23 @@
-//! Packets counted by the packet filter of the host they pass: exact at any rate, and nobody's word.
+//! Counts packets with nftables. The counts are exact at any rate and independent of the software
+//! under test.
 
 use crate::error::BedError;
 use crate::namespace::Namespace;
 use crate::process::run_with_input;
 
-/// Where a host counts, and what becomes of the packets.
+/// The point at which a host counts packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum At {
-    /// On arrival. They end there: whoever has no use for them would complain to their sender.
+    /// On arrival. The packets are then dropped, so that the host sends no ICMP errors for them.
     Arrival,
-    /// When they leave.
+    /// On departure.
     Departure,
 }
 
-/// Begins to count at `host` the packets that match an nftables `rule`.
+/// Starts counting the packets at `host` that match an nftables `rule`.
 ///
 /// # Errors
-/// When nft refuses the rule.
+/// Fails if nft rejects the rule.
 pub(super) fn count(host: &Namespace, at: At, rule: &str) -> Result<(), BedError> {
     let (name, hook, verdict) = match at {
         At::Arrival => ("arrived", "prerouting", "drop"),
@@ -30,10 +31,10 @@ pub(super) fn count(host: &Namespace, at: At, rule: &str) -> Result<(), BedError
     run_with_input("ip", &["netns", "exec", host.name(), "nft", "-f", "-"], &rules).map(drop)
 }
 
-/// How many were counted at `host` so far.
+/// Returns the number of packets counted at `host` so far.
 ///
 /// # Errors
-/// When nothing is counted there.
+/// Fails if the counter does not exist.
 pub(super) fn counted(host: &Namespace, at: At) -> Result<u64, BedError> {
     let name = if at == At::Arrival { "arrived" } else { "departed" };
     let told = host.run(&["nft", "list", "counter", "ip", "load", name])?;
@@ -49,7 +50,7 @@ mod tests {
     use super::packets;
 
     #[test]
-    fn the_figure_is_found_in_what_nft_tells() {
+    fn packet_count_is_parsed_from_nft_output() {
         let told = "table ip load {\n\tcounter arrived {\n\t\tpackets 17 bytes 1564\n\t}\n}\n";
         assert_eq!(packets(told), Some(17));
         assert_eq!(packets("Error: No such file or directory"), None);

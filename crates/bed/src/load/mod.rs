@@ -1,13 +1,13 @@
-//! The cluster under the load of a packet generator, on one machine: what of it comes out of the
-//! tunnel again, with and without the death of its owner.
+//! Loads a cluster with a packet generator on one machine, and measures packet loss through the
+//! tunnel, with and without a failover.
 //!
 //! ```text
 //!   answers:   generator -> router === inside ===> owner ==(ESP)==> client: counted
 //!   requests:  generator -> client ==(ESP)==> owner === inside ===> targets: counted
 //! ```
 //!
-//! Meanwhile the [`Prober`] asks a target through the tunnel once a millisecond: its longest silence is
-//! how long the service was away.
+//! Meanwhile the [`Prober`] sends one probe per millisecond through the tunnel. The longest gap
+//! between its replies is the outage.
 
 mod count;
 mod traffic;
@@ -31,30 +31,30 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use traffic::{Generator, pace, prepare_host};
 
-/// Anything that takes longer has failed.
+/// The timeout for each step.
 const PATIENCE: Duration = Duration::from_secs(40);
-/// Answers in a row that count as recovered.
+/// The number of probe replies after which traffic counts as recovered.
 const RECOVERED_ANSWERS: u64 = 100;
-/// Without an arrival for so long, whatever was on its way has arrived.
+/// If nothing arrives for this long, no packets are still in flight.
 const SILENCE: Duration = Duration::from_millis(300);
-/// A host among the targets that routes what the generator sends in their name.
+/// A host on the inside network that routes the generator's packets on behalf of the targets.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
 const ROUTER_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x01, 0x50, 0x02];
-/// UDP port of the service that is asked: discard.
+/// The UDP port of the service: discard.
 const SERVICE_PORT: u16 = 9;
 
-/// What is sent.
+/// The direction of the generated traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Way {
     /// From targets to the client: encryption.
     Answers,
-    /// From the client to the service: decryption and distribution.
+    /// From the client to the service: decryption and load balancing.
     Requests,
 }
 
 impl Way {
-    /// Its name, as in reports.
+    /// Returns the direction's name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Answers => "answers",
@@ -63,50 +63,52 @@ impl Way {
     }
 }
 
-/// One load.
+/// The parameters of one load test.
 #[derive(Debug, Clone)]
 pub struct Load {
-    /// What is sent.
+    /// The direction of the traffic.
     pub way: Way,
-    /// Capture file with the frames to send, again and again.
+    /// A capture file with the frames to send in a loop.
     pub frames: PathBuf,
-    /// How many a second, about.
+    /// The approximate packet rate.
     pub packets_per_s: u64,
-    /// Before and, if the owner is killed, again after its successor has carried on.
+    /// The duration of the load. If the owner is killed, the load runs this long both before the
+    /// kill and after recovery.
     pub time: Duration,
     /// Whether the owner is killed.
     pub kill_owner: bool,
 }
 
-/// What became of one load.
+/// The result of one load test.
 #[derive(Debug, Clone, Serialize)]
 pub struct Outcome {
-    /// What was sent.
+    /// The direction of the traffic.
     pub sent: Way,
-    /// Whether the owner was killed meanwhile.
+    /// Whether the owner was killed during the test.
     pub owner_killed: bool,
-    /// How many a second left towards the tunnel.
+    /// The measured rate of packets sent towards the tunnel.
     pub packets_per_s: f64,
-    /// Packets that left towards the tunnel.
+    /// Packets sent towards the tunnel.
     pub packets_sent: u64,
-    /// Packets that came out of it.
+    /// Packets received from the tunnel.
     pub packets_received: u64,
-    /// Packets that did not.
+    /// Packets sent but not received.
     pub packets_lost: u64,
-    /// Of a hundred sent.
+    /// Lost packets as a percentage of sent packets.
     pub loss_percent: f64,
-    /// How many each receiver got.
+    /// The number of packets that each receiver got.
     pub packets_per_receiver: BTreeMap<String, u64>,
-    /// Longest time without an answer to the prober.
+    /// The longest gap between probe replies.
     pub longest_gap_ms: f64,
-    /// What members dropped meanwhile, by their own account; a killed one cannot tell.
+    /// The drop counters that the members reported for the test. A killed member's counters are
+    /// missing.
     pub drop_reasons: BTreeMap<String, u64>,
 }
 
 /// A cluster, a client with a tunnel, and hosts for the generator.
 #[derive(Debug)]
 pub struct Lab {
-    // Order matters: what runs ends before the namespaces it runs in.
+    // Drop order matters: processes must stop before their namespaces are removed.
     _client: StrongSwan,
     cluster: Cluster,
     router: Namespace,
@@ -114,10 +116,10 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Builds it; the tunnel is up when this returns.
+    /// Builds the testbed and establishes the tunnel.
     ///
     /// # Errors
-    /// When the bed fails or the product does not even come up.
+    /// Fails if the testbed fails or Holdfast does not start.
     pub fn build(programs: &Programs, profile: Profile) -> Result<Self, BedError> {
         let bed = Bed::build(&BedOptions {
             size: Size { members: 3, targets: 3 },
@@ -159,7 +161,7 @@ impl Lab {
         }
     }
 
-    /// How many packets came out of the tunnels so far, by receiver.
+    /// Returns the number of packets received from the tunnel so far, by receiver.
     fn received(&self, way: Way) -> Result<BTreeMap<String, u64>, BedError> {
         let count = |name: String, host| Ok((name, counted(host, At::Arrival)?));
         match way {
@@ -174,10 +176,10 @@ impl Lab {
         }
     }
 
-    /// Loads the tunnel and tells what became of it. A killed member is back when this returns.
+    /// Runs one load test and returns its result. A killed member is restarted before this returns.
     ///
     /// # Errors
-    /// When nothing comes through, or not again after the owner's death.
+    /// Fails if no traffic passes, or if traffic does not resume after the owner is killed.
     pub fn measure(&mut self, load: &Load) -> Result<Outcome, BedError> {
         let owner = self.cluster.wait_until_ready(PATIENCE)?;
         let (sent, received) = (self.sent(load.way)?, self.received(load.way)?);
@@ -215,10 +217,11 @@ impl Lab {
         })
     }
 
-    /// Yields once the first packets have come through the tunnel.
+    /// Starts the generator and waits until its first packets have passed through the tunnel.
     fn start_generator(&self, load: &Load) -> Result<Generator, BedError> {
         let host = self.sender(load.way);
-        // Packets that have to wait until the next hop is known would overflow its queue.
+        // Resolve the next hop first, or packets waiting for ARP would overflow the neighbour
+        // queue.
         let _ = host.run(&["ping", "-c", "1", "-W", "1", &INSIDE.to_string()]);
         pace(host, load.packets_per_s * mean_frame_bits(&load.frames)?)?;
         let received = self.received(load.way)?;
@@ -235,7 +238,7 @@ impl Lab {
         counted(self.sender(way), At::Departure)
     }
 
-    /// What was received once nothing comes any more.
+    /// Waits until packets stop arriving, and returns the received counts.
     fn wait_for_silence(&self, way: Way) -> Result<BTreeMap<String, u64>, BedError> {
         wait_until("the last packet", PATIENCE, || {
             let received = self.received(way)?;
@@ -244,7 +247,7 @@ impl Lab {
         })
     }
 
-    /// Kills the owner and waits until another one answers.
+    /// Kills the owner and waits until probe replies resume.
     fn kill(&mut self, owner: u8, prober: &Prober) -> Result<(), BedError> {
         self.cluster.kill(owner)?;
         let answered = prober.answered();
@@ -254,7 +257,7 @@ impl Lab {
         self.cluster.bury(owner)
     }
 
-    /// What each running member has dropped so far.
+    /// Returns the drop counters of each running member.
     fn drop_reasons(&self) -> BTreeMap<String, u64> {
         let mut dropped = BTreeMap::new();
         for number in self.cluster.running() {
@@ -269,7 +272,7 @@ impl Lab {
     }
 }
 
-/// By how much each figure has grown.
+/// Returns the increase of each counter.
 fn since(now: &BTreeMap<String, u64>, before: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     let grown = |(name, count): (&String, &u64)| {
         (name.clone(), count - before.get(name).copied().unwrap_or(0).min(*count))

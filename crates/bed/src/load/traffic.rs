@@ -1,11 +1,12 @@
-//! Load for the tunnels: DPDK's testpmd replays a capture file, the kernel paces and routes it.
+//! Generates tunnel load: DPDK's testpmd replays a capture file, and the kernel rate-limits and
+//! routes the packets.
 //!
 //! ```text
 //!   file -> dpdk-testpmd -> generator ==== feed -> routed by the kernel, as any host's packets -> tunnel
 //!                           (paced)        `------------- one namespace ------------'
 //! ```
 //!
-//! The generator knows no neighbours: its host does, and follows the common address like any other.
+//! The generator does not use ARP. Its host does, and so follows a failover like any other host.
 
 use crate::error::BedError;
 use crate::namespace::Namespace;
@@ -13,37 +14,39 @@ use crate::process::Process;
 use rustix::process::Signal;
 use std::path::Path;
 
-/// The station that frames of a TRex profile are for while no next hop is known.
+/// The destination MAC address of the frames in a TRex profile while no next hop is known.
 const NEXT_HOP: &str = "00:00:00:01:00:00";
-/// What may wait for its turn: more than the generator's port holds, so that nothing is lost there.
+/// The queue size. It exceeds the generator port's capacity, so that the queue drops nothing.
 const QUEUE_BYTES: u32 = 16 << 20;
-/// What may leave at once, without which the kernel's timer would limit the rate.
+/// The burst size. Without bursts, the kernel's timer would limit the rate.
 const BURST_BYTES: u32 = 16 << 10;
-/// It polls without a pause, and whoever is measured shares its processors.
+/// The testpmd command. It runs at low priority, because it busy-polls on the same CPUs as the
+/// system under test.
 const TESTPMD: &str =
     "nice -n 19 dpdk-testpmd --no-pci --no-huge --no-shconf -m 128 --lcores (0-1)@(0-1)";
-/// To a port whose packets the kernel paces, which it does not unless told.
+/// Forwards to an AF_PACKET port with `qdisc_bypass=0`, which is needed for the kernel to
+/// rate-limit the packets.
 const FORWARDING: &str = "--vdev net_af_packet0,iface=generator,qdisc_bypass=0 -- \
     --forward-mode=io --no-flush-rx --total-num-mbufs=16384 --stats-period=10";
 
-/// Makes `host` one that routes what its generator sends.
+/// Configures `host` to route the packets of its generator.
 ///
 /// # Errors
-/// When the machine refuses.
+/// Fails if the links or sysctls cannot be set.
 pub(super) fn prepare_host(host: &Namespace) -> Result<(), BedError> {
     host.links(&format!(
         "link add feed address {NEXT_HOP} type veth peer name generator\n\
          link set feed up\nlink set generator up\n"
     ))?;
-    // The packets come from an address that the host has itself.
+    // The packets' source address is one of the host's own addresses.
     host.run(&["sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv4.conf.feed.accept_local=1"])
         .map(drop)
 }
 
-/// Lets at most `bits_per_s` leave the generator of `host`.
+/// Limits the generator on `host` to `bits_per_s`.
 ///
 /// # Errors
-/// When the kernel cannot.
+/// Fails if `tc` cannot set the limit.
 pub(super) fn pace(host: &Namespace, bits_per_s: u64) -> Result<(), BedError> {
     let [rate, burst, queue] =
         [format!("{bits_per_s}bit"), BURST_BYTES.to_string(), QUEUE_BYTES.to_string()];
@@ -58,10 +61,10 @@ pub(super) struct Generator {
 }
 
 impl Generator {
-    /// Starts sending the frames of `file` from `host`, again and again.
+    /// Starts sending the frames in `file` from `host` in a loop.
     ///
     /// # Errors
-    /// When testpmd does not start.
+    /// Fails if testpmd does not start.
     pub(super) fn start(host: &Namespace, file: &Path, log: &Path) -> Result<Self, BedError> {
         let source = format!("net_pcap0,rx_pcap={},infinite_rx=1", file.display());
         let command = TESTPMD.split(' ').chain(["--vdev", &source]).chain(FORWARDING.split(' '));
@@ -69,15 +72,15 @@ impl Generator {
         Ok(Self { testpmd: Process::start(host, "dpdk-testpmd", log, &[], &command)? })
     }
 
-    /// Fails with its last words when it has ended by itself.
+    /// Checks that the generator is still running.
     ///
     /// # Errors
-    /// [`BedError::Tool`].
+    /// Returns [`BedError::Tool`] with the last log lines if the generator has exited.
     pub(super) fn expect_running(&mut self) -> Result<(), BedError> {
         self.testpmd.expect_running()
     }
 
-    /// Ends it. What waits for its turn is still sent.
+    /// Stops the generator. Queued packets are still sent.
     pub(super) fn stop(mut self) {
         self.testpmd.stop(Signal::INT);
     }

@@ -1,30 +1,30 @@
-//! The network cards of an emulated machine: kinds that DPDK has a driver for.
+//! The emulated NIC models for which DPDK has a driver.
 //!
-//! A machine has a pair of each kind it is asked for, one towards each side, and every card a slot of its own
-//! behind a port of the PCI express root.
+//! A machine has a pair of each requested model, one NIC for each side. Every NIC has its own PCI
+//! Express root port.
 
 use crate::topology::machine_mac;
 
-/// A kind of network card.
+/// A NIC model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Card {
-    /// That of virtual machines under KVM.
+    /// The paravirtual NIC of KVM.
     Virtio,
     /// Intel 82574L.
     E1000e,
-    /// That of virtual machines under VMware.
+    /// The paravirtual NIC of VMware.
     Vmxnet3,
     /// Intel 82576.
     Igb,
-    /// A virtual function of an Intel 82576, which stays with the kernel.
+    /// An SR-IOV virtual function of an Intel 82576, whose physical function stays with the kernel.
     Igbvf,
 }
 
 impl Card {
-    /// Every kind there is.
+    /// All NIC models.
     pub const ALL: [Self; 5] = [Self::Virtio, Self::E1000e, Self::Vmxnet3, Self::Igb, Self::Igbvf];
 
-    /// The name of the kernel's driver, by which people know it.
+    /// Returns the name of the model's Linux driver.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Virtio => "virtio",
@@ -35,12 +35,13 @@ impl Card {
         }
     }
 
-    /// Whether it is lent by another function of the card, whose driver may reset it.
+    /// Returns whether the NIC is a virtual function, which the physical function's driver can
+    /// reset.
     pub const fn is_lent(self) -> bool {
         matches!(self, Self::Igbvf)
     }
 
-    /// The emulator's name for it, with what it needs to be behind an IOMMU.
+    /// Returns the QEMU device name, with the options needed behind an IOMMU.
     const fn model(self) -> &'static str {
         match self {
             Self::Virtio => "virtio-net-pci,disable-legacy=on,iommu_platform=on",
@@ -51,7 +52,7 @@ impl Card {
     }
 }
 
-/// Where a card leads.
+/// The network that a NIC is connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     /// Towards the peers.
@@ -61,7 +62,7 @@ pub enum Side {
 }
 
 impl Side {
-    /// Its name, as the bed's wires have it.
+    /// Returns the name of the testbed network.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Outside => "outside",
@@ -70,24 +71,24 @@ impl Side {
     }
 }
 
-/// A card in its slot.
+/// A NIC and its PCI location.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Slot {
     pub(crate) card: Card,
     pub(crate) side: Side,
-    /// The number of the PCI bus that it is alone on.
+    /// The number of the NIC's own PCI bus.
     bus: u8,
 }
 
-/// Where the ports of the root begin on its own bus, behind the management card.
+/// The slot of the first root port on the root bus, after the management NIC.
 const FIRST_PORT: u8 = 3;
 
-/// The device of the host that a card is plugged into, and the emulator's name for the wire between them.
+/// Returns the name of a NIC's TAP device on the host, which is also its QEMU netdev ID.
 pub(crate) fn wire(card: Card, side: Side) -> String {
     format!("{}-{}", card.name(), side.name())
 }
 
-/// Where the pairs of cards are, each outside first.
+/// Assigns slots to a pair of each model, the outside NIC first.
 pub(crate) fn slots(cards: &[Card]) -> Vec<[Slot; 2]> {
     let buses = (1..).step_by(2);
     let pair = |(&card, bus)| {
@@ -102,27 +103,27 @@ impl Slot {
         wire(self.card, self.side)
     }
 
-    /// The PCI address of the function that DPDK gets.
+    /// Returns the PCI address of the function that DPDK uses.
     pub(crate) fn address(self) -> String {
         let function = if self.card.is_lent() { "10.0" } else { "00.0" };
         format!("0000:{:02x}:{function}", self.bus)
     }
 
-    /// The PCI address of the function that lends it.
+    /// Returns the PCI address of the physical function.
     fn lender(self) -> String {
         format!("0000:{:02x}:00.0", self.bus)
     }
 
-    /// Its station address on the machine of member `number`.
+    /// Returns the NIC's MAC address on the machine of member `number`.
     pub(crate) fn mac(self, number: u8) -> String {
         machine_mac(number, self.bus)
     }
 
-    /// The emulator's arguments.
+    /// Returns the QEMU arguments for the NIC.
     pub(crate) fn arguments(self, number: u8) -> String {
         let Self { card, bus, .. } = self;
         let (wire, port) = (self.wire(), bus - 1 + FIRST_PORT);
-        // The lender is another station than the function it lends.
+        // The physical function needs a different MAC address from its virtual function.
         let mac = if card.is_lent() { machine_mac(number, 0x80 | bus) } else { self.mac(number) };
         format!(
             "-device pcie-root-port,id=port{bus},chassis={bus},addr={port:x} \
@@ -132,7 +133,7 @@ impl Slot {
         )
     }
 
-    /// What has the kernel lend it, as a script for the machine.
+    /// Returns a guest script that creates and configures the virtual function.
     pub(crate) fn lending(self, number: u8) -> String {
         let (lender, mac) = (self.lender(), self.mac(number));
         format!(
@@ -142,7 +143,7 @@ impl Slot {
         )
     }
 
-    /// What has the lender reset it, likewise.
+    /// Returns a guest script that makes the physical function reset the virtual function.
     pub(crate) fn reset(self) -> String {
         let lender = self.lender();
         format!(

@@ -1,4 +1,4 @@
-//! The emulator's monitor: orders that a hand at the machine would carry out.
+//! A client for the QEMU monitor, which performs physical actions such as unplugging a cable.
 
 use crate::error::BedError;
 use std::io::{Read, Write};
@@ -6,12 +6,12 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// What it says when it waits for an order.
+/// The monitor's command prompt.
 const PROMPT: &[u8] = b"(qemu) ";
-/// It answers at once unless its machine is stuck.
+/// The read timeout. The monitor responds immediately unless the VM is stuck.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Gives an order at the monitor whose socket is `path`, and yields what it printed.
+/// Sends a command to the monitor socket at `path` and returns its output.
 pub(super) fn order(path: &Path, order: &str) -> Result<String, BedError> {
     let fault = |e| BedError::file("ask", path, e);
     let mut monitor = UnixStream::connect(path).map_err(fault)?;

@@ -1,4 +1,4 @@
-//! What members are told: their configuration files.
+//! Generates the members' configuration files.
 
 use super::Cluster;
 use crate::bed::Bed;
@@ -12,20 +12,20 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
-/// What a member's host has for it.
+/// The host-specific parts of a member's configuration.
 pub(super) struct Host<'a> {
     pub(super) data: &'a Path,
     pub(super) socket: &'a Path,
     pub(super) certificates: &'a Path,
-    /// Its ports, outside and inside.
+    /// The outside and inside devices.
     pub(super) devices: [&'a str; 2],
-    /// The longest packet they are told to take.
+    /// The MTU to configure on both devices.
     pub(super) mtu: Option<u16>,
 }
 
 impl Cluster {
-    /// What member `number` has as its configuration when it is a machine of its own, whose cards towards
-    /// outside and inside have these PCI addresses.
+    /// Returns the configuration of member `number` in a virtual machine. `devices` holds the PCI
+    /// addresses of the outside and inside NICs.
     pub(crate) fn machine_configuration(
         &self,
         bed: &Bed,
@@ -40,14 +40,14 @@ impl Cluster {
             devices,
             mtu,
         };
-        // Emulated, it would be held up by telling that it is held up.
+        // On an emulated CPU, logging each delay would cause further delays.
         self.configuration(bed, number, &host) + "\n[log]\nlevel = \"warn\"\n"
     }
 
-    /// Writes what such a member has in `/etc/holdfast`.
+    /// Writes the contents of a virtual machine's `/etc/holdfast` to `folder`.
     ///
     /// # Errors
-    /// When the folder cannot be written.
+    /// Fails if the directory cannot be written.
     pub(crate) fn configure_machine(
         &self,
         bed: &Bed,

@@ -1,16 +1,17 @@
-//! ESP packets that were seen before: which, when, from whom, and whether it was the same frame.
+//! Detects ESP packets that repeat a sequence number or an IV.
 //!
-//! Two things look alike on a wire and are worlds apart:
+//! Two cases look alike in a capture but are very different:
 //!
-//! * a number or an IV is *used* a second time, for other bytes or by another member: law 2 is
-//!   broken. That is a duplicate;
-//! * one frame is *seen* a second time, every captured byte the same, from the same sender: one
-//!   encryption, seen twice. `AF_PACKET` rings do that: a frame that the link refuses stays in the
-//!   ring and is offered again, and a capture at the sender's own end sees each offer, though
-//!   nothing left. That is a repeated frame, counted by itself so that nothing is hidden.
+//! * A *duplicate* reuses a sequence number or an IV for different bytes or from a different
+//!   member. This violates invariant 2 ("commit before use").
+//! * A *repeated frame* is captured twice from the same sender with identical bytes, but was
+//!   encrypted only once. `AF_PACKET` rings cause this: a frame that the link rejects stays in the
+//!   ring and is retried, and a capture at the sender's end sees each attempt although nothing was
+//!   transmitted. Repeated frames are counted separately, so that nothing is hidden.
 //!
-//! A repeat also tells which numbers near it were never seen: a frame that was overwritten in the
-//! sender's memory before it was read shows as a later number twice and an earlier one never.
+//! Each report also lists nearby sequence numbers that were never seen. A frame that was
+//! overwritten in the sender's memory before it was read appears as a later number seen twice and
+//! an earlier number missing.
 
 use super::Sender;
 use crate::frame::Esp;
@@ -20,42 +21,43 @@ use std::collections::hash_map::{DefaultHasher, Entry};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
 
-/// Repeats told in full; all are counted.
+/// The maximum number of repeats of each kind that are reported in detail. All repeats are counted.
 const TOLD_MAX: usize = 32;
-/// How far from a repeated number the missing ones are looked for: two rings of a port.
+/// The distance from a repeated sequence number within which to look for missing numbers: twice a
+/// port's ring size.
 const NEAR_NUMBERS: u32 = 1_024;
-/// Missing numbers told on either side of a repeat, the nearest.
+/// The maximum number of missing sequence numbers reported on each side of a repeat, nearest first.
 const MISSING_MAX: usize = 8;
 
-/// One sight of a frame.
+/// One observation of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Sighting {
     at: Wall,
     sender: Sender,
-    /// Of the captured bytes.
+    /// A hash of the captured bytes.
     digest: u64,
 }
 
-/// An ESP packet that repeats a number or an IV.
+/// An ESP packet that repeats a sequence number or an IV.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Repeat {
     esp: Esp,
-    /// The number was seen before.
+    /// Whether the sequence number was seen before.
     number: bool,
-    /// The IV was seen before.
+    /// Whether the IV was seen before.
     iv: bool,
     first: Sighting,
     again: Sighting,
 }
 
 impl Repeat {
-    /// Whether the same sender showed the same bytes twice.
+    /// Returns whether both observations have the same sender and the same bytes.
     fn is_same_frame(&self) -> bool {
         self.first.sender == self.again.sender && self.first.digest == self.again.digest
     }
 }
 
-/// A repeat for reports.
+/// The details of a repeated sequence number or IV, for reports.
 #[derive(Debug, Clone, Serialize)]
 pub struct ToldRepeat {
     /// Security parameters index, hexadecimal.
@@ -64,23 +66,23 @@ pub struct ToldRepeat {
     pub sequence: u32,
     /// Explicit IV, hexadecimal.
     pub iv: String,
-    /// The number was seen before.
+    /// Whether the sequence number was seen before.
     pub number_repeated: bool,
-    /// The IV was seen before.
+    /// Whether the IV was seen before.
     pub iv_repeated: bool,
-    /// Captured bytes and sender are the same.
+    /// Whether the captured bytes and the sender were the same both times.
     pub same_frame: bool,
-    /// First seen, from the beginning of the observation.
+    /// The time of the first occurrence, from the start of the observation.
     pub first_at_s: f64,
-    /// First seen from.
+    /// The sender of the first occurrence.
     pub first_from: String,
-    /// Seen again so much later.
+    /// The time between the first and the second occurrence.
     pub again_after_ms: f64,
-    /// Seen again from.
+    /// The sender of the second occurrence.
     pub again_from: String,
-    /// Numbers shortly before it that were never seen, the nearest first.
+    /// Slightly lower sequence numbers that were never seen, nearest first.
     pub missing_before: Vec<u32>,
-    /// Numbers shortly after it that were never seen, the nearest first.
+    /// Slightly higher sequence numbers that were never seen, nearest first.
     pub missing_after: Vec<u32>,
 }
 
@@ -108,26 +110,26 @@ impl std::fmt::Display for ToldRepeat {
     }
 }
 
-/// Every number and IV seen, and what was seen twice.
+/// A record of all ESP sequence numbers and IVs seen, and of any repeats.
 #[derive(Debug, Default)]
 pub struct Repeats {
-    /// The first sight of each number of an SPI.
+    /// The first observation of each SPI and sequence number.
     numbers: HashMap<(u32, u32), Sighting>,
-    /// Under which number each IV of an SPI was seen first.
+    /// The sequence number with which each SPI and IV first appeared.
     ivs: HashMap<(u32, u64), u32>,
-    /// The lowest and the highest number of each SPI.
+    /// The lowest and highest sequence numbers of each SPI.
     span: BTreeMap<u32, (u32, u32)>,
     found: Vec<Repeat>,
-    /// Numbers used a second time: other bytes, or another sender.
+    /// Sequence numbers reused for different bytes or by a different sender.
     pub duplicate_numbers: u64,
-    /// IVs used a second time: other bytes, or another sender.
+    /// IVs reused for different bytes or by a different sender.
     pub duplicate_ivs: u64,
-    /// Frames seen a second time, from the same sender.
+    /// Identical frames captured again from the same sender.
     pub repeated_frames: u64,
 }
 
 impl Repeats {
-    /// Takes an ESP packet and the captured bytes of its frame.
+    /// Records an ESP packet and the captured bytes of its frame.
     pub(super) fn take(&mut self, at: Wall, sender: Sender, esp: Esp, frame: &[u8]) {
         let mut hasher = DefaultHasher::new();
         frame.hash(&mut hasher);
@@ -162,7 +164,7 @@ impl Repeats {
             self.duplicate_numbers += u64::from(repeat.number);
             self.duplicate_ivs += u64::from(repeat.iv);
         }
-        // A flood of repeated frames must not keep the worse ones out.
+        // Limit each kind separately, so that many repeated frames cannot crowd out the duplicates.
         let told = |repeats: &[Repeat]| {
             repeats.iter().filter(|other| other.is_same_frame() == repeat.is_same_frame()).count()
         };
@@ -171,7 +173,7 @@ impl Repeats {
         }
     }
 
-    /// The first repeats of either kind in full, as an observation that began at `begin` tells them.
+    /// Returns the details of the first repeats of each kind, with times relative to `begin`.
     pub fn told(&self, begin: Wall) -> Vec<ToldRepeat> {
         let mut found: Vec<&Repeat> = self.found.iter().collect();
         found.sort_by_key(|repeat| (repeat.is_same_frame(), repeat.first.at));
@@ -195,7 +197,7 @@ impl Repeats {
             number_repeated: repeat.number,
             iv_repeated: repeat.iv,
             same_frame: repeat.is_same_frame(),
-            // Microseconds matter here: a capture's clock has no more.
+            // Keep microseconds, which is the full resolution of a capture's timestamps.
             first_at_s: (first.at.s_since(begin) * 1e6).round() / 1e6,
             first_from: first.sender.to_string(),
             again_after_ms: rounded(again.at.ms_since(first.at)),
@@ -226,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_bytes_of_the_same_sender_are_a_frame_seen_twice() {
+    fn identical_esp_frame_from_the_same_sender_is_not_a_duplicate() {
         let mut repeats = Repeats::default();
         repeats.take(at(1), FIRST, esp(5, 5), b"bytes");
         repeats.take(at(2), FIRST, esp(5, 5), b"bytes");
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_or_another_sender_are_a_number_used_twice() {
+    fn sequence_number_with_other_bytes_or_another_sender_is_a_duplicate() {
         for (sender, bytes) in [(FIRST, b"other"), (SECOND, b"bytes")] {
             let mut repeats = Repeats::default();
             repeats.take(at(1), FIRST, esp(5, 5), b"bytes");
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn an_iv_under_another_number_is_a_duplicate_of_its_own() {
+    fn iv_reused_with_another_sequence_number_counts_only_as_a_duplicate_iv() {
         let mut repeats = Repeats::default();
         repeats.take(at(1), FIRST, esp(5, 5), b"bytes");
         repeats.take(at(2), FIRST, esp(6, 5), b"bytes and more");
@@ -252,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_nearby_is_told_with_times_and_senders() {
+    fn duplicate_is_reported_with_times_senders_and_missing_sequence_numbers() {
         let mut repeats = Repeats::default();
         for number in (1..=600).filter(|number| ![88, 90, 603].contains(number)) {
             repeats.take(at(number), FIRST, esp(number as u32, number), &number.to_be_bytes());
@@ -273,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn files_read_in_any_order_tell_the_earlier_sight_first() {
+    fn earlier_duplicate_is_reported_first_regardless_of_file_order() {
         let mut repeats = Repeats::default();
         repeats.take(at(9), SECOND, esp(5, 5), b"bytes");
         repeats.take(at(2), FIRST, esp(5, 5), b"other");

@@ -1,4 +1,5 @@
-//! Synthetic wires: each finding is produced once and its innocent neighbour not at all.
+//! Tests with synthetic captures. They check that each violation is detected and that similar,
+//! harmless traffic is not.
 
 use super::*;
 use crate::frame::samples::{arp, esp, ethernet, ike, ipv4, udp};
@@ -46,7 +47,7 @@ const FIRST: Sender = Sender::Member(1);
 const SECOND: Sender = Sender::Member(2);
 
 #[test]
-fn a_repeated_number_is_found_across_members_and_another_spi_is_innocent() {
+fn duplicate_sequence_number_is_detected_across_members_but_not_across_spis() {
     let wire = wire(&[
         (1, FIRST, esp_frame(7, 1, 1)),
         (2, FIRST, esp_frame(8, 1, 1)),
@@ -56,13 +57,13 @@ fn a_repeated_number_is_found_across_members_and_another_spi_is_innocent() {
 }
 
 #[test]
-fn a_repeated_iv_is_found_even_under_a_new_number() {
+fn duplicate_iv_is_detected_even_with_a_new_sequence_number() {
     let wire = wire(&[(1, FIRST, esp_frame(7, 1, 9)), (2, SECOND, esp_frame(7, 2, 9))]);
     assert_eq!((wire.repeats.duplicate_numbers, wire.repeats.duplicate_ivs), (0, 1));
 }
 
 #[test]
-fn ike_of_a_member_counts_against_it_before_its_announcement_and_after_the_next() {
+fn ike_sent_outside_a_members_ownership_is_detected() {
     let wire = wire(&[
         (1, SECOND, ike_frame(Ike::INFORMATIONAL, false, 0)),
         (10, FIRST, announcement(1)),
@@ -78,7 +79,7 @@ fn ike_of_a_member_counts_against_it_before_its_announcement_and_after_the_next(
 }
 
 #[test]
-fn esp_of_a_former_owner_is_found() {
+fn esp_from_a_previous_owner_is_detected() {
     let wire = wire(&[
         (10, FIRST, announcement(1)),
         (11, FIRST, esp_frame(7, 1, 1)),
@@ -91,7 +92,7 @@ fn esp_of_a_former_owner_is_found() {
 }
 
 #[test]
-fn what_a_member_passes_on_to_another_is_not_its_own() {
+fn frames_forwarded_between_members_are_not_attributed_to_the_forwarder() {
     let card = machine_mac(3, 1);
     let card = card.split(':').map(|octet| u8::from_str_radix(octet, 16).unwrap());
     for station in [member_outside_mac(2).to_vec(), card.collect()] {
@@ -121,7 +122,7 @@ fn negotiations_count_exchanges_in_the_window_and_retransmissions_once() {
 }
 
 #[test]
-fn renewals_are_requests_of_that_member_only() {
+fn rekey_count_includes_only_requests_from_the_given_member() {
     let wire = wire(&[
         (10, SECOND, ike_frame(Ike::CREATE_CHILD_SA, false, 0)),
         (12, SECOND, ike_frame(Ike::CREATE_CHILD_SA, false, 0)),
@@ -134,7 +135,7 @@ fn renewals_are_requests_of_that_member_only() {
 }
 
 #[test]
-fn clear_packets_are_inner_addresses_and_bare_services() {
+fn inner_addresses_and_plain_service_traffic_count_as_cleartext_leaks() {
     let tcp = [0u8; 20];
     let wire = wire(&[
         (1, Sender::Client, frame(CLIENT_INNER, COMMON, 6, &tcp)),
@@ -147,7 +148,7 @@ fn clear_packets_are_inner_addresses_and_bare_services() {
 }
 
 #[test]
-fn a_target_on_the_outside_wire_is_found_by_port_and_by_address() {
+fn target_traffic_on_the_outside_network_is_detected_by_port_and_address() {
     let wire = wire(&[
         (1, Sender::Target(1), frame(COMMON, CLIENT_OUTER, 6, &[0; 20])),
         (2, FIRST, frame(target_address(2), CLIENT_OUTER, 1, &[8, 0])),
@@ -158,7 +159,7 @@ fn a_target_on_the_outside_wire_is_found_by_port_and_by_address() {
 }
 
 #[test]
-fn answers_around_the_members_are_found() {
+fn replies_that_bypass_the_members_are_detected() {
     let mut inside = InsideWire::default();
     let mut answer = frame(COMMON, CLIENT_INNER, 6, &[0; 20]);
     inside.take(Sender::Target(1), &answer, 3);
@@ -181,7 +182,7 @@ fn write_pcap(path: &Path, link: DataLink, packets: &[(u64, Vec<u8>)]) -> Captur
 }
 
 #[test]
-fn files_of_several_ports_become_one_wire_in_order_of_time() {
+fn captures_of_several_ports_are_merged_in_time_order() {
     let folder = tempfile::tempdir().expect("a folder");
     let tap = |sender, name: &str, packets: &[(u64, Vec<u8>)]| Tap {
         sender,
@@ -209,7 +210,7 @@ fn resets_are_counted_on_the_tunnel_device() {
 }
 
 #[test]
-fn a_cut_capture_is_an_error_and_not_a_clean_bill() {
+fn truncated_capture_file_is_an_error() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("cut.pcap");
     let file = write_pcap(&path, DataLink::ETHERNET, &[(1, announcement(1))]);

@@ -5,14 +5,14 @@ use super::*;
 use crate::oracle::is_emulated;
 use crate::{AeadBurst, BlockMode, Engine};
 
-/// Octets in front of the IV.
+/// The number of bytes before the IV.
 const BEFORE: usize = 8;
 
 fn available() -> impl Iterator<Item = Level> {
     Level::ALL.iter().copied().filter(|level| level.is_available())
 }
 
-/// The same key for a processor without SHA-NI.
+/// Returns the key as it would be on a CPU without SHA-NI.
 fn without_sha(mut key: ComposedKey) -> ComposedKey {
     #[cfg(target_arch = "x86_64")]
     if let Keys::Vectors(keys) = &mut key.keys {
@@ -40,7 +40,7 @@ fn len_of(composition: Composition, data_len: usize) -> usize {
 }
 
 #[test]
-fn what_was_sealed_opens_and_one_bit_changed_anywhere_does_not() {
+fn encrypt_then_mac_round_trips_and_rejects_any_flipped_bit() {
     for (level, composition) in available()
         .flat_map(|level| Composition::all().map(move |composition| (level, composition)))
     {
@@ -76,7 +76,7 @@ fn what_was_sealed_opens_and_one_bit_changed_anywhere_does_not() {
     }
 }
 
-/// A key at a level, and the same one for the crates that run everywhere.
+/// The same key expanded for the level under test and for the portable reference implementation.
 struct Pair {
     tested: ComposedKey,
     oracle: ComposedKey,
@@ -124,7 +124,8 @@ fn run(keys: &[Pair], samples: &mut [Sample], tested: bool, seals: bool) -> Vec<
     packets.iter().map(|packet| packet.ok).collect()
 }
 
-/// Seals and opens a burst by both, some packets forged in between.
+/// Encrypts a burst with both implementations, corrupts some packets, decrypts the burst, and
+/// checks that the results match.
 fn agrees(rng: &mut ChaCha8Rng, keys: &[Pair], lens: impl Iterator<Item = usize>, what: &str) {
     let mut sample = |len: usize| {
         let mut octets = vec![0; len];
@@ -157,7 +158,7 @@ fn agrees(rng: &mut ChaCha8Rng, keys: &[Pair], lens: impl Iterator<Item = usize>
 }
 
 #[test]
-fn every_level_does_what_the_crates_do_at_every_length() {
+fn encrypt_then_mac_matches_portable_code_at_every_length() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     for (level, composition) in available()
         .flat_map(|level| Composition::all().map(move |composition| (level, composition)))
@@ -167,16 +168,17 @@ fn every_level_does_what_the_crates_do_at_every_length() {
             |level| ComposedKey::new(level, composition, &octets).expect("the length is right");
         for tested in [at(level), without_sha(at(level))] {
             let keys = [Pair { tested, oracle: at(Level::Portable) }];
-            // With lengths that no packet of theirs has, and too short for what is around the data.
+            // Includes lengths that are invalid for the cipher, and packets too short for the IV
+            // and ICV.
             let data = (0..=300).chain([1408, 1424, 8992]).map(|data| len_of(composition, data));
             agrees(&mut rng, &keys, (0..80).chain(data), "one key");
         }
     }
 }
 
-/// Packets go abreast only where many are of one kind, which those of a mixture seldom are.
+/// The AVX-512 kernels need many packets with the same algorithms, which a random mix rarely has.
 #[test]
-fn every_level_does_what_the_crates_do_with_many_keys_of_one_kind() {
+fn cbc_hmac_matches_portable_code_with_many_keys_of_one_algorithm() {
     let mut rng = ChaCha8Rng::seed_from_u64(2);
     let of_cbc = || Composition::all().filter(|composition| !composition.mode.is_ctr());
     let levels = available().filter(|level| !is_emulated(*level));
@@ -191,7 +193,7 @@ fn every_level_does_what_the_crates_do_with_many_keys_of_one_kind() {
 }
 
 #[test]
-fn every_level_does_what_the_crates_do_in_any_mixture() {
+fn encrypt_then_mac_matches_portable_code_in_mixed_bursts() {
     for (seed, level) in (0..60).flat_map(|seed| available().map(move |level| (seed, level))) {
         if is_emulated(level) && seed % 10 > 0 {
             continue;
@@ -202,7 +204,7 @@ fn every_level_does_what_the_crates_do_in_any_mixture() {
         let (packets, bound) =
             (rng.next_u32() as usize % 150, [300, 1600, 9000][seed as usize % 3]);
         let mut lens = ChaCha8Rng::seed_from_u64(seed + 1000);
-        // Blocks of 16 octets, and what is around them with the different hashes.
+        // Whole 16-byte blocks, plus the header, the IV and one of several ICV lengths.
         let lens = (0..packets).map(|_| {
             let blocks = lens.next_u32() as usize % (bound / 16);
             24 + 16 * blocks + [12, 16, 24, 32, 13][lens.next_u32() as usize % 5]
@@ -211,9 +213,9 @@ fn every_level_does_what_the_crates_do_in_any_mixture() {
     }
 }
 
-/// RFC 3686 section 6, test vector 3: 36 octets.
+/// RFC 3686 section 6, test vector 3: 36 bytes.
 #[test]
-fn counter_mode_gives_what_rfc_3686_says() {
+fn aes_ctr_matches_rfc_3686_vector() {
     let key = hex::decode("7691BE035E5020A8AC6E618529F9A0DC").expect("hex");
     let mut data: Vec<u8> = (0_u8..36).collect();
     let iv = hex::decode("27777F3F4A1786F0").expect("hex");
@@ -224,7 +226,7 @@ fn counter_mode_gives_what_rfc_3686_says() {
 }
 
 #[test]
-fn the_ivs_of_cbc_differ_and_follow_no_count() {
+fn cbc_ivs_are_unique_and_differ_from_the_packet_number() {
     let composition =
         Composition { mode: BlockMode::Cbc256, integrity: IntegrityAlgorithm::HmacSha256_128 };
     for level in available() {

@@ -1,4 +1,4 @@
-//! Jobs as the vector kernels take them.
+//! Implementations of the SIMD kernels' job traits for [`SealJob`] and [`OpenJob`].
 
 use zeroize::Zeroize;
 
@@ -19,7 +19,7 @@ impl<'k> Keyed<'k> for OpenJob<'k> {
     }
 }
 
-/// What the two kinds of job have under the same names.
+/// Implements the [`Job`] items that are identical for both job types.
 macro_rules! same_for_both {
     () => {
         type Key = AeadKey;

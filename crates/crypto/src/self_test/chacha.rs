@@ -1,23 +1,26 @@
-//! ChaCha20-Poly1305 in bursts, held against the crate that does a packet at a time.
+//! Self-test of ChaCha20-Poly1305 bursts against the portable crate.
 
 use super::{NONCE, check};
 use crate::jobs::{self, OpenJob, SealJob};
 use crate::{AeadAlgorithm, AeadKey, CryptoError, Level, TAG_LEN};
 
-/// Lengths around blocks of either part: so many short ones that they go abreast where the processor can, and long ones
-/// that do not, the last one beyond eight blocks of the cipher.
+/// Data lengths around the ChaCha20 and Poly1305 block sizes. There are enough short packets for
+/// the AVX-512 kernel, and long packets that it leaves to the AVX2 kernel. The last length exceeds
+/// eight ChaCha20 blocks.
 const LENS: &[usize] = &[0, 1, 16, 63, 64, 65, 100, 127, 128, 129, 150, 448, 449, 700];
-/// Enough to fill every lane, all with some whole rows: these are taken another way.
+/// Enough packets to fill every lane, each with several whole 64-byte rows, which take a separate
+/// code path.
 const LONG_LENS: &[usize] =
     &[200, 255, 256, 257, 272, 300, 319, 320, 321, 333, 350, 383, 384, 385, 400, 448];
 const AAD: &[u8] = b"eight by";
 
-/// Holds every kernel against the crate.
+/// Compares every kernel with the portable crate.
 pub(super) fn chacha_works(level: Level) -> Result<(), CryptoError> {
     [LENS, LONG_LENS].into_iter().try_for_each(|lens| burst_works(level, lens))
 }
 
-/// Seals a burst of packets with different lengths and two keys, and opens it with one of them forged.
+/// Encrypts a burst with various lengths and two keys, forges one packet, decrypts the burst, and
+/// checks the results.
 fn burst_works(level: Level, lens: &[usize]) -> Result<(), CryptoError> {
     let keys = |level| {
         let key = |octet| AeadKey::with_level(level, AeadAlgorithm::ChaCha20Poly1305, &[octet; 32]);

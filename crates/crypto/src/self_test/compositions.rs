@@ -1,21 +1,22 @@
-//! AES-CBC and HMAC in bursts, held against the crates that do a packet at a time.
+//! Self-test of AES-CBC with HMAC bursts against the portable crates.
 
 use super::check;
 use crate::composed::{self, ComposedKey, ComposedPacket};
 use crate::composition::Composition;
 use crate::{CryptoError, Level};
 
-/// Packets of a burst: more than any kernel has side by side, and not a whole number of times.
+/// The burst size, which is greater than any kernel's lane count and not a multiple of it.
 const BURST: usize = 19;
 
-/// Octets in front of the IV.
+/// The number of bytes before the IV.
 const BEFORE: usize = 8;
 
-/// Seals a burst of packets with different lengths and two keys, and opens it with one of them forged.
+/// Encrypts a burst with various lengths and two keys, forges one packet, decrypts the burst, and
+/// checks the results.
 pub(super) fn compositions_work(level: Level) -> Result<(), CryptoError> {
     for composition in Composition::all().filter(|composition| !composition.mode.is_ctr()) {
         let [a, b] = [keys(level, composition)?, keys(Level::Portable, composition)?];
-        // Short ones, and one of several cache lines.
+        // Short packets, and one that spans many cache lines.
         let lens = (0..BURST).map(|at| if at == 3 { 1424 } else { 16 * (1 + at % 11) });
         let around = BEFORE + composition.iv_len() + composition.icv_len();
         let plain: Vec<Vec<u8>> =
@@ -47,7 +48,7 @@ pub(super) fn compositions_work(level: Level) -> Result<(), CryptoError> {
     Ok(())
 }
 
-/// Two keys.
+/// Returns two different test keys.
 fn keys(level: Level, composition: Composition) -> Result<[ComposedKey; 2], CryptoError> {
     let key = |mask: u8| {
         let octets: Vec<u8> = (0..).map(|at: u8| at ^ mask).take(composition.key_len()).collect();
@@ -59,7 +60,7 @@ fn keys(level: Level, composition: Composition) -> Result<[ComposedKey; 2], Cryp
     }
 }
 
-/// Has something done to packets, whose keys take turns; says of each whether it went well.
+/// Calls `what` on the packets, alternating between the keys. Returns each packet's `ok` flag.
 fn run(
     keys: &[ComposedKey; 2],
     packets: &mut [Vec<u8>],

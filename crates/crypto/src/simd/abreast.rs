@@ -1,37 +1,38 @@
-//! Packets abreast in vectors of 512 bits, each in a lane of its own from its first block to its last.
+//! Helpers for processing many packets in parallel in 512-bit vectors. Each packet occupies one
+//! lane from its first block to its last.
 //!
 //! ```text
-//!   rows: 64 octets of each packet ── transposed ──> columns: one word of all packets
+//!   rows: 64 bytes of each packet ── transposed ──> columns: one word of all packets
 //! ```
 //!
-//! A lane whose packet has ended idles until the longest one has. So this is for packets of about one length, and for
-//! enough of them: [`keep_lanes_busy`] tells.
+//! A lane whose packet has ended is idle until the longest packet ends. This method therefore needs
+//! enough packets of similar length, which [`keep_lanes_busy`] checks.
 
 use std::arch::x86_64::*;
 
 use super::wide::vector::{VECTOR, load, load_part, store, store_part};
 
-/// Whether packets that take so many steps each keep `least` lanes busy on average.
+/// Returns whether packets with these step counts keep at least `least` lanes busy on average.
 #[inline]
 pub(super) fn keep_lanes_busy(steps: impl Iterator<Item = usize>, least: usize) -> bool {
     let (all, most) = steps.fold((0, 1), |(all, most), steps| (all + steps, steps.max(most)));
     all >= least * most
 }
 
-/// The 64 octets from a place on; zeroes where there are none.
+/// Loads the 64 bytes at offset `from`, padded with zeroes beyond the end of the slice.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn row(octets: &[u8], from: usize) -> __m512i {
     let rest = octets.get(from..).unwrap_or_default();
     match rest.first_chunk::<VECTOR>() {
         Some(whole) => load(whole),
-        // A load of nothing takes long where its address is none.
+        // Even an empty masked load is slow if its address is invalid.
         None if rest.is_empty() => _mm512_setzero_si512(),
         None => load_part(rest),
     }
 }
 
-/// Writes as much of a row as there is room for from a place on.
+/// Stores as much of `row` as fits into the slice at offset `from`.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn put_row(octets: &mut [u8], from: usize, row: __m512i) {
@@ -43,7 +44,7 @@ pub(super) fn put_row(octets: &mut [u8], from: usize, row: __m512i) {
     }
 }
 
-/// Transposes four times four blocks of 128 bits.
+/// Transposes a 4×4 matrix of 128-bit blocks.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn transpose_blocks([a, b, c, d]: [__m512i; 4]) -> [__m512i; 4] {
@@ -57,7 +58,7 @@ pub(super) fn transpose_blocks([a, b, c, d]: [__m512i; 4]) -> [__m512i; 4] {
     ]
 }
 
-/// Rows of sixteen words of 32 bits become columns.
+/// Transposes a 16×16 matrix of 32-bit words.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn transpose_sixteen(rows: &[__m512i; 16]) -> [__m512i; 16] {
@@ -78,7 +79,7 @@ pub(super) fn transpose_sixteen(rows: &[__m512i; 16]) -> [__m512i; 16] {
     columns
 }
 
-/// Rows of eight words of 64 bits become columns.
+/// Transposes an 8×8 matrix of 64-bit words.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn transpose_eight(rows: &[__m512i; 8]) -> [__m512i; 8] {
@@ -92,10 +93,10 @@ pub(super) fn transpose_eight(rows: &[__m512i; 8]) -> [__m512i; 8] {
     [a, b, c, d, e, f, g, h]
 }
 
-/// Eight words of 64 bits as a vector.
+/// Loads eight 64-bit words into a vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_eight(from: &[u64; 8]) -> __m512i {
-    // SAFETY: the reference covers the 64 octets read, and the load takes any alignment.
+    // SAFETY: the reference covers the 64 bytes read, and the load needs no alignment.
     unsafe { _mm512_loadu_si512(from.as_ptr().cast()) }
 }

@@ -1,4 +1,5 @@
-//! What the packets of one SA have in common, worked out once for many.
+//! The GHASH terms that equal-length packets of one SA share, computed once for a run of such
+//! packets.
 
 use std::arch::x86_64::*;
 
@@ -7,10 +8,11 @@ use super::job::{Expanded, Job, Keyed};
 use super::schedule::Schedule;
 use super::width::{Key, Width};
 
-/// What the AAD of packets of one SA begins with: the SPI.
+/// The first four bytes of ESP's AAD, which are the SPI.
 type AadStart = [u8; 4];
 
-/// Packets with one key and one length, whose AAD is ESP's.
+/// The shared properties of a run of packets: the key, the data length, and the length and SPI of
+/// an ESP AAD.
 pub(super) struct Alike<'k, K> {
     key: &'k K,
     data_len: usize,
@@ -19,7 +21,8 @@ pub(super) struct Alike<'k, K> {
 }
 
 impl<'k, K: Expanded> Alike<'k, K> {
-    /// What a job has in common with those that follow it, if its AAD is ESP's.
+    /// Returns the properties of `job`, or `None` unless its AAD has one of ESP's lengths (8 or 12
+    /// bytes).
     #[inline(always)]
     pub(super) fn of<J: Keyed<'k, Key = K>>(job: &J) -> Option<Self> {
         let (key, data_len, aad_len) = (job.lasting_key(), job.data_len(), job.aad_len());
@@ -27,7 +30,7 @@ impl<'k, K: Expanded> Alike<'k, K> {
         (aad_len == 8 || aad_len == 12).then_some(Self { key, data_len, aad_len, aad_start })
     }
 
-    /// Whether it is the same for this job.
+    /// Returns whether `job` has the same key, lengths and SPI.
     #[inline(always)]
     pub(super) fn has<J: Job<Key = K>>(&self, job: &J) -> bool {
         std::ptr::eq(job.key(), self.key)
@@ -36,14 +39,15 @@ impl<'k, K: Expanded> Alike<'k, K> {
             && job.aad().first_chunk() == Some(&self.aad_start)
     }
 
-    /// The key as a width takes it.
+    /// Returns the key, if it was expanded for vector width `W`.
     #[inline(always)]
     pub(super) fn key<W: Width>(&self) -> Option<Key<'k, W>> {
         self.key.vectors()
     }
 
-    /// What the same lengths and the first octets of 12 octets of AAD add to each tag, and what the last eight octets
-    /// of AAD, in the upper half of a block, are to be multiplied with.
+    /// Returns two values. The first is the constant part of each tag, which comes from the lengths
+    /// and, for a 12-byte AAD, the SPI. The second is the multiplier for the last eight AAD bytes,
+    /// placed in the upper half of a block.
     #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     pub(super) fn hash(&self, schedule: &Schedule) -> [__m128i; 2] {
         let bits = |octets: usize| (octets as i64).wrapping_mul(8);
@@ -53,8 +57,8 @@ impl<'k, K: Expanded> Alike<'k, K> {
         if self.aad_len == 12 {
             let start = _mm_set_epi32(i32::from_be_bytes(self.aad_start), 0, 0, 0);
             hash = _mm_xor_si128(hash, multiply(start, aad_power));
-            // The last eight octets lie 32 bits below the upper half. The product comes with a factor of
-            // x^-128, so that this one, x^96, leaves x^-32.
+            // The last eight bytes are 32 bits below the upper half. `multiply` includes a factor
+            // of x^-128, so multiplying by x^96 leaves x^-32.
             aad_power = multiply(aad_power, _mm_set_epi32(1, 0, 0, 0));
         }
         [reverse_block(hash), aad_power]

@@ -1,17 +1,18 @@
-//! Instructions written as the processor is to see them, for one or two blocks in a register (`xmm_reg`, `ymm_reg`).
+//! Inline assembly that fixes the instruction order, for registers of one or two blocks (`xmm_reg`,
+//! `ymm_reg`).
 //!
-//! Left to itself the compiler takes one vector through all rounds of AES and then the next, keeps round keys on the
-//! stack for want of registers, and hashes when all that is done.
+//! With intrinsics, the compiler runs all AES rounds on one vector before the next, spills round
+//! keys to the stack, and only then starts GHASH.
 
-/// An inner round of AES on all vectors that are named, and other instructions behind it. `$load` brings a round key
-/// into each place of a register.
+/// Runs one inner AES round on all named vectors, followed by the instructions in `$more`. `$load`
+/// is the instruction that broadcasts a round key to every block of a register.
 macro_rules! inner_round {
     (
         $class:ident $load:literal, $keys:ident, $round:ident, [$($vector:ident)*],
         [$($more:literal)*], $($operands:tt)*
     ) => {
-        // SAFETY: the instructions work on these registers alone, and read a round key, which lies
-        // where the reference says: there are as many as AES has rounds at most.
+        // SAFETY: the instructions work only on the named registers and read one round key. The
+        // referenced array has an entry for every round of every AES key size.
         unsafe {
             std::arch::asm!(
                 concat!($load, " {key}, [{keys} + {offset}]"),
@@ -29,7 +30,8 @@ macro_rules! inner_round {
 }
 pub(super) use inner_round;
 
-/// An inner round of AES on all vectors that are named, and the two products that [`multiply_halves`] gives.
+/// Runs one inner AES round on all named vectors, and computes the two products of
+/// [`multiply_halves`].
 macro_rules! inner_round_and_products {
     (
         $class:ident $load:literal, $keys:ident, $round:ident, [$($vector:ident)*],
@@ -47,13 +49,13 @@ macro_rules! inner_round_and_products {
 }
 pub(super) use inner_round_and_products;
 
-/// The products of the lower halves of each block, and those of the upper halves, one right behind the other: AMD's
-/// Zen 3 takes a carry-less product apart, and is a third faster when two follow one another. The compiler would put
-/// other instructions between them.
+/// Computes the carry-less products of the lower halves and of the upper halves of each block, in
+/// adjacent instructions. AMD Zen 3 splits this instruction into micro-operations, and is a third
+/// faster when two are adjacent. The compiler would put other instructions between them.
 macro_rules! multiply_halves {
     ($class:ident, $x:ident, $y:ident) => {{
         let (low, high);
-        // SAFETY: the instructions work on these registers alone.
+        // SAFETY: the instructions work only on the named registers.
         unsafe {
             std::arch::asm!(
                 "vpclmulqdq {low}, {x}, {y}, 0x00",

@@ -1,13 +1,15 @@
-//! What the kernels of all widths are made of: single blocks, and AES's rounds written out.
+//! Helpers for the kernels of all vector widths: operations on single blocks, prefetching, and
+//! unrolled AES rounds.
 
 use std::arch::x86_64::*;
 
-/// The feedback of the reduction modulo x^128 + x^127 + x^126 + x^121 + 1, bits reversed.
+/// The bit-reversed constant for reduction modulo x^128 + x^127 + x^126 + x^121 + 1.
 pub(super) const POLYNOMIAL: i64 = 0xC200_0000_0000_0000_u64.cast_signed();
-/// Shuffle of 32-bit words that swaps the halves of each block.
+/// The control value for a 32-bit word shuffle that swaps the halves of each block.
 pub(super) const SWAP_HALVES: i32 = 0x4E;
 
-/// As many ones as zeroes behind them: what is read from the middle keeps the first octets.
+/// Sixteen `0xFF` bytes followed by sixteen zeroes. The block at offset `16 - n` is a mask for the
+/// first `n` bytes.
 static KEEP: [u8; 32] = {
     let mut table = [0; 32];
     let mut index = 0;
@@ -18,8 +20,8 @@ static KEEP: [u8; 32] = {
     table
 };
 
-/// Repeats a block for the inner rounds of AES, 1 to `$rounds` - 1, written out: as a loop it is not
-/// always unrolled, and then what is done in one round only costs a branch in each.
+/// Repeats `$body` for the inner AES rounds, 1 to `$rounds` - 1. The compiler does not always
+/// unroll a loop, and then code for one particular round costs a branch in every round.
 macro_rules! inner_rounds {
     ($rounds:ident, $round:ident => $body:block) => {
         inner_rounds!(@ $round $body 1 2 3 4 5 6 7 8 9);
@@ -43,7 +45,7 @@ pub(super) use inner_rounds;
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn load_block(from: &[u8; 16]) -> __m128i {
-    // SAFETY: the reference covers the 16 octets read, and the load takes any alignment.
+    // SAFETY: the reference covers the 16 bytes read, and the load needs no alignment.
     unsafe { _mm_loadu_si128(from.as_ptr().cast()) }
 }
 
@@ -51,36 +53,38 @@ pub(super) fn load_block(from: &[u8; 16]) -> __m128i {
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn store_block(into: &mut [u8; 16], block: __m128i) {
-    // SAFETY: the reference covers the 16 octets written, and the store takes any alignment.
+    // SAFETY: the reference covers the 16 bytes written, and the store needs no alignment.
     unsafe { _mm_storeu_si128(into.as_mut_ptr().cast(), block) }
 }
 
-/// Asks for the first lines of a value.
+/// Prefetches the first `lines` cache lines of `value` into the L1 cache.
 #[inline(always)]
 pub(crate) fn ask_for<T>(value: &T, lines: usize) {
     ask_for_address(std::ptr::from_ref(value).cast(), lines);
 }
 
-/// Prefetches cache lines from any address on into the L1 cache.
+/// Prefetches `lines` cache lines, starting at any address, into the L1 cache.
 #[inline(always)]
 pub(super) fn ask_for_address(first: *const u8, lines: usize) {
     let first = first.cast::<i8>();
     for line in 0..lines {
-        // SAFETY: every x86-64 processor has SSE, and asking for a line changes nothing, wherever it is.
+        // SAFETY: every x86-64 CPU has SSE, and a prefetch is harmless at any address.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(first.wrapping_add(64 * line)) }
     }
 }
 
-/// Asks for a line, and that no other processor keeps it.
+/// Prefetches a cache line for writing, which removes it from the caches of other cores.
 #[inline(always)]
 pub(crate) fn ask_to_write(line: *const u8) {
-    // SAFETY: a hint, which changes nothing wherever the line is; processors that do not know it pass over it.
+    // SAFETY: the instruction is a hint that is harmless at any address. CPUs that do not support
+    // it ignore it.
     unsafe {
         std::arch::asm!("prefetchw [{0}]", in(reg) line, options(nostack, readonly, preserves_flags));
     }
 }
 
-/// Prefetches the first cache lines of a value into the L2 cache, because L1 would evict them before they are used.
+/// Prefetches the first cache lines of a value into the L2 cache, because L1 would evict them
+/// before they are used.
 ///
 /// With 100,000 SAs on Zen 4, prefetching into L1 instead costs 17% to 33% more cycles per packet.
 #[inline(always)]
@@ -92,20 +96,21 @@ pub(crate) fn ask_for_later<T>(value: &T, lines: usize) {
     }
 }
 
-/// Gives the reference back as one that the compiler does not know: it reads anew what lies there, instead of holding
-/// eleven to fifteen round keys in registers it does not have.
+/// Returns the same reference, but hides its origin from the compiler. The compiler then reloads
+/// the value from memory, instead of trying to hold 11 to 15 round keys in too few registers.
 #[inline(always)]
 pub(super) fn read_anew<T>(reference: &T) -> &T {
     let mut pointer: *const T = reference;
-    // SAFETY: the assembly is empty: it leaves the pointer, stack and flags alone, and reads nothing.
+    // SAFETY: the assembly is empty: it leaves the pointer, stack and flags alone, and reads
+    // nothing.
     unsafe {
         std::arch::asm!("/* {0} */", inout(reg) pointer, options(pure, readonly, nostack, preserves_flags));
     }
-    // SAFETY: it is still the pointer of the reference, and lives as long.
+    // SAFETY: the pointer is unchanged, so it is valid for the lifetime of the reference.
     unsafe { &*pointer }
 }
 
-/// The octets of a block in reverse order.
+/// Reverses the bytes of a block.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn reverse_block(block: __m128i) -> __m128i {
@@ -118,8 +123,8 @@ pub(super) fn reversal() -> __m128i {
     _mm_set_epi8(0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15)
 }
 
-/// The product of two blocks, one of which carries the further factor of x, modulo the field's
-/// polynomial.
+/// Multiplies two blocks modulo the GHASH polynomial. One operand must include an extra factor of
+/// x.
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn multiply(a: __m128i, b: __m128i) -> __m128i {
     let cross = _mm_clmulepi64_si128::<0x10>(a, b);
@@ -127,7 +132,7 @@ pub(super) fn multiply(a: __m128i, b: __m128i) -> __m128i {
     reduce(_mm_clmulepi64_si128::<0x00>(a, b), middle, _mm_clmulepi64_si128::<0x11>(a, b))
 }
 
-/// `high`·x^128 + `middle`·x^64 + `low` modulo the field's polynomial.
+/// Reduces `high`·x^128 + `middle`·x^64 + `low` modulo the GHASH polynomial.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn reduce(low: __m128i, middle: __m128i, high: __m128i) -> __m128i {
@@ -140,7 +145,7 @@ pub(super) fn reduce(low: __m128i, middle: __m128i, high: __m128i) -> __m128i {
     _mm_xor_si128(_mm_xor_si128(high, folded), swapped)
 }
 
-/// Four words as a block.
+/// Combines four 32-bit words into a block.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn join_words([a, b, c, d]: [[u8; 4]; 4]) -> __m128i {
@@ -148,7 +153,7 @@ pub(super) fn join_words([a, b, c, d]: [[u8; 4]; 4]) -> __m128i {
     _mm_set_epi32(word(d), word(c), word(b), word(a))
 }
 
-/// AAD as ESP's is, of 8 or 12 octets, as a block.
+/// Loads an ESP AAD of 8 or 12 bytes into a block. Returns `None` for other lengths.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn esp_aad(aad: &[u8]) -> Option<__m128i> {
@@ -159,8 +164,8 @@ pub(super) fn esp_aad(aad: &[u8]) -> Option<__m128i> {
     }
 }
 
-/// Reads up to a block; the rest is zero. Eight octets or more, and four or more, are the first and
-/// the last so many: where these overlap they are the same.
+/// Loads up to 16 bytes into a zero-padded block. A slice of at least 4 bytes is read with two
+/// overlapping 4-byte or 8-byte loads, from its start and its end.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn load_short(from: &[u8]) -> __m128i {
@@ -170,7 +175,7 @@ pub(super) fn load_short(from: &[u8]) -> __m128i {
     }
     if let (Some(first), Some(last)) = (from.first_chunk(), from.last_chunk()) {
         let (first, last) = (u64::from_le_bytes(*first), u64::from_le_bytes(*last));
-        // Shifted in two steps: all 64 bits are not to be shifted at once.
+        // Shift in two steps, because a single shift by 64 bits would overflow.
         let upper = last >> 1 >> (127 - 8 * len);
         return _mm_set_epi64x(upper.cast_signed(), first.cast_signed());
     }
@@ -183,7 +188,7 @@ pub(super) fn load_short(from: &[u8]) -> __m128i {
     _mm_cvtsi64_si128(octets.cast_signed())
 }
 
-/// Writes the first octets of a block, as many as fit.
+/// Stores as many leading bytes of `block` as fit into the slice.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn store_short(into: &mut [u8], block: __m128i) {
@@ -211,7 +216,7 @@ pub(super) fn store_short(into: &mut [u8], block: __m128i) {
     }
 }
 
-/// Zeroes all but the first octets of a block.
+/// Zeroes all but the first `octets` bytes of a block.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn keep_short(octets: usize, block: __m128i) -> __m128i {
@@ -220,8 +225,8 @@ pub(super) fn keep_short(octets: usize, block: __m128i) -> __m128i {
     _mm_and_si128(block, load_block(mask))
 }
 
-/// Orders of octets: from the middle on they stay in their places. What is read from behind the middle
-/// moves them down, from before it up; zeroes follow.
+/// Shuffle masks that shift the bytes of a block and fill with zeroes. The mask at offset 16 is the
+/// identity. Higher offsets shift bytes down, and lower offsets shift them up.
 static MOVES: [u8; 48] = {
     let mut table = [0x80; 48];
     let mut index = 0;
@@ -232,7 +237,8 @@ static MOVES: [u8; 48] = {
     table
 };
 
-/// From the middle on the octets are reversed. What is read from before it moves them down first.
+/// Shuffle masks that reverse the bytes of a block. The mask at offset 16 only reverses. Lower
+/// offsets shift the bytes down first.
 static DOWN_REVERSED: [u8; 32] = {
     let mut table = [0x80; 32];
     let mut index = 0;
@@ -243,22 +249,23 @@ static DOWN_REVERSED: [u8; 32] = {
     table
 };
 
-/// The order that moves a block of which so many octets are missing up to its end, with zeroes in front: to where
-/// the last octets of a packet are when they are read as one block.
+/// Returns the shuffle mask that shifts a block up by `missing` bytes and fills with zeroes. This
+/// aligns a partial last block with the last 16 bytes of the packet.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn order_up(missing: usize) -> __m128i {
     order(&MOVES, 16 - missing % 16)
 }
 
-/// The order that moves such a block back down, and reverses its octets.
+/// Returns the shuffle mask that shifts a block down by `missing` bytes and then reverses its
+/// bytes.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn order_down(missing: usize) -> __m128i {
     order(&DOWN_REVERSED, 16 - missing % 16)
 }
 
-/// The order that moves octets down by so many places, at most 15.
+/// Returns the shuffle mask that shifts a block down by `places` bytes, at most 15.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn order_places_down(places: usize) -> __m128i {

@@ -1,8 +1,10 @@
-//! Bursts of vectors: packets of one SA and of one length run four at a time, and so do other short packets of like
-//! size, which are collected; all others run one by one.
+//! Scheduling of an AES-GCM burst onto the SIMD kernels.
 //!
-//! Functions here have no instructions of their own: they are put in the place of their calls, and are compiled for the
-//! width there.
+//! Short packets run four at a time ("in lockstep"), either as a run of equal-length packets of one
+//! SA, or after being grouped by size. All other packets run one by one.
+//!
+//! These functions enable no target features. They are inlined into their callers, and so compiled
+//! for the caller's vector width.
 
 use std::mem;
 
@@ -14,41 +16,43 @@ use super::wide::halves::{self, Room};
 use super::width::{HalfKey, Lanes, Width};
 use crate::algorithm::DATA_LEN_MAX;
 
-/// How many jobs ahead a key's context is asked for: the time of a few short packets, which is that
-/// of a cache miss.
+/// The prefetch distance for keys, in jobs. A few short packets take about as long as a cache miss.
 const PREFETCH_JOBS: usize = 4;
-/// Packets of a lockstep.
+/// The number of packets that run in lockstep.
 pub(super) const LOCKSTEP: usize = 4;
-/// Layouts of packets in lockstep that a width has at most.
+/// The maximum number of lockstep layouts per vector width. A layout is a range of data lengths
+/// with its own kernel.
 const LAYOUTS: usize = 8;
-/// Classes of all lengths of key.
+/// The number of combinations of key size and layout.
 const CLASSES: usize = Size::COUNT * LAYOUTS;
 
 /// Kernels that work on four short packets at a time.
 pub(super) trait Lockstep: Width {
-    /// The layout of a packet with so much data, below [`LAYOUTS`]; `None` if it has none.
+    /// Returns the layout for this data length, which is less than [`LAYOUTS`], or `None` if such
+    /// packets cannot run in lockstep.
     fn layout(data_len: usize) -> Option<u8>;
 
-    /// Runs the first jobs as long as four are alike, and says how many that were.
+    /// Processes leading jobs in groups of four while they match `alike`. Returns the number of
+    /// jobs processed.
     ///
     /// # Safety
     /// The instructions must be [available](Width::is_available).
     unsafe fn run_alike<J: Job>(alike: &Alike<'_, J::Key>, layout: u8, jobs: &mut [J]) -> usize;
 
-    /// Runs four jobs of one layout.
+    /// Processes four jobs that have the same layout.
     ///
     /// # Safety
-    /// As above.
+    /// The instructions must be [available](Width::is_available).
     unsafe fn run_four<J: Job>(keys: Keys<'_>, layout: u8, jobs: [&mut J; LOCKSTEP]);
 
-    /// Runs one job of any length that GCM allows.
+    /// Processes one job of any length that GCM allows.
     ///
     /// # Safety
-    /// As above.
+    /// The instructions must be [available](Width::is_available).
     unsafe fn run_one<J: Job>(job: &mut J, upcoming: Upcoming);
 }
 
-/// Keys of one size for each packet of a lockstep.
+/// The keys of four packets that run in lockstep. All have the same size.
 #[derive(Clone, Copy)]
 pub(super) struct Keys<'k> {
     pub(super) schedules: [&'k Schedule; LOCKSTEP],
@@ -63,19 +67,19 @@ pub(super) struct Keys<'k> {
 pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
     let room = &mut Room::new();
     if jobs.len() < LOCKSTEP {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         return jobs.iter_mut().for_each(|job| unsafe { alone::<W, J>(room, job, None) });
     }
     let mut last = None;
     for job in jobs.iter().take(PREFETCH_JOBS) {
         prefetch::<W, J>(job, &mut last);
     }
-    // Made when the first has to wait: it takes as long as a packet.
+    // Initialized only when needed, because that takes as long as processing a packet.
     let mut waiting = None;
     while let [first, ..] = jobs {
         let class = class::<W, J>(first);
         let leading = class.filter(|class| are_four::<W, J>(*class, jobs));
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         let done = leading.map_or(0, |class| unsafe { alike::<W, J>(room, class, jobs) });
         if done > 0 {
             jobs = jobs.get_mut(done..).unwrap_or_default();
@@ -85,7 +89,7 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
             continue;
         }
         jobs = match (leading, jobs) {
-            // Four of a class that come one behind the other need not be collected.
+            // Four consecutive jobs of one class need not be queued.
             (Some(class), [a, b, c, d, rest @ ..]) => {
                 for ahead in rest.iter().take(PREFETCH_JOBS) {
                     prefetch::<W, J>(ahead, &mut last);
@@ -98,7 +102,8 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
                 if let Some(ahead) = rest.get(PREFETCH_JOBS - 1) {
                     prefetch::<W, J>(ahead, &mut last);
                 }
-                // The kernel of the next packet would begin too early for lines that this one's kernel prefetches.
+                // Prefetch for the packet after next, because lines requested now would arrive too
+                // late for the next packet.
                 let upcoming = Upcoming::during(job.data(), rest.get(1).map(Job::data));
                 let waiting = waiting.get_or_insert_with(Waiting::new);
                 // SAFETY: as above.
@@ -114,12 +119,12 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
     }
 }
 
-/// Whether there are four jobs or more, and those behind the first are of its class.
+/// Returns whether there are at least four jobs, and the second to fourth have the class `first`.
 #[inline(always)]
 fn are_four<W: Lockstep, J: Job>(first: Class, jobs: &[J]) -> bool {
     let [a, b, c, d, ..] = jobs else { return false };
     let is_alike = |job: &J| {
-        // Mostly they are of one length.
+        // Fast path: consecutive packets usually have the same length.
         let is_as_long = job.data_len() == a.data_len() && job.aad_len() == a.aad_len();
         if is_as_long {
             size::<W, J>(job) == Some(first.size)
@@ -148,13 +153,14 @@ fn prefetch<W: Lockstep, J: Job>(job: &J, last: &mut Option<*const J::Key>) {
     }
 }
 
-/// A key of which half is kept, if this width takes such.
+/// Returns the key if it is stored at half size and `W` is the 512-bit width, which alone supports
+/// such keys.
 #[inline(always)]
 fn half<W: Lockstep>(key: &impl Expanded) -> Option<HalfKey<'_>> {
     key.half().filter(|_| W::LANES == Lanes::Wide)
 }
 
-/// The size of a job's key, if it is one for these kernels.
+/// Returns the size of the job's key, or `None` if the key was not expanded for width `W`.
 #[inline(always)]
 fn size<W: Lockstep, J: Job>(job: &J) -> Option<Size> {
     match job.key().vectors::<W>() {
@@ -163,15 +169,15 @@ fn size<W: Lockstep, J: Job>(job: &J) -> Option<Size> {
     }
 }
 
-/// Packets that can run in lockstep.
+/// A key size and layout. Packets of the same class can run in lockstep.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Class {
     size: Size,
     layout: u8,
 }
 
-/// The class of a job, if its data is short enough, its AAD no more than a block, and its key one for
-/// these kernels.
+/// Returns the class of a job, or `None` if its data length has no layout, its AAD exceeds one
+/// block, or its key was not expanded for width `W`.
 #[inline(always)]
 fn class<W: Lockstep, J: Job>(job: &J) -> Option<Class> {
     let size = size::<W, J>(job)?;
@@ -179,7 +185,8 @@ fn class<W: Lockstep, J: Job>(job: &J) -> Option<Class> {
     Some(Class { size, layout })
 }
 
-/// Runs the first jobs as long as four have key and lengths in common; says how many that were.
+/// Processes leading jobs in groups of four while they share key, lengths and SPI. Returns the
+/// number of jobs processed.
 ///
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).
@@ -195,14 +202,14 @@ unsafe fn alike<'k, W: Lockstep, J: Keyed<'k>>(
     }
     let Some(alike) = Alike::of(a) else { return 0 };
     match half::<W>(a.lasting_key()) {
-        // SAFETY: there is a half, so the instructions of its kernels are there.
+        // SAFETY: a `HalfKey` only exists on a CPU that supports the 512-bit kernels.
         Some(half) => unsafe { halves::run_alike(room, (half, &alike), class.layout, jobs) },
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         None => unsafe { W::run_alike(&alike, class.layout, jobs) },
     }
 }
 
-/// Short packets that wait for others of their class.
+/// Queues of short packets that wait until there are four of their class.
 struct Waiting<'a, J> {
     classes: [[Option<&'a mut J>; LOCKSTEP]; CLASSES],
     counts: [u8; CLASSES],
@@ -214,7 +221,8 @@ impl<'a, J: Job> Waiting<'a, J> {
         Self { classes: [const { [const { None }; LOCKSTEP] }; CLASSES], counts: [0; CLASSES] }
     }
 
-    /// Runs a job of this class by itself, with three that waited for it, or later.
+    /// Queues a job, and processes its queue once that holds four jobs. A job without a class is
+    /// processed at once.
     ///
     /// # Safety
     /// The instructions of the width must be [available](Width::is_available).
@@ -229,7 +237,7 @@ impl<'a, J: Job> Waiting<'a, J> {
         J: Keyed<'k>,
     {
         let Some(class) = class else {
-            // SAFETY: the caller says that the instructions are there.
+            // SAFETY: the caller guarantees that the CPU supports the required instructions.
             return unsafe { alone::<W, J>(room, job, Some(upcoming)) };
         };
         let index = class.size as usize * LAYOUTS + usize::from(class.layout);
@@ -252,7 +260,7 @@ impl<'a, J: Job> Waiting<'a, J> {
         }
     }
 
-    /// Runs what still waits, each job by itself.
+    /// Processes the remaining queued jobs one by one.
     ///
     /// # Safety
     /// The instructions of the width must be [available](Width::is_available).
@@ -266,14 +274,14 @@ impl<'a, J: Job> Waiting<'a, J> {
                 continue;
             }
             for job in jobs.iter_mut().flatten() {
-                // SAFETY: the caller says that the instructions are there.
+                // SAFETY: the caller guarantees that the CPU supports the required instructions.
                 unsafe { alone::<W, J>(room, job, None) };
             }
         }
     }
 }
 
-/// One packet by itself.
+/// Processes a single packet.
 ///
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).
@@ -287,17 +295,17 @@ unsafe fn alone<'k, W: Lockstep, J: Keyed<'k>>(
     if job.data_len() as u64 > DATA_LEN_MAX {
         job.run_alone();
     } else if job.key().vectors::<W>().is_some() {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { W::run_one(job, upcoming) }
     } else if let Some(half) = half::<W>(job.lasting_key()) {
-        // SAFETY: there is a half, so the instructions of its kernels are there.
+        // SAFETY: a `HalfKey` only exists on a CPU that supports the 512-bit kernels.
         unsafe { halves::run_one(room, half, job, upcoming) }
     } else {
         job.run_alone();
     }
 }
 
-/// Four packets of a class.
+/// Processes four packets of one class in lockstep.
 ///
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).
@@ -315,10 +323,10 @@ unsafe fn together<'k, W: Lockstep, J: Keyed<'k>>(
         d.lasting_key().vectors::<W>(),
     ) else {
         if W::LANES == Lanes::Wide {
-            // SAFETY: the caller says that the instructions are there.
+            // SAFETY: the caller guarantees that the CPU supports the required instructions.
             return unsafe { halves::run_four(room, (class.size, class.layout), jobs) };
         }
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         return jobs.into_iter().for_each(|job| unsafe { alone::<W, J>(room, job, None) });
     };
     let schedules = [a.schedule, b.schedule, c.schedule, d.schedule];
@@ -339,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn the_self_test_knows_a_length_of_every_layout() {
+    fn self_test_covers_every_lockstep_layout() {
         let tested = || BURST_LENS.iter().copied();
         assert_eq!(layouts::<Wide>(tested()), layouts::<Wide>(0..2000));
         assert_eq!(layouts::<Narrow>(tested()), layouts::<Narrow>(0..2000));

@@ -1,12 +1,12 @@
-//! What differs from one counter block of a packet to the next.
+//! A lookup table for the last byte of GCM's counter blocks.
 
-/// Counters whose last octet alone differs.
+/// The number of consecutive counters that differ only in their last byte.
 pub(super) const SPAN: usize = 256;
-/// Blocks that can be read at once, at most.
+/// The maximum number of blocks that can be read from the table at once.
 const AT_ONCE: usize = 8;
 
-/// Blocks that are zero but for the last octet, which is 1 in the first and counts on, modulo 256;
-/// some more than a span, so that several can be read from any of its places.
+/// Blocks that are zero except for the last byte, which counts up from 1, modulo 256. Extra entries
+/// at the end allow several blocks to be read from any position.
 static LAST_OCTETS: [[u8; 16]; SPAN + AT_ONCE] = {
     let mut table = [[0; 16]; SPAN + AT_ONCE];
     let mut index = 0;
@@ -17,7 +17,7 @@ static LAST_OCTETS: [[u8; 16]; SPAN + AT_ONCE] = {
     table
 };
 
-/// Some blocks of the table.
+/// Returns `N` blocks of the table, starting with the block for counter `at + 1`.
 #[inline(always)]
 pub(super) fn last_octets<const N: usize>(at: usize) -> &'static [[u8; 16]; N] {
     const { assert!(N <= AT_ONCE) };

@@ -1,12 +1,12 @@
-//! VAES and VPCLMULQDQ for processors that have the vectors but not these instructions, so that the tests of every
-//! kernel run there, too.
+//! Emulation of VAES and VPCLMULQDQ on CPUs that have wide vectors but lack these instructions, so
+//! that every kernel can be tested there.
 //!
 //! ```text
-//!   kernel --illegal instruction--> signal --> handler: a block at a time, by AES-NI and PCLMULQDQ
-//!     ^------------- registers as the instruction would leave them -------------'
+//!   kernel --illegal instruction--> SIGILL --> handler: AES-NI or PCLMULQDQ on each block
+//!     ^------------- resumes with the result in its registers ----------------'
 //! ```
 //!
-//! For tests only: each time takes microseconds.
+//! This is for tests only, because each trap takes microseconds.
 
 use std::arch::x86_64::*;
 use std::mem::MaybeUninit;
@@ -15,22 +15,23 @@ use std::sync::OnceLock;
 
 use super::blocks::{load_block, store_block};
 
-/// Octets of the widest register.
+/// The size in bytes of the widest register.
 const WIDEST: usize = 64;
 const BLOCK: usize = 16;
-/// Where the signal's frame has XMM0, behind it the others; and what components are in use (Intel SDM volume 1,
-/// 13.4).
+/// The offsets in the signal frame of the XMM registers and of the bitmap of state components in
+/// use (Intel SDM volume 1, 13.4).
 const XMM: usize = 160;
 const COMPONENTS_IN_USE: usize = 512;
-/// Components of the extended state (Intel SDM volume 1, 13.1), and the octets that each has of a register.
+/// Extended state components (Intel SDM volume 1, 13.1), each as its number and its bytes per
+/// register.
 const SSE: (usize, usize) = (1, 16);
 const YMM_UPPER: (usize, usize) = (2, 16);
 const ZMM_UPPER: (usize, usize) = (6, 32);
 const ZMM_16_TO_31: (usize, usize) = (7, 64);
-/// Where each component begins and ends in a signal's frame; zeroes for those that are not in it.
+/// The byte range of each component in the signal frame, or an empty range for an absent component.
 static PLACES: OnceLock<[Range<usize>; 8]> = OnceLock::new();
 
-/// Where the general registers, in the order of their numbers, are in a signal's frame.
+/// The signal frame indices of the general-purpose registers, by register number.
 const GENERAL: [i32; 16] = [
     libc::REG_RAX,
     libc::REG_RCX,
@@ -50,20 +51,22 @@ const GENERAL: [i32; 16] = [
     libc::REG_R15,
 ];
 
-/// Has the instructions emulated from now on; false where what they are made of is not there either.
+/// Enables emulation. Returns `false` if the CPU also lacks the instructions that the emulation
+/// needs.
 pub(super) fn begins() -> bool {
     static BEGUN: OnceLock<bool> = OnceLock::new();
     *BEGUN.get_or_init(|| {
         let possible = is_x86_feature_detected!("aes")
             && is_x86_feature_detected!("pclmulqdq")
             && is_x86_feature_detected!("avx2");
-        // SAFETY: a processor with AVX2 in use has this instruction, and the system allows it.
+        // SAFETY: if AVX2 is usable, the CPU supports `xgetbv` and the operating system has enabled
+        // it.
         possible && PLACES.set(places(unsafe { _xgetbv(0) })).is_ok() && install()
     })
 }
 
-/// Where the components are of which the system has enabled these, as bits: the processor may have more, which no
-/// frame has room for.
+/// Returns the byte ranges of the components in the bitmap `enabled`. The CPU may support more
+/// components than the operating system has enabled, but the signal frame has no room for them.
 fn places(enabled: u64) -> [Range<usize>; 8] {
     std::array::from_fn(|component| {
         if enabled & 1 << component == 0 {
@@ -84,29 +87,30 @@ fn install() -> bool {
     let mut action: libc::sigaction = unsafe { MaybeUninit::zeroed().assume_init() };
     action.sa_sigaction = handler as usize;
     action.sa_flags = libc::SA_SIGINFO;
-    // SAFETY: the structure is whole, and the handler does nothing that is forbidden in one.
+    // SAFETY: the structure is fully initialized, and the handler is async-signal-safe.
     unsafe { libc::sigaction(libc::SIGILL, &raw const action, std::ptr::null_mut()) == 0 }
 }
 
 extern "C" fn on_illegal(_: i32, _: *mut libc::siginfo_t, context: *mut libc::c_void) {
-    // SAFETY: with SA_SIGINFO the system passes the interrupted context, which is ours until we return.
+    // SAFETY: with SA_SIGINFO the system passes the interrupted context, which is ours until we
+    // return.
     let context = unsafe { &mut *context.cast::<libc::ucontext_t>() };
     let frame = &mut Frame { context };
     let mut done = 0;
-    // Often one follows the other.
+    // These instructions often come in sequence, so emulate several per signal.
     while let Some(instruction) = Instruction::decode(frame) {
-        // SAFETY: emulation began only where these instructions are there.
+        // SAFETY: emulation is only enabled on a CPU that supports AES-NI, PCLMULQDQ and AVX2.
         unsafe { instruction.run(frame) };
         done += 1;
     }
     if done == 0 {
-        // Whatever it is, it is illegal: once more, and this time it ends the process.
+        // The instruction cannot be emulated: restore the default action, so the retry is fatal.
         // SAFETY: the default action needs no handler.
         unsafe { libc::signal(libc::SIGILL, libc::SIG_DFL) };
     }
 }
 
-/// What was interrupted.
+/// The saved context of the interrupted code.
 struct Frame<'a> {
     context: &'a mut libc::ucontext_t,
 }
@@ -124,7 +128,7 @@ impl Frame<'_> {
         self.context.uc_mcontext.gregs[libc::REG_RIP as usize] = address as i64;
     }
 
-    /// The parts of a vector register: which component has it, where, and how many octets.
+    /// Returns the component, frame offset and length in bytes of each part of a vector register.
     fn parts(number: usize) -> impl Iterator<Item = (usize, usize, usize)> {
         let (components, index) = if number < 16 {
             ([SSE, YMM_UPPER, ZMM_UPPER].as_slice(), number)
@@ -138,16 +142,16 @@ impl Frame<'_> {
         })
     }
 
-    /// Everything the system saved of the vector registers.
+    /// Returns the area in which the operating system saved the vector registers.
     fn area(&mut self) -> &mut [u8] {
         let area = self.context.uc_mcontext.fpregs.cast();
         let places = PLACES.get().into_iter().flatten();
         let len = places.map(|place| place.end).max().unwrap_or_default();
-        // SAFETY: the frame has every component at its place.
+        // SAFETY: the frame contains every enabled component at the offset in `PLACES`.
         unsafe { std::slice::from_raw_parts_mut(area, len) }
     }
 
-    /// Which components are not zero, as bits.
+    /// Returns the bitmap of components in use. All other components are zero.
     fn in_use(&mut self) -> &mut [u8; 8] {
         self.area()[COMPONENTS_IN_USE..].first_chunk_mut().unwrap_or_else(|| unreachable!())
     }
@@ -167,7 +171,8 @@ impl Frame<'_> {
         let mut at = 0;
         for (component, place, len) in Self::parts(number) {
             self.area()[place..place + len].copy_from_slice(&octets[at..at + len]);
-            // What is not in use was written as zeroes, so that the other registers keep theirs.
+            // An unused component was saved as zeroes, so marking it as used leaves its other
+            // registers unchanged.
             let in_use = u64::from_le_bytes(*self.in_use()) | 1 << component;
             *self.in_use() = in_use.to_le_bytes();
             at += len;
@@ -181,16 +186,17 @@ enum Operation {
     LastRound,
     InverseRound,
     LastInverseRound,
-    /// Which halves are multiplied.
+    /// Carry-less multiplication. The immediate operand selects the halves to multiply.
     Product(u8),
-    /// One block in every place. Legal, but it is between all rounds, and what follows is done in the same time.
+    /// A block broadcast. The CPU supports it, but it occurs between all rounds, and emulating it
+    /// saves a signal for the instructions that follow.
     Broadcast,
 }
 
-/// An instruction of three operands.
+/// A decoded three-operand instruction.
 struct Instruction {
     operation: Operation,
-    /// Octets it works on.
+    /// The operand size in bytes.
     width: usize,
     into: usize,
     first: usize,
@@ -198,24 +204,27 @@ struct Instruction {
     next: usize,
 }
 
-/// What an encoding says in front of its operation.
+/// A decoded VEX or EVEX prefix.
 struct Prefix {
-    /// Octets.
+    /// The length of the prefix in bytes.
     len: usize,
-    /// The table of operations.
+    /// The opcode map.
     table: u8,
     width: usize,
-    /// Upper bits of the register numbers that follow: destination, index and base or second source.
+    /// The upper bits of the register numbers for the destination, the index, and the base or
+    /// second source.
     into: usize,
     index: usize,
     base: usize,
     first: usize,
-    /// EVEX: more registers, and a short displacement counts in operands.
+    /// Whether the prefix is EVEX, which has more registers and scales an 8-bit displacement by the
+    /// operand size.
     is_evex: bool,
 }
 
 impl Prefix {
-    /// The three octets of VEX or the four of EVEX (Intel SDM volume 2, 2.3 and 2.7); upper bits are stored inverted.
+    /// Decodes a three-byte VEX or four-byte EVEX prefix (Intel SDM volume 2, 2.3 and 2.7). The
+    /// upper register bits are stored inverted.
     fn decode(code: &[u8; 16]) -> Option<Self> {
         let clear = |octet: u8, bit: u32| usize::from(octet >> bit & 1 == 0);
         let common = |len, table, width| Self {
@@ -230,7 +239,7 @@ impl Prefix {
         };
         match code {
             [0xC4, one, two, ..] => Some(common(3, one & 31, 16 << (two >> 2 & 1))),
-            // Without a mask.
+            // EVEX is only supported without masking.
             [0x62, one, _, three, ..] if three & 0x87 == 0 => {
                 let prefix = common(4, one & 7, 16 << (three >> 5 & 3));
                 Some(Self {
@@ -248,7 +257,8 @@ impl Prefix {
 impl Instruction {
     fn decode(frame: &mut Frame<'_>) -> Option<Self> {
         let at = frame.at();
-        // SAFETY: the code goes on behind this instruction: every kernel ends with more than these octets.
+        // SAFETY: these 16 bytes are readable, because more code follows such an instruction in
+        // every kernel.
         let code: [u8; 16] = unsafe { std::ptr::with_exposed_provenance::<[u8; 16]>(at).read() };
         let prefix = Prefix::decode(&code)?;
         let [name, operands @ ..] = code.get(prefix.len..)? else { return None };
@@ -299,7 +309,7 @@ impl Instruction {
     }
 }
 
-/// The second operand, and how many octets say it.
+/// Returns the value of the second operand and the length of its encoding in bytes.
 fn second(
     frame: &mut Frame<'_>,
     prefix: &Prefix,
@@ -320,13 +330,14 @@ fn second(
     let (address, said_by) = address(frame, prefix, operands, (unit, behind))?;
     let from = std::ptr::with_exposed_provenance::<u8>(address);
     let mut octets = [0; WIDEST];
-    // SAFETY: the instruction would read the same.
+    // SAFETY: the emulated instruction would read the same memory.
     octets[..len].copy_from_slice(unsafe { std::slice::from_raw_parts(from, len) });
     Some((octets, said_by))
 }
 
-/// Address of an operand in memory and how many octets say it (Intel SDM volume 2, 2.1.5). A short displacement
-/// counts in `unit`s; `behind` more octets belong to the instruction.
+/// Returns the address of a memory operand and the length of its encoding in bytes (Intel SDM
+/// volume 2, 2.1.5). An 8-bit displacement is scaled by `unit`. `behind` is the number of
+/// instruction bytes after the operand.
 fn address(
     frame: &Frame<'_>,
     prefix: &Prefix,
@@ -368,7 +379,7 @@ fn address(
 }
 
 #[test]
-fn a_component_that_the_system_has_not_enabled_is_nowhere() {
+fn disabled_xsave_components_have_no_range_in_the_signal_frame() {
     let all = places(u64::MAX);
     let without_avx_512 = places(0b111);
     assert_eq!(without_avx_512[..3], all[..3]);

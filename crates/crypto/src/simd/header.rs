@@ -1,11 +1,11 @@
-//! What GHASH takes besides the data: the AAD in front and the lengths behind it.
+//! The GHASH inputs other than the data: the AAD before it, and the lengths block after it.
 
 use std::arch::x86_64::*;
 
 use super::blocks::{esp_aad, load_block, load_short, multiply, reverse_block};
 use super::schedule::Schedule;
 
-/// GHASH's last block, octets reversed.
+/// Returns GHASH's final lengths block, byte-reversed.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn lengths(aad: &[u8], data: &[u8]) -> __m128i {
@@ -13,8 +13,8 @@ pub(super) fn lengths(aad: &[u8], data: &[u8]) -> __m128i {
     _mm_set_epi64x(bits(aad), bits(data))
 }
 
-/// The last block of the AAD with GHASH of those before it added, octets not reversed: of ESP's 8 or 12 octets
-/// that is all there is.
+/// Returns the last AAD block XOR-ed with the GHASH of any earlier blocks, not byte-reversed. ESP's
+/// 8 or 12 bytes of AAD are a single block.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn last_aad_block(schedule: &Schedule, aad: &[u8]) -> __m128i {
@@ -24,7 +24,7 @@ pub(super) fn last_aad_block(schedule: &Schedule, aad: &[u8]) -> __m128i {
     }
 }
 
-/// The last block of an AAD of other lengths than ESP's, with GHASH of those before it added, octets not reversed.
+/// Does the work of [`last_aad_block`] for AAD lengths that ESP does not use.
 #[cold]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn last_of_other_aad(schedule: &Schedule, aad: &[u8]) -> __m128i {
@@ -36,8 +36,8 @@ pub(super) fn last_of_other_aad(schedule: &Schedule, aad: &[u8]) -> __m128i {
     _mm_xor_si128(load_short(last), hash)
 }
 
-/// GHASH of a long AAD up to its last block, which is left out; octets not reversed. Block by block:
-/// only IKE and the log have so much, and they are in no hurry.
+/// Returns the GHASH of a long AAD without its last block, not byte-reversed. It hashes one block
+/// at a time, because only IKE and the log have such long AADs, and their speed is not critical.
 #[cold]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 fn hash_of_long_aad(schedule: &Schedule, blocks: &[[u8; 16]]) -> __m128i {

@@ -1,4 +1,4 @@
-//! What bursts of jobs to seal and of jobs to open have in common.
+//! Traits through which the kernels access both encryption and decryption jobs.
 
 use std::arch::x86_64::*;
 
@@ -8,57 +8,57 @@ use super::width::{HalfKey, Key, Width};
 use crate::Level;
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
 
-/// A key as jobs bring it: expanded for vectors of one width, or for none.
+/// A job's key, which may have been expanded for the kernels of one vector width.
 pub(crate) trait Expanded {
-    /// What the kernels of a width need, if the key was expanded for them.
+    /// Returns the AES-GCM key schedule, if the key was expanded for width `W`.
     fn vectors<W: Width>(&self) -> Option<Key<'_, W>>;
-    /// The key, if half of it is kept; no width has it otherwise then.
+    /// Returns the key if it is stored at half size. `vectors` returns `None` for such a key.
     fn half(&self) -> Option<HalfKey<'_>>;
-    /// The level it was expanded for.
+    /// Returns the level that the key was expanded for.
     fn level(&self) -> Level;
-    /// What the kernels of ChaCha20-Poly1305 need, if the key is for them.
+    /// Returns the key for the ChaCha20-Poly1305 kernels, if it is such a key.
     fn chacha(&self) -> Option<&ChaChaKey>;
 }
 
-/// What is common to sealing and opening.
+/// A packet to encrypt or decrypt in place.
 pub(crate) trait Job {
-    /// Whether plaintext becomes ciphertext.
+    /// Whether the job encrypts rather than decrypts.
     const SEALS: bool;
-    /// What the jobs have for keys.
+    /// The type of the job's key.
     type Key: Expanded;
-    /// Key of the SA.
+    /// Returns the SA's key.
     fn key(&self) -> &Self::Key;
-    /// Octets of data.
+    /// Returns the data length in bytes.
     fn data_len(&self) -> usize;
-    /// Octets of AAD.
+    /// Returns the AAD length in bytes.
     fn aad_len(&self) -> usize;
-    /// Key, nonce, AAD and data.
+    /// Returns the key, nonce, AAD and data.
     fn parts(&mut self) -> (&Self::Key, &[u8; NONCE_LEN], &[u8], &mut [u8]);
-    /// The nonce.
+    /// Returns the nonce.
     fn nonce(&self) -> &[u8; NONCE_LEN];
-    /// Octets that are authenticated but not encrypted.
+    /// Returns the bytes that are authenticated but not encrypted.
     fn aad(&self) -> &[u8];
-    /// What is to be sealed or opened.
+    /// Returns the data to encrypt or decrypt.
     fn data(&self) -> &[u8];
-    /// What is to be sealed or opened, to be written in place.
+    /// Returns the data for modification in place.
     fn data_mut(&mut self) -> &mut [u8];
-    /// The tag that came with the packet, when opening.
+    /// Returns the received tag, when decrypting.
     fn tag(&self) -> &[u8; TAG_LEN];
-    /// The place for the tag, when sealing.
+    /// Returns the buffer for the tag, or `None` when decrypting.
     fn tag_mut(&mut self) -> Option<&mut [u8; TAG_LEN]>;
-    /// Says whether the packet's tag is right; if not, its data is wiped.
+    /// Records whether the packet's tag is valid, and wipes the data if it is not.
     fn opened(&mut self, ok: bool);
-    /// Does without the vectors.
+    /// Processes the job on its own, outside the burst kernels.
     fn run_alone(&mut self);
 }
 
-/// A job whose key stays borrowed when the job is changed.
+/// A job whose key reference can be held while the job is modified.
 pub(crate) trait Keyed<'k>: Job<Key: 'k> {
-    /// Key of the SA.
+    /// Returns the SA's key without borrowing the job.
     fn lasting_key(&self) -> &'k Self::Key;
 }
 
-/// Writes or compares the tag.
+/// Writes the computed tag, or compares it with the received tag.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn finish<J: Job>(job: &mut J, tag: __m128i) {

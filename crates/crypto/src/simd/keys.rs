@@ -1,17 +1,19 @@
-//! The keys of four packets in lockstep, for vectors of either width.
+//! The keys of four packets that run in lockstep, for both 256-bit and 512-bit vectors.
 
 use super::burst::LOCKSTEP;
 use super::schedule::{BLOCKS, Schedule, Size};
 
-/// Keys of four packets whose kernels have vectors `V`; `SAME` if it is one key, and if the packets are
-/// [`Alike`](super::alike::Alike), too. Their schedules have `B` blocks.
+/// The keys of four packets, for kernels with vector type `V`. `SAME` means that the packets share
+/// one key and are [`Alike`](super::alike::Alike). Each schedule has `B` blocks.
 pub(super) struct Keys<'a, V, const SAME: bool, const B: usize = BLOCKS> {
-    /// Rounds of AES.
+    /// The number of AES rounds.
     pub(super) rounds: usize,
     pub(super) schedules: [&'a Schedule<B>; LOCKSTEP],
-    /// What packets that are alike add to the tag, in each place; of others, zero.
+    /// With `SAME`, the constant part of the packets' tags, repeated in every block. Otherwise
+    /// zero.
     pub(super) tag: V,
-    /// What the last eight octets of their AAD, in the upper half of a block, are to be multiplied with.
+    /// With `SAME`, the multiplier for the last eight AAD bytes, placed in the upper half of a
+    /// block.
     pub(super) aad_power: V,
 }
 
@@ -25,7 +27,7 @@ impl<'a, V: Copy, const SAME: bool, const B: usize> Keys<'a, V, SAME, B> {
         Self { rounds: size.round_keys() - 1, schedules, tag, aad_power }
     }
 
-    /// The key of a packet.
+    /// Returns the key schedule of a packet.
     #[inline(always)]
     pub(super) fn schedule(&self, packet: usize) -> &Schedule<B> {
         self.schedules[packet % LOCKSTEP]
@@ -33,7 +35,8 @@ impl<'a, V: Copy, const SAME: bool, const B: usize> Keys<'a, V, SAME, B> {
 }
 
 impl<V: Copy> Keys<'_, V, true> {
-    /// A copy whose round keys the compiler reads from memory again, instead of holding them in registers.
+    /// Returns a copy whose round keys the compiler reloads from memory instead of holding them in
+    /// registers.
     #[inline(always)]
     pub(super) fn read_anew(&self) -> Self {
         let [schedule, ..] = self.schedules;

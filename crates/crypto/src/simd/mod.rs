@@ -1,21 +1,27 @@
-//! AES-GCM by the processor's own instructions, one, two or four blocks each; `chacha` and `composed` have the ciphers
-//! that work on several packets side by side.
+//! SIMD kernels for x86-64. AES-GCM processes one, two or four blocks per instruction. The `chacha`
+//! and `composed` modules implement ChaCha20-Poly1305 and AES-CBC with HMAC on several packets in
+//! parallel.
 //!
 //! ```text
-//!   jobs ─┬─ burst ─┬─ wide: 512 bits (AVX-512) ──┬─ short packets of like size in lockstep
-//!         │         └─ narrow: 256 bits (AVX2) ───┴─ all others one after the other
-//!         └─ single: 128 bits (AES-NI) ───────────── one after the other
+//!   jobs ─┬─ burst ─┬─ wide: 512 bits (AVX-512) ──┬─ short packets of similar size, four at once
+//!         │         └─ narrow: 256 bits (AVX2) ───┴─ all other packets, one by one
+//!         └─ single: 128 bits (AES-NI) ───────────── one by one
 //! ```
 //!
-//! The only module of this crate with `unsafe` code: in `abreast`, `assembly`, `blocks`, `schedule`, `words`, the `rounds` and the `vector` modules
-//! (assembly on registers and round keys, prefetching, loads and stores whose extent a slice or an array proves), in
-//! `composed::encrypt` and `composed::wide_cbc` (packets side by side, each taken out of its job, by the addresses of their blocks), and
-//! where code with these instructions is called from code without: an [`OwnKey`] cannot be made on a processor that
-//! lacks one of those of its width. Unit tests have `emulation` besides, with `unsafe` code of its own: by it they run
-//! the kernels for VAES on every processor that has vectors as wide.
+//! This is the only module of the crate with `unsafe` code, which is used for:
 //!
-//! Constant time: no branch and no address depends on keys or data, only on lengths and on which
-//! packets share a key. What was left in registers and on the stack is not wiped.
+//! * Inline assembly on registers and round keys, prefetching, and loads and stores whose bounds
+//!   come from a slice or an array (`abreast`, `assembly`, `blocks`, `schedule`, `words`, and the
+//!   `rounds` and `vector` modules).
+//! * Raw pointers to the blocks of packets that were moved out of their jobs (`composed::encrypt`
+//!   and `composed::wide_cbc`).
+//! * Calls into functions with target features. An [`OwnKey`] cannot be created on a CPU that lacks
+//!   an instruction of its vector width.
+//! * The test-only `emulation` module, which runs the VAES kernels on any CPU with wide enough
+//!   vectors.
+//!
+//! The kernels run in constant time: no branch or address depends on keys or data, only on lengths
+//! and on which packets share a key. Values left in registers and on the stack are not wiped.
 #![allow(unsafe_code, reason = "vector instructions; each block says why it is sound")]
 
 mod abreast;
@@ -49,13 +55,13 @@ pub(crate) use width::{HalfKey, Key, Narrow, Single, Wide, Width};
 
 use crate::Level;
 
-/// Runs every job in place.
+/// Processes every job in place.
 ///
-/// The first key that is for vectors decides how wide they are: a process expands all for one level.
-/// Jobs with keys of another are run all the same, one by one.
+/// The first SIMD AES-GCM key determines the vector width, because a process expands all keys for
+/// one level. Jobs with keys for another level still work, but run one by one.
 pub(crate) fn run<'k, J: Keyed<'k>>(jobs: &mut [J]) {
     match jobs.iter().map(|job| job.key().level()).find(|level| *level != Level::Portable) {
-        // SAFETY: there is a key of this width, so the instructions are there.
+        // SAFETY: the key can only be created on a CPU that supports the required instructions.
         Some(Level::Vaes512) => unsafe { wide::run(jobs) },
         // SAFETY: as above.
         Some(Level::Vaes256) => unsafe { narrow::run(jobs) },

@@ -1,4 +1,4 @@
-//! A key of AES-GCM as an SA keeps it.
+//! The owned AES-GCM key that an SA stores.
 
 use super::schedule::{HalfSchedule, Schedule, Size};
 use super::wide::halves::Unfolded;
@@ -6,27 +6,29 @@ use super::width::{HalfKey, Key, Lanes, Narrow, Single, Wide, Width};
 use crate::Level;
 use crate::algorithm::{AeadAlgorithm, NONCE_LEN, TAG_LEN};
 
-/// An expanded key, and the proof that this processor has the instructions of its width. No longer than two
-/// words, so that an SA's handle lies in one line with the rest of what each packet needs.
+/// An expanded AES-GCM key. It can only be created on a CPU that supports the instructions of its
+/// vector width. It is at most two words long, so that it shares a cache line with the other
+/// per-packet state of an SA.
 pub(crate) struct OwnKey(Kept);
 
 enum Kept {
     Wide(Size, Box<Schedule>),
     Narrow(Size, Box<Schedule>),
     Single(Size, Box<Schedule>),
-    /// For wide vectors.
+    /// A half-size schedule, for the 512-bit kernels only.
     Half(Size, Box<HalfSchedule>),
 }
 
 impl OwnKey {
-    /// Expands a key of the algorithm's length; `None` without the instructions, or for what is not
-    /// AES-GCM.
+    /// Expands a key. Returns `None` if the algorithm is not AES-GCM, the key length is wrong, or
+    /// the CPU lacks the instructions.
     pub(crate) fn new<W: Width>(algorithm: AeadAlgorithm, key: &[u8]) -> Option<Self> {
         if key.len() != algorithm.key_len() || !W::is_available() {
             return None;
         }
         let size = Size::of(algorithm)?;
-        // SAFETY: the instructions were just found to be there; every width has these.
+        // SAFETY: CPU support was checked above, and every width includes the instructions that
+        // this call needs.
         let schedule = unsafe { Schedule::new(key) };
         Some(Self(match W::LANES {
             Lanes::Wide => Kept::Wide(size, schedule),
@@ -35,28 +37,31 @@ impl OwnKey {
         }))
     }
 
-    /// Keeps half of it, if it is for wide vectors: narrower ones take too long to work out the rest.
+    /// Drops the higher powers of H to halve the size of a key for the 512-bit kernels. Other keys
+    /// are unchanged, because narrower kernels would take too long to recompute the powers.
     pub(crate) fn halve(&mut self) {
         if let Kept::Wide(size, schedule) = &self.0 {
             self.0 = Kept::Half(*size, schedule.half().copy());
         }
     }
 
-    /// The key as the kernels of a width take it, if it is whole and for them.
+    /// Returns the key for the kernels of width `W`, if it was expanded for them and has not been
+    /// halved.
     #[inline(always)]
     pub(crate) fn of<W: Width>(&self) -> Option<Key<'_, W>> {
         match (&self.0, W::LANES) {
             (Kept::Wide(size, schedule), Lanes::Wide)
             | (Kept::Narrow(size, schedule), Lanes::Narrow)
             | (Kept::Single(size, schedule), Lanes::Single) => {
-                // SAFETY: this key was made, so the instructions of its width are there.
+                // SAFETY: the key can only be created on a CPU that supports the required
+                // instructions.
                 Some(unsafe { Key::new(*size, schedule) })
             }
             _ => None,
         }
     }
 
-    /// The key, if half of it is kept.
+    /// Returns the key if it has been halved.
     #[inline(always)]
     pub(crate) fn half(&self) -> Option<HalfKey<'_>> {
         match &self.0 {
@@ -65,7 +70,7 @@ impl OwnKey {
         }
     }
 
-    /// The level it was expanded for.
+    /// Returns the level that the key was expanded for.
     pub(crate) const fn level(&self) -> Level {
         match self.0 {
             Kept::Wide(..) | Kept::Half(..) => Level::Vaes512,
@@ -74,7 +79,7 @@ impl OwnKey {
         }
     }
 
-    /// What it is for.
+    /// Returns the algorithm that the key is for.
     pub(crate) const fn algorithm(&self) -> AeadAlgorithm {
         let (Kept::Wide(size, _)
         | Kept::Narrow(size, _)
@@ -87,8 +92,10 @@ impl OwnKey {
         }
     }
 
-    /// Encrypts or, unless `seals`, decrypts in place, and returns the tag that belongs to the packet. A plaintext is
-    /// not to be used before that is what its packet has. The caller keeps to GCM's longest length.
+    /// Encrypts in place if `seals` is set, and otherwise decrypts. Returns the computed tag.
+    ///
+    /// The caller must verify the tag before using the plaintext, and must observe GCM's length
+    /// limit.
     pub(crate) fn run(
         &self,
         seals: bool,
@@ -98,7 +105,8 @@ impl OwnKey {
     ) -> [u8; TAG_LEN] {
         match &self.0 {
             Kept::Wide(size, it) => {
-                // SAFETY: this key was made, so the instructions of its width are there.
+                // SAFETY: the key can only be created on a CPU that supports the required
+                // instructions.
                 unsafe { Key::<Wide>::new(*size, it) }.run(seals, nonce, aad, data)
             }
             Kept::Narrow(size, it) => {
@@ -118,7 +126,7 @@ impl OwnKey {
         }
     }
 
-    /// Has the part that a short packet needs brought nearer, for kernels that run some microseconds later.
+    /// Prefetches the part of the key that a short packet needs, for use a few microseconds later.
     #[inline]
     pub(crate) fn approach(&self) {
         let (size, half) = match &self.0 {

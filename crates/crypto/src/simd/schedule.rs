@@ -1,4 +1,4 @@
-//! What a key is expanded to: powers of GHASH's subkey and AES round keys, wiped when dropped.
+//! The AES-GCM key schedule: powers of the GHASH key H and the AES round keys, wiped when dropped.
 
 use std::arch::x86_64::*;
 
@@ -9,7 +9,7 @@ use super::blocks::{
 };
 use crate::algorithm::AeadAlgorithm;
 
-/// Which AES a key is for.
+/// An AES key size.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Size {
     Aes128,
@@ -18,10 +18,10 @@ pub(crate) enum Size {
 }
 
 impl Size {
-    /// How many there are.
+    /// The number of key sizes.
     pub(super) const COUNT: usize = 3;
 
-    /// Round keys that AES has.
+    /// Returns the number of AES round keys.
     pub(super) const fn round_keys(self) -> usize {
         match self {
             Self::Aes128 => 11,
@@ -40,68 +40,69 @@ impl Size {
     }
 }
 
-/// Powers of H kept. Packets up to 512 octets are reduced once, longer ones once every 512 octets, and
-/// the table takes eight cache lines.
+/// The number of precomputed powers of H, which take eight cache lines. GHASH needs one reduction
+/// for every 512 bytes.
 pub(super) const POWERS: usize = 32;
-/// Those of a [`HalfSchedule`]: enough for 96 octets.
+/// The number of powers in a [`HalfSchedule`], enough for 96 bytes of data.
 pub(super) const HALF_POWERS: usize = 8;
-/// Round keys of AES-256.
+/// The number of round keys of AES-256.
 const ROUND_KEYS_MAX: usize = 15;
-/// Round keys of any AES; of the shorter ones the last are not used.
+/// The round keys for any AES key size. Shorter keys leave the last entries unused.
 pub(super) type RoundKeys = [[u8; 16]; ROUND_KEYS_MAX];
-/// Blocks of a cache line.
+/// The number of blocks per cache line.
 const LINE: usize = 4;
 type Line = [[u8; 16]; LINE];
-/// Blocks of the table, a whole number of cache lines.
+/// The number of blocks in a full schedule, which fills a whole number of cache lines.
 pub(super) const BLOCKS: usize = POWERS + ROUND_KEYS_MAX + 1;
 
-/// An expanded key: H^32 down to H^1, and behind them the round keys. A short packet needs the last
-/// powers and the round keys, which lie side by side.
+/// An expanded key: H^32 down to H^1, followed by the round keys. A short packet needs only the
+/// lowest powers and the round keys, which are adjacent.
 #[repr(C, align(64))]
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub(super) struct Schedule<const B: usize = BLOCKS> {
     blocks: [[u8; 16]; B],
 }
 
-/// The second half of a [`Schedule`], of which the first can be worked out.
+/// The second half of a [`Schedule`]. The first half can be recomputed from it.
 pub(super) type HalfSchedule = Schedule<{ BLOCKS / 2 }>;
 
 const _: () = assert!(POWERS - HALF_POWERS == BLOCKS / 2 && (BLOCKS / 2).is_multiple_of(LINE));
 
 impl<const B: usize> Schedule<B> {
-    /// How many it has.
+    /// The number of powers of H in this schedule.
     const POWERS: usize = B - (BLOCKS - POWERS);
 
-    /// Round key `round`, 0 to 14.
+    /// Returns round key `round`, from 0 to 14.
     #[inline(always)]
     pub(super) fn round_key(&self, round: usize) -> &[u8; 16] {
         &self.blocks[Self::POWERS + round.min(ROUND_KEYS_MAX)]
     }
 
-    /// All round keys.
+    /// Returns all round keys.
     #[inline(always)]
     pub(super) fn round_keys(&self) -> &RoundKeys {
         self.blocks[Self::POWERS..].first_chunk().unwrap_or_else(|| unreachable!())
     }
 
-    /// H^`exponent` and what follows it, falling, in so many blocks: what is behind H^1 is not to be
-    /// multiplied with anything but zero.
+    /// Returns `N` blocks of descending powers, starting at H^`exponent`. Any blocks after H^1 are
+    /// not powers, and must only be multiplied by zero.
     #[inline(always)]
     pub(super) fn powers_from<const N: usize>(&self, exponent: usize) -> &[[u8; 16]; N] {
         const { assert!(N <= B - Self::POWERS) };
-        // In range whatever the exponent is, which the compiler sees.
+        // The modulo lets the compiler prove that the index is in range for any exponent.
         let from = Self::POWERS.wrapping_sub(exponent) % Self::POWERS;
         self.blocks[from..].first_chunk().unwrap_or_else(|| unreachable!())
     }
 
-    /// H^`exponent`, from 1 to as many as it has.
+    /// Returns H^`exponent`. The exponent must be between 1 and the number of stored powers.
     #[inline(always)]
     pub(super) fn power(&self, exponent: usize) -> &[u8; 16] {
         let [power] = self.powers_from::<1>(exponent);
         power
     }
 
-    /// This schedule, whose round keys the compiler reads from memory again, instead of holding them in registers.
+    /// Returns this schedule in a way that makes the compiler reload its round keys instead of
+    /// holding them in registers.
     #[inline(always)]
     pub(super) fn read_anew(&self) -> &Self {
         read_anew(self)
@@ -109,14 +110,15 @@ impl<const B: usize> Schedule<B> {
 }
 
 impl HalfSchedule {
-    /// The same in a place of its own.
+    /// Copies the schedule into its own heap allocation.
     pub(super) fn copy(&self) -> Box<Self> {
         let mut copy = Box::new(Self { blocks: [[0; 16]; BLOCKS / 2] });
         copy.blocks.copy_from_slice(&self.blocks);
         copy
     }
 
-    /// Asks for what a short packet will need some time later: two lines of powers, and the round keys.
+    /// Prefetches the data for a short packet into the L2 cache: two cache lines of powers, and the
+    /// round keys.
     #[inline]
     pub(super) fn approach(&self, size: Size) {
         ask_for_later(self, 5);
@@ -125,7 +127,8 @@ impl HalfSchedule {
         }
     }
 
-    /// Asks for all that a key of this size has, which is what a packet of up to six blocks needs.
+    /// Prefetches all powers and the round keys for this key size into the L1 cache. This covers
+    /// packets of up to six blocks.
     #[inline(always)]
     pub(super) fn prefetch(&self, size: Size) {
         ask_for(self, 5);
@@ -136,13 +139,13 @@ impl HalfSchedule {
 }
 
 impl Schedule {
-    /// No key.
+    /// An all-zero schedule.
     pub(super) const ZERO: Self = Self { blocks: [[0; 16]; BLOCKS] };
 
-    /// Expands a key of 16, 24 or 32 octets; of others, nothing useful comes out.
+    /// Expands a key of 16, 24 or 32 bytes. The caller must check the length.
     #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     pub(super) fn new(key: &[u8]) -> Box<Self> {
-        // In its place from the beginning: a move would leave a copy behind.
+        // The key is written directly to the heap, because a move would leave an unwiped copy.
         let mut schedule = Box::new(Self::ZERO);
         let rounds = key.len() / 4 + 6;
         if let Some(round_keys) = schedule.blocks.get_mut(POWERS..) {
@@ -157,32 +160,34 @@ impl Schedule {
         schedule
     }
 
-    /// Its second half.
+    /// Returns the second half of the schedule.
     #[inline(always)]
     pub(super) fn half(&self) -> &HalfSchedule {
-        // SAFETY: a half is these blocks and nothing else, and they begin at a multiple of 64 octets.
+        // SAFETY: a `HalfSchedule` consists of exactly these blocks, and they are 64-byte aligned.
         unsafe { &*self.blocks[BLOCKS / 2..].as_ptr().cast() }
     }
 
-    /// Makes that of a key of this size its second half. The first stays as it is.
+    /// Copies `half`, for a key of this size, into the second half of the schedule. The first half
+    /// is unchanged.
     #[inline(always)]
     pub(super) fn take_half(&mut self, half: &HalfSchedule, size: Size) {
         const LAST: usize = BLOCKS / 2 - LINE;
         self.blocks[BLOCKS / 2..][..LAST].copy_from_slice(&half.blocks[..LAST]);
-        // AES-128 has no round key in the last line, which nobody has asked for.
+        // AES-128 has no round key in the last cache line, which has therefore not been prefetched.
         if size != Size::Aes128 {
             self.blocks[BLOCKS - LINE..].copy_from_slice(&half.blocks[LAST..]);
         }
     }
 
-    /// The places of H^(2 `count`) down to H^(`count` + 1), and H^`count` down to H^1 by lines.
+    /// Returns the slots for H^(2 `count`) down to H^(`count` + 1), and the existing powers
+    /// H^`count` down to H^1 as cache lines.
     #[inline(always)]
     pub(super) fn powers_to_double(&mut self, count: usize) -> (&mut [[u8; 16]], &[Line]) {
         let (higher, lower) = self.blocks[POWERS - 2 * count..POWERS].split_at_mut(count);
         (higher, lower.as_chunks().0)
     }
 
-    /// The key of GHASH, the zero block encrypted, times x.
+    /// Returns the GHASH key (the encrypted zero block) multiplied by x.
     #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn subkey(&self, rounds: usize) -> __m128i {
         let mut block = load_block(self.round_key(0));
@@ -190,7 +195,7 @@ impl Schedule {
             block = _mm_aesenc_si128(block, load_block(self.round_key(round)));
         }
         block = reverse_block(_mm_aesenclast_si128(block, load_block(self.round_key(rounds))));
-        // Doubled without a branch: the bit that is shifted out of the upper half comes back as the
+        // Multiply by x without a branch. If a bit is shifted out of the upper half, add the
         // polynomial.
         let carries = _mm_srli_epi64::<63>(block);
         let crossed = _mm_slli_si128::<8>(carries);
@@ -201,30 +206,30 @@ impl Schedule {
         _mm_xor_si128(doubled, _mm_and_si128(minus, polynomial))
     }
 
-    /// Asks for what a packet with so many blocks of data will need.
+    /// Prefetches the powers and round keys that a packet of `blocks` data blocks needs.
     #[inline]
     pub(super) fn prefetch(&self, blocks: usize, size: Size) {
-        // From the power of the first block, two more than there are blocks of data, to the last round key.
+        // The range runs from H^(`blocks` + 2), for the first GHASH block, to the last round key.
         let first = POWERS.saturating_sub(blocks + 2) / LINE * LINE;
         self.lines(first, size).for_each(|line| ask_for(line, 1));
     }
 
-    /// The first block of each cache line from this block on to the last round key.
+    /// Returns the first block of each cache line, from block `first` to the last round key.
     #[inline(always)]
     fn lines(&self, first: usize, size: Size) -> impl Iterator<Item = &[u8; 16]> {
         self.blocks[first..POWERS + size.round_keys()].iter().step_by(LINE)
     }
 }
 
-/// The power of H for the first of so many blocks that are left, when the sum begins anew: the last
-/// ones are summed up to the end, and before that as many groups as there are powers for, as long as
-/// more than the lengths is left.
+/// Returns the power of H that starts a new GHASH sum when `blocks` blocks are left. If the table
+/// covers them all, the sum runs to the end. Otherwise it covers as many whole groups as the table
+/// allows, while leaving more than just the lengths block.
 #[inline]
 pub(super) fn power_of_next(blocks: usize, group: usize) -> usize {
     if blocks <= POWERS { blocks } else { POWERS.min((blocks - 2) / group * group) }
 }
 
-/// The key schedule of FIPS 197, section 5.2, for keys of 16, 24 and 32 octets.
+/// Runs the AES key expansion (FIPS 197, section 5.2) for a key of 16, 24 or 32 bytes.
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn expand(key: &[u8], rounds: usize, round_keys: &mut [[u8; 16]]) {
     let mut words = [0_u32; 4 * ROUND_KEYS_MAX];
@@ -237,7 +242,7 @@ pub(super) fn expand(key: &[u8], rounds: usize, round_keys: &mut [[u8; 16]]) {
         let mut word = words[index - 1];
         if index % key_words == 0 {
             word = substituted(word.rotate_right(8)) ^ constant;
-            // Doubled in AES's field.
+            // Multiply by two in AES's field.
             constant = (constant << 1) ^ if constant & 0x80 == 0 { 0 } else { 0x11B };
         } else if key_words > 6 && index % key_words == 4 {
             word = substituted(word);
@@ -252,8 +257,8 @@ pub(super) fn expand(key: &[u8], rounds: usize, round_keys: &mut [[u8; 16]]) {
     words.zeroize();
 }
 
-/// AES's substitution of each octet of a word. In a block of four equal columns the rotation of the
-/// rows changes nothing, so that a last round under a zero key substitutes only.
+/// Applies the AES S-box to each byte of a word. `ShiftRows` does not change a block of four equal
+/// columns, so a last round with a zero key only substitutes bytes.
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 fn substituted(word: u32) -> u32 {
     let block = _mm_set1_epi32(word.cast_signed());

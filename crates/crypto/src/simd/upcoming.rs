@@ -1,23 +1,27 @@
-//! Prefetches the data of the packets that a burst processes next, because a NIC leaves frames outside the core's caches.
+//! Prefetches the data of the packets that a burst processes next, because a NIC leaves frames
+//! outside the core's caches.
 //!
-//! A core has room for about a dozen prefetches in flight, and stalls on further ones. So only the head of a packet is
-//! prefetched at once. The kernel of an earlier long packet fetches the rest, a few lines with each group of blocks. For
-//! uncached packets of 1420 bytes on Zen 4, that takes 30% fewer cycles than prefetching all lines at once.
+//! A core has room for about a dozen prefetches in flight, and stalls on further ones. So only the
+//! head of a packet is prefetched at once. The kernel of an earlier long packet fetches the rest, a
+//! few lines with each group of blocks. For uncached packets of 1420 bytes on Zen 4, that takes 30%
+//! fewer cycles than prefetching all lines at once.
 
 use super::blocks::ask_for;
 
 const LINE: usize = 64;
 
-/// The caller has read the start of a packet already, for its headers.
+/// The length of the start of a packet that is already cached, because the caller has read the
+/// headers.
 const HEADERS_LEN: usize = LINE;
 
-/// The most lines that are prefetched at once.
+/// The maximum number of cache lines that are prefetched at once.
 const LINES_AT_ONCE: usize = 10;
 
 /// The end of the part that [`prefetch_head`] covers.
 const HEAD_LEN: usize = HEADERS_LEN + LINES_AT_ONCE * LINE;
 
-/// Prefetches the head of a packet, unless it is so short that it came with its headers.
+/// Prefetches the head of a packet, unless the packet is so short that it was loaded with its
+/// headers.
 #[inline(always)]
 pub(super) fn prefetch_head(data: &[u8]) {
     if let Some(rest) = data.get(HEADERS_LEN..).filter(|rest| rest.len() > LINE) {
@@ -38,13 +42,15 @@ fn prefetch_some(data: &[u8]) {
 pub(super) struct Upcoming(*const u8);
 
 impl Upcoming {
-    /// Returns an address for which prefetching does no harm: the `data` that the kernel is about to read anyway.
+    /// Returns an address for which prefetching does no harm: the `data` that the kernel is about
+    /// to read anyway.
     #[inline(always)]
     pub(super) const fn none(data: &[u8]) -> Self {
         Self(data.as_ptr())
     }
 
-    /// Arranges for the part of a `later` packet behind its head to be fetched while `data` is processed.
+    /// Arranges for the part of a `later` packet after its head to be prefetched while `data` is
+    /// processed.
     #[inline(always)]
     pub(super) fn during(data: &[u8], later: Option<&[u8]>) -> Self {
         match later.and_then(|later| later.get(HEAD_LEN..)) {

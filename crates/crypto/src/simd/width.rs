@@ -1,11 +1,11 @@
-//! Widths of vectors: what the kernels of each have in common, and the keys that only they take.
+//! The vector widths, the interface that their AES-GCM kernels share, and their key types.
 
 use std::marker::PhantomData;
 
 use super::schedule::{HalfSchedule, Schedule, Size};
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
 
-/// Which kernels a key is for.
+/// The vector width that a key was expanded for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lanes {
     Wide,
@@ -22,15 +22,15 @@ pub(crate) struct Narrow;
 /// Vectors of 128 bits.
 pub(crate) struct Single;
 
-/// Kernels of one width of vector.
+/// The AES-GCM kernels for one vector width.
 pub(crate) trait Width: Sized {
-    /// Which they are.
+    /// The width as a run-time value.
     const LANES: Lanes;
 
-    /// Whether this processor has the instructions and the system saves the registers.
+    /// Returns whether the CPU has the instructions and the operating system saves the registers.
     fn is_available() -> bool;
 
-    /// Encrypts or, unless `seals`, decrypts in place; returns the tag that belongs to the packet.
+    /// Encrypts in place if `seals` is set, and otherwise decrypts. Returns the computed tag.
     ///
     /// # Safety
     /// The instructions must be [available](Self::is_available).
@@ -43,8 +43,8 @@ pub(crate) trait Width: Sized {
     ) -> [u8; TAG_LEN];
 }
 
-/// Whether VAES and VPCLMULQDQ are there: AES and carry-less products of more than one block. Tests have them
-/// everywhere.
+/// Returns whether the CPU supports VAES and VPCLMULQDQ, the multi-block forms of AES and
+/// carry-less multiplication. Unit tests emulate them if they are missing.
 pub(super) fn has_vector_aes() -> bool {
     let has = std::arch::is_x86_feature_detected!("vaes")
         && std::arch::is_x86_feature_detected!("vpclmulqdq");
@@ -53,15 +53,16 @@ pub(super) fn has_vector_aes() -> bool {
     has
 }
 
-/// An expanded key as the kernels of a width take it: there is none unless the processor has their
-/// instructions.
+/// A borrowed key schedule for the kernels of width `W`. It can only exist on a CPU that supports
+/// their instructions.
 pub(crate) struct Key<'a, W> {
     pub(super) size: Size,
     pub(super) schedule: &'a Schedule,
     width: PhantomData<W>,
 }
 
-/// Half of a key for [`Wide`] kernels: there is none unless the processor has their instructions.
+/// A borrowed half-size key schedule for the [`Wide`] kernels. It can only exist on a CPU that
+/// supports their instructions.
 #[derive(Clone, Copy)]
 pub(crate) struct HalfKey<'a> {
     pub(super) size: Size,
@@ -69,10 +70,10 @@ pub(crate) struct HalfKey<'a> {
 }
 
 impl<'a, W> Key<'a, W> {
-    /// A key for the kernels of this width.
+    /// Creates a key for the kernels of width `W`.
     ///
     /// # Safety
-    /// Their instructions must be [available](Width::is_available).
+    /// The instructions of the width must be [available](Width::is_available).
     #[inline(always)]
     pub(super) const unsafe fn new(size: Size, schedule: &'a Schedule) -> Self {
         Self { size, schedule, width: PhantomData }
@@ -88,7 +89,7 @@ impl<W: Width> Key<'_, W> {
         aad: &[u8],
         data: &mut [u8],
     ) -> [u8; TAG_LEN] {
-        // SAFETY: this key was made, so the instructions are there.
+        // SAFETY: the key can only be created on a CPU that supports the required instructions.
         unsafe { W::run(seals, self, nonce, aad, data) }
     }
 }

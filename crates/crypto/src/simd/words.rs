@@ -1,22 +1,22 @@
-//! Vectors of eight words of 32 bits, one for each of eight lanes.
+//! Helpers for vectors of eight 32-bit words, one per lane.
 
 use std::arch::x86_64::*;
 
 #[inline]
 #[target_feature(enable = "avx2")]
 pub(super) fn load_words(from: &[u32; 8]) -> __m256i {
-    // SAFETY: the reference covers the 32 octets read, and the load takes any alignment.
+    // SAFETY: the reference covers the 32 bytes read, and the load needs no alignment.
     unsafe { _mm256_loadu_si256(from.as_ptr().cast()) }
 }
 
 #[inline]
 #[target_feature(enable = "avx2")]
 pub(super) fn store_words(into: &mut [u32; 8], words: __m256i) {
-    // SAFETY: the reference covers the 32 octets written, and the store takes any alignment.
+    // SAFETY: the reference covers the 32 bytes written, and the store needs no alignment.
     unsafe { _mm256_storeu_si256(into.as_mut_ptr().cast(), words) }
 }
 
-/// Rows become columns.
+/// Transposes an 8×8 matrix of 32-bit words.
 #[inline]
 #[target_feature(enable = "avx2")]
 pub(super) fn transpose([a, b, c, d, e, f, g, h]: [__m256i; 8]) -> [__m256i; 8] {

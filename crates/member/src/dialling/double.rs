@@ -1,4 +1,5 @@
-//! Decides what happens when a connection has two IKE SAs with one peer, as after both sides initiated at once.
+//! Decides what happens when a connection has two IKE SAs with one peer, as after both sides
+//! initiated at once.
 //!
 //! ```text
 //!   two IKE SAs --> check the liveness of both --> after 5 s, close one --> the peer initiates again: one round
@@ -16,12 +17,14 @@ pub(super) enum Action {
     Close(IkeSpi),
 }
 
-/// The duplicate IKE SAs of one connection, and their history. It is not replicated: a new owner counts again.
+/// The duplicate IKE SAs of one connection, and their history. It is not replicated: a new owner
+/// counts again.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Doubles {
     /// The present pair, and when it was first seen.
     seen: Option<(Double, Nanos)>,
-    /// The number of IKE SAs that there were when a working one was last closed, until there are as many again.
+    /// The number of IKE SAs that there were when a working one was last closed, until there are as
+    /// many again.
     closed_at_count: Option<usize>,
     /// How often the peer has replaced an IKE SA that was closed here.
     rounds: u32,
@@ -31,7 +34,8 @@ pub(super) struct Doubles {
 }
 
 impl Doubles {
-    /// Takes the present pair, if there is one. `has_answered` returns whether an IKE SA was heard after a given time.
+    /// Takes the present pair, if there is one. `has_answered` returns whether an IKE SA was heard
+    /// after a given time.
     pub(super) fn look(
         &mut self,
         now: Nanos,
@@ -70,8 +74,8 @@ impl Doubles {
         }
     }
 
-    /// Notes that this side initiates. The next pair then comes from both sides initiating at once, as at every
-    /// break-before-make reauthentication, and is not the peer's answer to our Delete.
+    /// Notes that this side initiates. The next pair then comes from both sides initiating at once,
+    /// as at every break-before-make reauthentication, and is not the peer's answer to our Delete.
     pub(super) const fn note_initiation(&mut self) {
         self.closed_at_count = None;
     }
@@ -86,7 +90,8 @@ impl Doubles {
 mod tests {
     use super::*;
 
-    /// Shows a new pair among `count` IKE SAs for 5 s, and then none. Returns whether one of the pair was closed.
+    /// Shows a new pair among `count` IKE SAs for 5 s, and then none. Returns whether one of the
+    /// pair was closed.
     fn closes(doubles: &mut Doubles, at_s: u64, count: usize, both_answer: bool) -> bool {
         let double = Double { keep: IkeSpi(0), close: IkeSpi(at_s), count };
         let has_answered = |ike, _| both_answer || ike == double.keep;

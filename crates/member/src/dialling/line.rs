@@ -1,12 +1,12 @@
-//! One connection that may be begun here: when it is, where to, and what came of it. No member, no IKE: what is seen
-//! goes in, and what to do comes out.
+//! The initiator state machine of one connection: when to initiate, to which address, and when to
+//! retry. It takes observations and returns decisions, without calling the member or IKE.
 //!
 //! ```text
-//!                 start = now, traffic, operator                     an IKE SA stands
-//!   Down{next} --------------------------------> Dialling ---------------------------------> Up
-//!      ^  ^                                         |                                        |
-//!      |  '--- later and later, with jitter --------'                                        |
-//!      '--- gone: at once, or as after a failure when it did not stand for long -------------'
+//!                 start = now, traffic, operator                   IKE SA established
+//!   Down{next} --------------------------------> Dialling --------------------------------> Up
+//!      ^  ^                                         |                                       |
+//!      |  '--- failed: back off, with jitter -------'                                       |
+//!      '--- lost: retry at once, or back off if the IKE SA was short-lived -----------------'
 //! ```
 
 use super::double::Doubles;
@@ -16,51 +16,53 @@ use holdfast_ike::{Connection, ConnectionState, Refusal, Start};
 use holdfast_packet::Nanos;
 use std::net::IpAddr;
 
-/// How a connection is that may be begun here.
+/// The state of a connection that the gateway can initiate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DialState {
-    /// There is none.
+    /// No IKE SA exists.
     Down {
-        /// When it is begun next; `None` while nothing asks for it.
+        /// The time of the next attempt; `None` while nothing triggers the connection.
         next: Option<Nanos>,
     },
-    /// It is being begun.
+    /// The connection is being initiated.
     Dialling {
-        /// Since when; after a takeover since then.
+        /// The start of the attempt, or the time of a later failover.
         since: Nanos,
     },
-    /// It stands, whoever began it.
+    /// The connection is established, by either side.
     Up {
-        /// Since when; after a takeover since then.
+        /// The time of establishment, or of a later failover.
         since: Nanos,
     },
 }
 
-/// One connection.
+/// The initiator state of one connection.
 #[derive(Debug, Clone)]
 pub(super) struct Line {
     pub(super) start: Start,
     addresses: Vec<IpAddr>,
     state: DialState,
-    /// Attempts in a row that failed.
+    /// The number of consecutive failed attempts.
     failures: u32,
-    /// Attempts that traffic or an operator has asked for.
+    /// The remaining attempts requested by traffic or an operator.
     ordered: u32,
     refusal: Option<Refusal>,
-    /// When the peer was asked last for the Child SAs that are missing, and how often since the connection stands.
+    /// The time of the last request for missing Child SAs, and the number of requests since the
+    /// connection came up.
     completed: Option<(Nanos, u32)>,
-    /// Since when its IKE SA has no Child SA.
+    /// The time since which the IKE SA has had no Child SA.
     bare_since: Option<Nanos>,
-    /// The number of IKE SAs without a Child SA that were closed since the connection last worked, and when the last
-    /// one was.
+    /// The number of IKE SAs without a Child SA that were closed since the connection last worked,
+    /// and when the last one was.
     bare_closed: (u32, Nanos),
     pub(super) doubles: Doubles,
-    /// Spreads the attempts.
+    /// The seed for the retry jitter.
     seed: u64,
 }
 
 impl Line {
-    /// A connection that is down, if it says where its peer is. The seed is to be another one for each.
+    /// Creates a connection in the down state, or returns `None` if it has no peer address. Each
+    /// connection needs a different seed.
     pub(super) fn of(now: Nanos, connection: &Connection, seed: u64) -> Option<Self> {
         let addresses = connection.remote_addresses.clone();
         (!addresses.is_empty()).then_some(Self {
@@ -78,7 +80,7 @@ impl Line {
         })
     }
 
-    /// The same connection had other settings: what it does goes on, and failures count no more.
+    /// Takes over the state from before a configuration change, but resets the failure count.
     pub(super) fn succeeding(self, before: Option<&Self>) -> Self {
         let Some(before) = before else { return self };
         let state = match before.state {
@@ -88,7 +90,7 @@ impl Line {
         Self { state, ordered: before.ordered, doubles: before.doubles.clone(), ..self }
     }
 
-    /// How it is.
+    /// Returns the connection's state.
     pub(super) fn state(&self) -> DialState {
         match self.state {
             DialState::Down { .. } if !self.is_wanted() => DialState::Down { next: None },
@@ -96,17 +98,17 @@ impl Line {
         }
     }
 
-    /// Why the last attempt failed, while nothing better is known.
+    /// Returns the reason why the last attempt failed, unless the connection has come up since.
     pub(super) const fn refusal(&self) -> Option<Refusal> {
         self.refusal
     }
 
-    /// Whether an attempt is still to come, or under way, of those that somebody asked for.
+    /// Returns whether a requested attempt is pending or in progress.
     pub(super) const fn is_ordered(&self) -> bool {
         self.ordered > 0
     }
 
-    /// Where the next attempt goes.
+    /// Returns the peer address for the next attempt.
     pub(super) fn address(&self) -> Option<IpAddr> {
         let addresses = self.addresses.len().max(1);
         let place = usize::try_from(self.failures).unwrap_or(0) % addresses;
@@ -117,7 +119,8 @@ impl Line {
         self.start == Start::Now || self.is_ordered()
     }
 
-    /// An operator wants it up: at once, at every address from the first on.
+    /// Handles an operator's start request: tries each address immediately, starting with the
+    /// first.
     pub(super) fn order(&mut self, now: Nanos) {
         self.ordered = self.all_addresses();
         if let DialState::Down { next } = &mut self.state {
@@ -125,7 +128,7 @@ impl Line {
         }
     }
 
-    /// There is traffic for it. A peer that did not answer is not asked sooner for that.
+    /// Triggers an on-demand connection. Traffic does not shorten the backoff.
     pub(super) fn note_traffic(&mut self) {
         if self.start == Start::OnTraffic && !matches!(self.state, DialState::Up { .. }) {
             self.ordered = self.ordered.max(self.all_addresses());
@@ -136,7 +139,7 @@ impl Line {
         u32::try_from(self.addresses.len()).unwrap_or(u32::MAX)
     }
 
-    /// Takes in how the connection is, and tells whether to begin it now.
+    /// Updates the state from IKE's view of the connection. Returns whether to initiate now.
     pub(super) fn look(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         if seen.ike.is_some() {
             match self.state {
@@ -161,14 +164,15 @@ impl Line {
                 (self.state, self.failures) = (DialState::Down { next: Some(now) }, 0);
             }
             DialState::Up { .. } => self.wait(now),
-            // IKE was loaded anew, or the connection changed meanwhile.
+            // IKE was reloaded, or the connection's configuration changed.
             DialState::Dialling { .. } => self.state = DialState::Down { next: Some(now) },
             DialState::Down { .. } => {}
         }
         self.due().is_some_and(|due| due <= now)
     }
 
-    /// Whether the peer is to be asked now for Child SAs that are missing. One that did not want them may yet.
+    /// Returns whether to request the missing Child SAs now. A peer that refused them before may
+    /// accept them later.
     pub(super) fn completes(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         let asked = self.completed.map_or(0, |(_, asked)| asked);
         let is_due = self.completed.is_none_or(|(at, _)| now.ms_since(at) >= limits::COMPLETE_MS);
@@ -179,8 +183,9 @@ impl Line {
         completes
     }
 
-    /// Returns whether to close the IKE SA of a connection that is to be up, because it has had no Child SA for a while.
-    /// The while doubles each time, because some peers answer every Delete with another such IKE SA.
+    /// Returns whether to close the IKE SA of an always-on connection because it has had no Child
+    /// SA for some time. That time doubles with each close, because some peers answer every Delete
+    /// with another childless IKE SA.
     pub(super) fn is_bare_for_long(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         let (closed, closed_at) = self.bare_closed;
         let since = self.bare_since.take().unwrap_or(now);
@@ -200,12 +205,13 @@ impl Line {
         is_over
     }
 
-    /// Whether what the peer does not want is news.
+    /// Returns whether the missing Child SAs were requested only once, so that a refusal is worth
+    /// logging.
     pub(super) fn asks_first_time(&self) -> bool {
         self.completed.is_some_and(|(_, asked)| asked <= 1)
     }
 
-    /// When it is to be begun.
+    /// Returns the time of the next attempt.
     pub(super) fn due(&self) -> Option<Nanos> {
         match self.state() {
             DialState::Down { next } => next,
@@ -213,19 +219,20 @@ impl Line {
         }
     }
 
-    /// An attempt has begun.
+    /// Records the start of an attempt.
     pub(super) const fn begun(&mut self, now: Nanos) {
         self.state = DialState::Dialling { since: now };
     }
 
-    /// An attempt came to nothing. Tells whether that is news for the log.
+    /// Records a failed attempt. Returns whether the reason changed and should be logged.
     pub(super) fn failed(&mut self, now: Nanos, reason: Refusal) -> bool {
         self.ordered = self.ordered.saturating_sub(1);
         self.wait(now);
         self.refusal.replace(reason) != Some(reason)
     }
 
-    /// The next address at once; from the last one on twice as long as before, and anything from half of that.
+    /// Schedules the next attempt. The next address is tried immediately. After the last address
+    /// the backoff doubles, and jitter shortens it by up to half.
     fn wait(&mut self, now: Nanos) {
         self.failures = self.failures.saturating_add(1);
         let rounds = self.failures / self.all_addresses().max(1);
@@ -265,7 +272,8 @@ mod tests {
         Line::of(Nanos::ZERO, &connection, 7).expect("addresses")
     }
 
-    /// Lets a line fail again and again; tells the addresses it tried and the milliseconds between.
+    /// Fails up to `count` attempts. Returns the last byte of each address tried and the delay
+    /// before it in milliseconds.
     fn attempts(line: &mut Line, count: usize) -> Vec<(u8, u64)> {
         let (mut now, mut before) = (Nanos::ZERO, Nanos::ZERO);
         let mut attempts = Vec::new();
@@ -284,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_peer_is_asked_more_and_more_rarely_and_never_given_up() {
+    fn initiator_retries_a_silent_peer_forever_with_exponential_backoff() {
         let waits: Vec<u64> =
             attempts(&mut line(Start::Now, 1), 12).iter().map(|(_, wait)| *wait).collect();
         assert_eq!(waits[0], 0);
@@ -295,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn every_address_has_its_turn_before_a_pause() {
+    fn initiator_tries_every_peer_address_before_backing_off() {
         let tried = attempts(&mut line(Start::Now, 3), 7);
         assert_eq!(tried.iter().map(|(last, _)| *last).collect::<Vec<_>>(), [1, 2, 3, 1, 2, 3, 1]);
         assert_eq!([tried[1].1, tried[2].1, tried[4].1], [0; 3]);
@@ -303,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stood_is_begun_at_once_and_what_did_not_after_a_pause() {
+    fn stable_connection_is_reinitiated_at_once_and_short_lived_one_after_backoff() {
         let mut line = line(Start::Now, 1);
         let long = Nanos::from_ms(limits::DIAL_STEADY_MS);
         assert!(!line.look(Nanos::ZERO, UP));
@@ -327,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_asked_for_is_begun() {
+    fn manual_and_on_demand_connections_are_initiated_only_when_triggered() {
         let mut never = line(Start::Never, 2);
         assert_eq!((never.state(), never.due()), (DialState::Down { next: None }, None));
         never.note_traffic();
@@ -344,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_does_not_wait_for_the_next_attempt() {
+    fn operator_start_request_skips_the_backoff() {
         let mut line = line(Start::Now, 1);
         attempts(&mut line, 12);
         let now = Nanos::from_ms(1);

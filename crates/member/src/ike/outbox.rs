@@ -1,4 +1,5 @@
-//! Commit before send: what IKE wants recorded, and what it may send once it is.
+//! The queue that enforces "commit before send": it holds each IKE step's datagrams until the
+//! step's state changes are committed.
 //!
 //! ```text
 //!   Ready{changes, datagrams} --push--> [waiting] --propose--> [proposed] --applied--> [free]
@@ -6,12 +7,13 @@
 //!   datagrams leave from the front only, in order  <-------------------------------------'
 //! ```
 //!
-//! A step without changes waits behind the steps before it: a repeated response must not leave
-//! before the step that made it is committed. Responses to IKE_SA_INIT are the exception: they depend on no record, and
-//! anybody can cause them from a spoofed address, so they take no room here.
+//! A step without changes waits behind earlier steps, because a retransmitted response must not be
+//! sent before the step that produced it is committed. Responses to IKE_SA_INIT bypass the queue:
+//! they depend on no record, and anyone can trigger them from a spoofed address.
 //!
-//! While entries of ours are on their way to the disks, further steps gather and share the next one: so a thousand
-//! exchanges a second are some hundred entries, and a single one never waits.
+//! While earlier log entries are being written, further steps are batched into the next entry. A
+//! thousand exchanges per second thus need only a few hundred entries, and a single exchange never
+//! waits.
 
 use crate::limits;
 use holdfast_cluster::{LaterFields, Mutation, StateChange, mutated, small};
@@ -21,11 +23,11 @@ use std::collections::VecDeque;
 
 #[derive(Debug)]
 enum Stage {
-    /// To be proposed.
+    /// Not yet proposed.
     Waiting(Vec<StateChange>),
-    /// In the log, to be applied.
+    /// In the log, but not yet applied.
     Proposed(ProposalId),
-    /// May leave.
+    /// Ready to send.
     Free,
 }
 
@@ -36,15 +38,16 @@ struct Step {
     datagrams: Vec<Datagram>,
 }
 
-/// The steps of IKE on their way through the log.
+/// The IKE steps that are waiting to be committed or sent.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     steps: VecDeque<Step>,
-    /// The source that caused each step. Steps that no datagram caused directly count as [`Source::UNVERIFIED`].
+    /// The source that caused each step. Steps that no datagram caused directly count as
+    /// [`Source::UNVERIFIED`].
     sources: FairTable<u64>,
     /// Emptied after every input.
     init_responses: Vec<Datagram>,
-    /// A step was refused: IKE and the records disagree until IKE is loaded anew.
+    /// Whether a step was refused. IKE and the records then disagree until IKE is reloaded.
     stale: bool,
 }
 
@@ -56,19 +59,19 @@ impl Default for Outbox {
 }
 
 impl Outbox {
-    /// Steps on their way.
+    /// Returns the number of pending steps.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn len(&self) -> usize {
         self.steps.len()
     }
 
-    /// True when no more steps fit, so that IKE must not be given more to do.
+    /// Returns whether the queue is full, in which case IKE must not be given more work.
     pub(crate) fn is_full(&self) -> bool {
         self.steps.len() >= bound() && !mutated(Mutation::QueueUnbounded)
     }
 
-    /// Returns whether IKE may be given a datagram whose steps are charged to `source`. An unverified sender causes only
-    /// responses to IKE_SA_INIT, so it needs no share.
+    /// Returns whether IKE may be given a datagram whose steps are charged to `source`. An
+    /// unverified sender causes only responses to IKE_SA_INIT, so it needs no share.
     pub(crate) fn has_room_for(&self, source: Source) -> bool {
         let is_exempt = source == Source::UNVERIFIED || mutated(Mutation::QueueUnbounded);
         !self.is_full() && (is_exempt || self.sources.has_room_for(source))
@@ -79,17 +82,17 @@ impl Outbox {
         std::mem::take(&mut self.init_responses)
     }
 
-    /// True when nothing is under way.
+    /// Returns whether no steps are pending.
     pub(crate) fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// True from a refusal until IKE was loaded anew.
+    /// Returns whether a step was refused and IKE has not been reloaded since.
     pub(crate) fn is_stale(&self) -> bool {
         self.stale
     }
 
-    /// Takes the next step of IKE; it is lost while the outbox is stale.
+    /// Queues the next IKE step, or drops it if the outbox is stale.
     pub(crate) fn push(&mut self, mut ready: Ready, source: Source) {
         if self.stale {
             return;
@@ -111,7 +114,7 @@ impl Outbox {
         self.steps.push_back(Step { id, stage, datagrams: ready.datagrams });
     }
 
-    /// The changes to propose next, in one entry: those of so many steps that wait.
+    /// Returns the changes for the next log entry, and the number of steps that they come from.
     pub(crate) fn next_proposal(&self) -> Option<(Vec<StateChange>, usize)> {
         if !self.may_propose() {
             return None;
@@ -131,7 +134,7 @@ impl Outbox {
         (steps > 0).then_some((changes, steps))
     }
 
-    /// Whether so few entries of ours are under way that one more is worth its price.
+    /// Returns whether few enough entries are in flight to propose another.
     fn may_propose(&self) -> bool {
         let mut entries = 0;
         let mut last = None;
@@ -145,13 +148,13 @@ impl Outbox {
         entries < limits::STEPS_ENTRIES_MAX
     }
 
-    /// What [`Self::next_proposal`] gave of so many steps was proposed as `id`.
+    /// Records that the `steps` steps from [`Self::next_proposal`] were proposed as `id`.
     pub(crate) fn proposed(&mut self, id: ProposalId, steps: usize) {
         let waiting = self.steps.iter_mut().filter(|it| matches!(it.stage, Stage::Waiting(_)));
         waiting.take(steps).for_each(|step| step.stage = Stage::Proposed(id));
     }
 
-    /// The entry `id` was applied, or refused by every replica.
+    /// Records that the entry `id` was applied, or refused by every replica.
     pub(crate) fn applied(&mut self, id: ProposalId, refused: bool) {
         let is_of = |step: &&mut Step| matches!(step.stage, Stage::Proposed(of) if of == id);
         let mut is_ours = false;
@@ -167,20 +170,21 @@ impl Outbox {
         }
     }
 
-    /// IKE went on from a step that is not recorded: nothing of what follows may be recorded or
-    /// sent.
+    /// Marks the outbox as stale. IKE has continued from a step that was not committed, so no later
+    /// step may be proposed or sent.
     pub(crate) fn spoil(&mut self) {
         self.stale = true;
         self.steps.retain(|step| matches!(step.stage, Stage::Proposed(_)));
         self.steps.iter_mut().for_each(|step| step.datagrams.clear());
     }
 
-    /// True when IKE is to be loaded anew now: stale, and nothing of it is in the log any more.
+    /// Returns whether IKE should be reloaded now: the outbox is stale and has no entries in
+    /// flight.
     pub(crate) fn wants_reload(&self) -> bool {
         self.stale && !self.steps.iter().any(|step| matches!(step.stage, Stage::Proposed(_)))
     }
 
-    /// The datagrams that may leave now.
+    /// Removes and returns the datagrams that may be sent now.
     pub(crate) fn release(&mut self) -> Vec<Datagram> {
         let mut datagrams = Vec::new();
         while self.steps.front().is_some_and(|step| matches!(step.stage, Stage::Free)) {
@@ -191,23 +195,23 @@ impl Outbox {
         datagrams
     }
 
-    /// True while something is to be proposed now.
+    /// Returns whether steps can be proposed now.
     pub(crate) fn has_waiting(&self) -> bool {
         self.steps.iter().any(|step| matches!(step.stage, Stage::Waiting(_))) && self.may_propose()
     }
 
-    /// Forgets everything: another owner carries on from the records.
+    /// Drops all steps. IKE is then reloaded from the records, here or on the next owner.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 }
 
-/// Steps the outbox takes.
+/// Returns the capacity of the outbox in steps.
 pub(crate) fn bound() -> usize {
     small(limits::PENDING_READY_MAX, limits::PENDING_READY_SMALL)
 }
 
-/// Octets of a change in an entry, roughly and rather too many.
+/// Returns a generous estimate of a change's encoded size in bytes.
 fn octets_of(change: &StateChange) -> usize {
     match change {
         StateChange::PutIkeSa { state, .. } => 512 + state.len(),
@@ -230,7 +234,7 @@ fn to_record(change: Change) -> StateChange {
             later: LaterFields::NONE,
         },
         Change::DeleteIkeSa { spi: ike } => {
-            // Which record is meant is known when it is proposed.
+            // The record's owner is filled in when the change is proposed.
             StateChange::DeleteIkeSa { spi: spi(ike), under: None }
         }
         Change::PutChildSa { ike, parameters, replaces } => {
@@ -276,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_leave_in_order_and_only_after_their_commit() {
+    fn ike_datagrams_are_sent_in_order_and_only_after_their_commit() {
         let mut outbox = Outbox::default();
         outbox.push(ready(1, true), ANYBODY);
         outbox.push(ready(2, false), ANYBODY);
@@ -294,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_gather_while_entries_are_under_way() {
+    fn ike_steps_are_batched_while_log_entries_are_in_flight() {
         let mut outbox = Outbox::default();
         for number in 1..=limits::STEPS_ENTRIES_MAX {
             outbox.push(ready(number as u64, true), ANYBODY);
@@ -316,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_has_no_more_steps_than_fit() {
+    fn batched_ike_steps_respect_the_log_entry_size_limit() {
         let mut outbox = Outbox::default();
         let state = holdfast_crypto::SecretBytes::new(vec![7; limits::STEPS_ENTRY_BYTES / 2]);
         for spi in 1..=3 {
@@ -357,14 +361,14 @@ mod tests {
     }
 
     #[test]
-    fn a_step_without_changes_leaves_at_once() {
+    fn ike_step_without_state_changes_is_sent_immediately() {
         let mut outbox = Outbox::default();
         outbox.push(ready(1, false), ANYBODY);
         assert_eq!(sent(&mut outbox), [1]);
     }
 
     #[test]
-    fn nothing_leaves_after_a_refusal_until_ike_is_loaded_anew() {
+    fn no_datagram_is_sent_after_a_refused_entry_until_ike_is_reloaded() {
         let mut outbox = Outbox::default();
         for n in 1..=3 {
             outbox.push(ready(n, true), ANYBODY);

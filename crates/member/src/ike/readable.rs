@@ -1,8 +1,9 @@
-//! What IKE may agree to while some member cannot read everything that this release can.
+//! Restricts what IKE negotiates while the cluster runs mixed releases.
 //!
-//! A record above the cluster's level ([`holdfast_cluster::level`]) is not written, so an SA that needs one
-//! would end as soon as it began. It is better not offered: the peer gets what every member can carry on
-//! with, and everything else with the next SA, once the last member has shown that it can.
+//! A record that needs more than the cluster's feature level ([`holdfast_cluster::level`]) is not
+//! written, so its SA would end immediately. Such features are therefore not offered. The peer gets
+//! an SA that every member can adopt, and later SAs can use the newer features once all members
+//! support them.
 
 use holdfast_cluster::level;
 use holdfast_crypto::{AeadAlgorithm, Group};
@@ -19,9 +20,9 @@ pub(crate) const fn record_format(level: u32) -> RecordFormat {
     }
 }
 
-/// The connections as far as members of a cluster of this level can read their SAs.
+/// Returns the connections without the features that a cluster at `level` cannot replicate.
 pub(crate) fn readable(connections: &[Connection], level: u32) -> Vec<Connection> {
-    // A lease is in the record of its IKE SA.
+    // A pool address is stored in the record of its IKE SA.
     let readable = connections.iter().filter(|it| it.pool.is_none() || level >= level::ACCESS);
     readable.map(|connection| limited(connection.clone(), level)).collect()
 }
@@ -51,7 +52,7 @@ fn limited(mut connection: Connection, level: u32) -> Connection {
     connection
 }
 
-/// Takes out what came with [`level::CLIENTS`].
+/// Removes the algorithms that were introduced with [`level::CLIENTS`].
 fn without_those_of_clients(connection: &mut Connection) {
     let old = [Group::Curve25519, Group::Ecp256, Group::Ecp384, Group::Modp2048];
     connection.rekey_groups.retain(|group| old.contains(group));
@@ -73,7 +74,7 @@ fn without_those_of_clients(connection: &mut Connection) {
             AeadAlgorithm::Composed(both) => !both.integrity.is_weak(),
             _ => true,
         });
-        // Without any group it would allow more than it did.
+        // A proposal with no groups left would allow more than the original did.
         let lost_its_groups = names_groups && proposal.groups.is_empty();
         !proposal.ciphers.is_empty() && !lost_its_groups
     });
@@ -90,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_member_cannot_read_is_not_agreed_on_before_all_can() {
+    fn newer_algorithms_are_not_offered_until_the_feature_level_allows_them() {
         let mut connection = Connection::new("road", SecretBytes::from(&b"key"[..]));
         connection.ike_proposals = proposals(&[
             "aes256-sha1-sha256-modp1024-modp2048",

@@ -1,4 +1,5 @@
-//! Which peers could not get in, or did not get all they asked for: the last ones, for the operator.
+//! A table of recently refused peers, for the operator. It includes peers that got only part of
+//! what they requested.
 
 use crate::event::MemberEvent;
 use crate::limits;
@@ -13,23 +14,24 @@ use std::net::{IpAddr, SocketAddr};
 /// A peer that was refused, and what would have been accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusedPeerReply {
-    /// Where it was last.
+    /// The peer's latest address.
     pub peer: SocketAddr,
-    /// Who it says it is; empty when it did not get that far.
+    /// The identity that the peer claimed; empty if the exchange did not get that far.
     pub identity: String,
-    /// The connection it was refused for, or those whose keys did not fit; empty when it got to none.
+    /// The connection for which the peer was refused, or the connections whose keys did not match;
+    /// empty if no connection was selected.
     pub connection: String,
-    /// Why, in one word.
+    /// The name of the reason.
     pub reason: &'static str,
-    /// What it offered.
+    /// The peer's offer.
     pub offered: String,
-    /// What would be accepted.
+    /// The offers that the gateway would accept.
     pub accepted: String,
-    /// How often.
+    /// The number of refusals.
     pub count: u64,
-    /// When first.
+    /// The time of the first refusal.
     pub first: Nanos,
-    /// When last.
+    /// The time of the latest refusal.
     pub last: Nanos,
 }
 
@@ -51,10 +53,11 @@ impl fmt::Display for RefusedPeerReply {
     }
 }
 
-/// The value of a row when the table is full.
+/// The priority of a row when the table is full. The lowest priority is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Worth {
-    /// The sender did not go on after IKE_SA_INIT, as scanners and spoofed packets do. Such a row is not logged.
+    /// The sender did not go on after IKE_SA_INIT, as scanners and spoofed packets do. Such a row
+    /// is not logged.
     InitOnly,
     /// The sender gave no name, so its address may be spoofed.
     Nameless,
@@ -62,7 +65,8 @@ enum Worth {
 }
 
 impl RefusedPeerReply {
-    /// Returns the clause about what would have been accepted, with its separator, or an empty string.
+    /// Returns the clause about what would have been accepted, with its separator, or an empty
+    /// string.
     fn accepted_clause(&self) -> String {
         match &self.accepted {
             text if text.is_empty() => String::new(),
@@ -90,7 +94,8 @@ impl RefusedPeerReply {
     }
 }
 
-/// The reasons for which an established peer can be refused something. Any other row is from an earlier, failed login.
+/// The reasons for which an established peer can be refused something. Any other row is from an
+/// earlier, failed login.
 const AFTER_LOGIN: [Refusal; 6] = [
     Refusal::NoProposal,
     Refusal::SelectorsUnacceptable,
@@ -100,19 +105,19 @@ const AFTER_LOGIN: [Refusal; 6] = [
     Refusal::PoolExhausted,
 ];
 
-/// Peers are told apart by address, identity and reason.
+/// The key of a row: address, identity and reason.
 type Key = (IpAddr, String, &'static str);
 
 /// The last peers that were refused.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedPeers {
     rows: BTreeMap<Key, RefusedPeerReply>,
-    /// Lines of the log in the minute that began then.
+    /// The start of the current rate-limiting minute, and the number of log lines in it.
     lines: (Nanos, u32),
 }
 
 impl RefusedPeers {
-    /// Counts one; gives its row when that is worth a line of the log.
+    /// Counts a refusal. Returns its row if the refusal should be logged.
     fn add(&mut self, now: Nanos, refused: RefusedPeer) -> Option<&RefusedPeerReply> {
         let identity = refused.identity.map(|identity| identity.to_string()).unwrap_or_default();
         let reason = refused.reason.name();
@@ -138,7 +143,8 @@ impl RefusedPeers {
         is_worth_a_line.then_some(&*row)
     }
 
-    /// Whoever knocks under ever new names does not fill the disk.
+    /// Returns whether the rate limit allows another log line, so that a client with ever-changing
+    /// identities cannot fill the disk.
     fn has_line(&mut self, now: Nanos) -> bool {
         let (since, lines) = &mut self.lines;
         if now.ms_since(*since) >= 60_000 {
@@ -148,7 +154,7 @@ impl RefusedPeers {
         *lines <= limits::REFUSED_PEERS_LINES_A_MINUTE
     }
 
-    /// Removes a row of the lowest worth: the oldest one of the site that has the most rows.
+    /// Evicts a row of the lowest priority: the oldest row of the site that has the most rows.
     fn forget_one(&mut self) {
         // The rows are sorted by address, so those of one site are adjacent.
         let rows: Vec<_> = self.rows.iter().collect();
@@ -160,14 +166,14 @@ impl RefusedPeers {
         }
     }
 
-    /// All rows, the newest first.
+    /// Returns all rows, most recent first.
     pub(crate) fn list(&self) -> Vec<RefusedPeerReply> {
         let mut rows: Vec<_> = self.rows.values().cloned().collect();
         rows.sort_by_key(|row| Reverse(row.last));
         rows
     }
 
-    /// What an established peer was refused of late, in the words of the log.
+    /// Returns the log text of the latest refusal to an established peer.
     pub(crate) fn of_established(&self, peer: SocketAddr, identity: &str) -> Option<String> {
         let rows = self.rows.range((peer.ip(), identity.to_owned(), "")..);
         let theirs = rows.take_while(|((ip, name, _), _)| *ip == peer.ip() && name == identity);
@@ -178,7 +184,7 @@ impl RefusedPeers {
 }
 
 impl Member {
-    /// Passes on what IKE has to say of peers.
+    /// Turns IKE's reports about peers into log events.
     pub(crate) fn hear_remarks(&mut self, now: Nanos) {
         while let Some(remark) = self.ike.poll_remark() {
             let event = match remark {
@@ -220,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn who_tries_for_ever_has_one_row_and_ever_fewer_lines() {
+    fn repeatedly_refused_peer_has_one_row_and_is_logged_less_and_less_often() {
         let mut peers = RefusedPeers::default();
         let lines: Vec<u64> = (0..20)
             .filter_map(|n| {
@@ -259,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn who_knocks_under_ever_new_names_fills_neither_memory_nor_disk() {
+    fn refusals_from_many_addresses_are_bounded_in_table_and_log() {
         let (mut peers, now) = (RefusedPeers::default(), Nanos::from_secs(100));
         peers.add(now, refused(0, Some("a client to help")));
         let lines = (1..10_000).filter(|n| peers.add(now, refused(*n, None)).is_some()).count();

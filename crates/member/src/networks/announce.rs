@@ -1,29 +1,30 @@
-//! Telling both networks who has the addresses now: gratuitous ARP (RFC 5227 section 2.3), and for IPv6
-//! unsolicited neighbour advertisements (RFC 4861 section 7.2.6).
+//! Announces the owner's addresses on both networks, with gratuitous ARP (RFC 5227 section 2.3) and
+//! unsolicited IPv6 neighbour advertisements (RFC 4861 section 7.2.6).
 //!
 //! ```text
 //!   takeover  0 +1 +10 +50 +200 +400 +500 +600 +700 ms  +1 +2 ... +60 s   then every 30 s
 //! ```
 //!
-//! The first one usually does it. The next ones are for a frame of the old owner that was still on its
-//! way, or that it sends when it wakes up, and for a switch port that does not forward yet: spanning tree
-//! takes up to half a minute. The late ones are for hosts and switches that forget sooner than their
-//! neighbours speak.
+//! The first announcement is usually enough. The next few override frames from the old owner that
+//! were still in flight or that it sends on waking up, and cover switch ports that do not forward
+//! yet (spanning tree takes up to 30 seconds). The periodic announcements refresh hosts and
+//! switches whose entries would otherwise age out.
 
 use holdfast_packet::{MacAddr, Nanos, arp, ndp};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Milliseconds after the takeover. An owner that gives way because its port delays frames still has ARP packets under
-/// way. The new owner cannot see the unicast ones, and each turns its receiver back to the old owner.
+/// The first announcements, in milliseconds after the failover. An owner that hands over because
+/// its port delays frames still has ARP packets in flight. The new owner cannot see the unicast
+/// packets, and each of them points its receiver back to the old owner.
 const SCHEDULE_MS: [u64; 9] = [0, 1, 10, 50, 200, 400, 500, 600, 700];
 
-/// After them it is announced every second, for so many seconds.
+/// The number of seconds for which announcements then continue once per second.
 const SECONDS: usize = 60;
 
 /// Milliseconds between announcements after the schedule: a tenth of the usual age-out of switches.
 const REFRESH_MS: u64 = 30_000;
 
-/// When to announce next.
+/// The schedule of address announcements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Announcer {
     since: Nanos,
@@ -32,12 +33,12 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
-    /// A schedule that starts at `now` with an announcement at once.
+    /// Creates a schedule whose first announcement is due at `now`.
     pub(crate) fn new(now: Nanos) -> Self {
         Self { since: now, done: 0, last: now }
     }
 
-    /// When the next announcement is due.
+    /// Returns the time of the next announcement.
     pub(crate) fn due(&self) -> Nanos {
         let seconds = self.done.saturating_sub(SCHEDULE_MS.len()).saturating_add(1);
         match SCHEDULE_MS.get(self.done) {
@@ -47,8 +48,8 @@ impl Announcer {
         }
     }
 
-    /// True when an announcement is to be sent now. A late call makes up for the missed ones with
-    /// a single one.
+    /// Returns whether to send an announcement now. A late call replaces all missed announcements
+    /// with one.
     pub(crate) fn fire(&mut self, now: Nanos) -> bool {
         let mut fired = false;
         while self.done < SCHEDULE_MS.len().saturating_add(SECONDS) && self.due() <= now {
@@ -65,14 +66,14 @@ impl Announcer {
     }
 }
 
-/// Both forms of the announcement that `mac` has `address`: some stations learn from requests only,
-/// some from replies only.
+/// Returns a gratuitous ARP request and reply for `address`. Some hosts learn only from requests,
+/// and others only from replies.
 pub(crate) fn frames(mac: MacAddr, address: Ipv4Addr) -> [Box<[u8]>; 2] {
     [arp::Repr::announcement(mac, address), arp::Repr::announcement_reply(mac, address)]
         .map(|repr| Box::from(repr.frame(MacAddr::BROADCAST).as_slice()))
 }
 
-/// The announcement that `mac` has `address`, and whether it forwards packets there.
+/// Returns an unsolicited neighbour advertisement for `address`, with the given router flag.
 pub(crate) fn frame_v6(mac: MacAddr, address: Ipv6Addr, router: bool) -> Box<[u8]> {
     let news = ndp::Advertisement { router, ..ndp::Advertisement::unsolicited(mac, address) };
     Box::from(news.frame(None, mac).as_slice())
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_schedule_is_kept_and_then_refreshed() {
+    fn address_announcements_follow_the_schedule_and_then_repeat_every_30_s() {
         let start = Nanos::from_ms(7);
         let mut announcer = Announcer::new(start);
         let mut sent_ms = Vec::new();
@@ -102,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn missed_announcements_are_made_up_for_by_one() {
+    fn missed_address_announcements_are_replaced_by_a_single_one() {
         let mut announcer = Announcer::new(Nanos::ZERO);
         assert!(announcer.fire(Nanos::from_ms(100)));
         assert!(!announcer.fire(Nanos::from_ms(100)));

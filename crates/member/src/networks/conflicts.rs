@@ -1,10 +1,13 @@
-//! Address conflicts: the choice between two MAC addresses that answer ARP or neighbour discovery for one neighbour.
+//! Address conflicts: the choice between two MAC addresses that answer ARP or neighbour discovery
+//! for one neighbour.
 //!
-//! The MAC address in use keeps the traffic for as long as it answers. Another MAC address, the rival, makes the member
-//! probe at once. If only the rival answers, the neighbour has moved. If both keep answering, there is a conflict.
+//! The MAC address in use keeps the traffic for as long as it answers. Another MAC address, the
+//! rival, makes the member probe at once. If only the rival answers, the neighbour has moved. If
+//! both keep answering, there is a conflict.
 //!
-//! A rival also takes over while the real host reboots. The displaced MAC address therefore gets the traffic back as soon
-//! as it answers again, unless the rival has shown that the IP address is configured on it, which an ARP proxy never does.
+//! A rival also takes over while the real host reboots. The displaced MAC address therefore gets
+//! the traffic back as soon as it answers again, unless the rival has shown that the IP address is
+//! configured on it, which an ARP proxy never does.
 
 use crate::event::MemberEvent;
 use crate::limits;
@@ -30,8 +33,8 @@ impl Evidence {
     }
 }
 
-/// The progress of a rival towards a conflict. It takes three steps, because the last reply of a host that has just moved
-/// can arrive after the first packet from its new MAC address.
+/// The progress of a rival towards a conflict. It takes three steps, because the last reply of a
+/// host that has just moved can arrive after the first packet from its new MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// The MAC address in use has not answered since the rival appeared.
@@ -65,7 +68,8 @@ struct Displaced {
 pub(super) struct Contest {
     rival: Option<Rival>,
     displaced: Option<Displaced>,
-    /// A rival triggers no probe before this time. Rivals answer probes too, so probing would otherwise never end.
+    /// A rival triggers no probe before this time. Rivals answer probes too, so probing would
+    /// otherwise never end.
     next_probe: Nanos,
 }
 
@@ -84,7 +88,8 @@ impl Contest {
         self.displaced.is_some_and(|displaced| displaced.mac == mac && now < displaced.until)
     }
 
-    /// Returns whether the MAC address in use won a conflict by silence and has never claimed the IP address.
+    /// Returns whether the MAC address in use won a conflict only because the other stopped
+    /// answering, and has never claimed the IP address.
     fn may_be_proxy(&self) -> bool {
         self.displaced.is_some_and(|displaced| displaced.was_in_conflict)
     }
@@ -114,7 +119,8 @@ impl Contest {
         }
     }
 
-    /// Records that a rival was heard. Returns whether a conflict begins with this, and whether to probe now.
+    /// Records that a rival was heard. Returns whether a conflict begins with this, and whether to
+    /// probe now.
     pub(super) fn challenge(
         &mut self,
         now: Nanos,

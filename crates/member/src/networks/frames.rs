@@ -1,4 +1,5 @@
-//! Frames the workers punt, and frames the member has sent.
+//! Parses the frames that workers punt to the member, and builds the frames for outgoing IKE
+//! messages.
 
 use crate::config::Addresses;
 use holdfast_ike::Datagram;
@@ -8,26 +9,26 @@ use holdfast_packet::{
 };
 use std::net::{IpAddr, SocketAddr};
 
-/// What a punted frame is to the member.
+/// The parsed content of a punted frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Punted {
     /// An ARP packet.
     Arp(arp::Repr),
     /// The reply of the member with this MAC address to the health probe with this number.
     ProbeReply(MacAddr, u32),
-    /// Somebody asks or tells where an IPv6 address is.
+    /// An IPv6 neighbour solicitation or advertisement.
     Neighbour(ndp::Repr),
-    /// An IKE message for a common address, with the station it came from.
+    /// An IKE message for a common address, with its source MAC address.
     Ike(Datagram, MacAddr),
-    /// A router's report that a packet did not fit.
+    /// An ICMP "fragmentation needed" or "packet too big" message.
     TooNarrow(TooNarrow),
-    /// Nothing this member understands.
+    /// Any other frame.
     Other,
 }
 
 impl Punted {
-    /// Reads a frame; `esp_port` is our UDP port for ESP and marked IKE. Whatever is wrong with it makes it
-    /// [`Punted::Other`].
+    /// Parses a frame. `esp_port` is the local UDP port for ESP and for IKE with the non-ESP
+    /// marker. A malformed frame yields [`Punted::Other`].
     pub(crate) fn parse(bytes: &[u8], addresses: &Addresses, esp_port: u16) -> Self {
         let Ok(view) = ethernet::View::parse(bytes) else { return Self::Other };
         let read = match view.ether_type() {
@@ -113,12 +114,12 @@ fn ike(
     Some(Datagram { local, local_port, remote, payload: message.to_vec() })
 }
 
-/// The longest packet that leaves outside where no narrower path is known: that of Ethernet.
+/// The default MTU on the outside network, which is the Ethernet MTU.
 const PACKET_MAX: u16 = 1_500;
 
-/// The frames that carry an IKE message of ours from `common` to `station`; none when that is of another version of IP than the
-/// peer's address. There are several where the path takes no packet with all of it, which happens to peers alone that
-/// cannot put fragments of IKE's own together (RFC 7383).
+/// Returns the frames that carry an IKE message from `common` to the next hop `station`, or none if
+/// the IP versions of `common` and the peer differ. A message that exceeds the path MTU is split
+/// into IP fragments, which happens only with peers that lack IKE fragmentation (RFC 7383).
 pub(crate) fn of_ike(
     datagram: &Datagram,
     common: IpAddr,
@@ -132,9 +133,9 @@ pub(crate) fn of_ike(
     fragments.map(|packet| frame::ethernet_frame(station, own, &packet)).collect()
 }
 
-/// The fragments of a packet, none longer than `most`.
+/// Splits a packet into IP fragments of at most `most` bytes.
 fn cut(packet: &[u8], most: usize) -> Result<Vec<Vec<u8>>, WireError> {
-    // The end of a message is its checksum or as good as random, so that fragments of two are told apart.
+    // A message ends in its checksum or other near-random bytes, which make a good fragment ID.
     let name = packet.last_chunk().map_or(0, |end| u32::from_be_bytes(*end));
     if packet.first().is_some_and(|first| first >> 4 == 6) {
         let pieces = fragment_v6::Pieces::of(&ipv6::View::parse(packet)?, most, name)?;
@@ -179,7 +180,8 @@ mod tests {
     const OWN: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
     const STATION: MacAddr = MacAddr([2, 0, 0, 0, 0, 10]);
 
-    /// Two hosts, each with an address of both versions of IP, that ends in `last`.
+    /// Returns an IPv4 and an IPv6 address that end in `last`, and a configuration with them as its
+    /// common addresses.
     fn host(last: u8) -> (IpAddr, IpAddr, Addresses) {
         let v4 = Ipv4Addr::new(198, 51, 100, last);
         let v6 = format!("2001:db8::{last}").parse().unwrap();
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn ike_is_taken_from_both_ports_without_its_marker() {
+    fn ike_is_accepted_on_both_ports_and_the_non_esp_marker_is_stripped() {
         let ((peer, peer_v6, _), (common, common_v6, addresses)) = (host(10), host(100));
         for (peer, common) in [(peer, common), (peer_v6, common_v6)] {
             for (local_port, esp_port) in [(500, 4500), (4500, 4500), (500, 4501), (4501, 4501)] {
@@ -225,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_reads_back_at_the_peer() {
+    fn outgoing_ike_frame_parses_back_to_the_same_message() {
         let ((peer, peer_v6, at_peer), (common, common_v6, _)) = (host(10), host(100));
         for (peer, common) in [(peer, common), (peer_v6, common_v6)] {
             for (local_port, port) in [(500, 500), (4500, 4500), (4501, 4500)] {
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_too_long_for_the_path_leaves_in_fragments() {
+    fn ike_message_above_the_path_mtu_is_sent_in_ip_fragments() {
         let ((peer, peer_v6, _), (common, common_v6, _)) = (host(10), host(100));
         let message: Vec<u8> = (0..=255).cycle().take(4_001).collect();
         for (peer, common) in [(peer, common), (peer_v6, common_v6)] {
@@ -283,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_broken_is_nothing() {
+    fn truncated_corrupt_or_misaddressed_ike_frames_are_ignored() {
         let ((peer, peer_v6, at_peer), (common, common_v6, addresses)) = (host(10), host(100));
         for (peer, common, checksum_at) in [(peer, common, 40), (peer_v6, common_v6, 60)] {
             let good = from_peer(peer, common, 500);

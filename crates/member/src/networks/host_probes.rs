@@ -1,7 +1,7 @@
 //! Health probes to gateways, peers and targets, by ARP or neighbour discovery.
 //!
-//! The owner and the standbys choose the same hosts and ask in the same way, so that their results can be compared.
-//! No probe comes from an address that moves with the ownership.
+//! The owner and the standbys choose the same hosts and ask in the same way, so that their results
+//! can be compared. No probe comes from an address that moves with the ownership.
 
 use crate::config::TargetConfig;
 use crate::limits;
@@ -26,7 +26,8 @@ impl Networks {
 }
 
 impl Member {
-    /// Returns a few hosts that are likely to answer: gateways outside, or else peers on the link, and targets inside.
+    /// Returns a few hosts that are likely to answer: gateways outside, or else peers on the link,
+    /// and targets inside.
     pub(crate) fn hosts_to_probe(&self, side: Side) -> Vec<IpAddr> {
         let Some(addresses) = self.config.addresses() else { return Vec::new() };
         let neighbours = self.networks.neighbours(side);

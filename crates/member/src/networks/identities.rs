@@ -1,5 +1,6 @@
-//! The identity behind each peer's inner addresses. Workers use it to share their flow tables among peers, and
-//! optionally for target affinity. It is derived only from the replicated records, so it is the same on every member.
+//! The identity behind each peer's inner addresses. Workers use it to share their flow tables among
+//! peers, and optionally for target affinity. It is derived only from the replicated records, so it
+//! is the same on every member.
 
 use holdfast_cluster::{ChildRecord, State};
 use holdfast_crypto::PrfAlgorithm;
@@ -14,12 +15,11 @@ use std::sync::Arc;
 pub(super) struct Identities {
     seed: u64,
     policies: Spd<Behind>,
-    /// Of each SA there, to find its policy when it is gone.
+    /// The selectors of each SA, for finding its policy on removal.
     selectors: BTreeMap<Spi, Arc<Selectors>>,
 }
 
 impl Identities {
-    /// For a member that has no SA yet.
     pub(super) fn new(seed: u64) -> Self {
         Self { seed, policies: Spd::new(), selectors: BTreeMap::new() }
     }
@@ -28,7 +28,8 @@ impl Identities {
         &self.policies
     }
 
-    /// Adds a Child SA. If several Child SAs cover the same addresses, the one with the highest `age` counts.
+    /// Adds a Child SA. If several Child SAs cover the same addresses, the one with the highest
+    /// `age` counts.
     pub(super) fn add(
         &mut self,
         child: &ChildRecord,
@@ -45,7 +46,7 @@ impl Identities {
         self.selectors.insert(spi, Arc::clone(selectors));
     }
 
-    /// A Child SA is gone.
+    /// Removes a Child SA.
     pub(super) fn remove(&mut self, spi: Spi) {
         if let Some(selectors) = self.selectors.remove(&spi) {
             self.policies.remove(&selectors, |behind| behind.spi == spi);
@@ -53,7 +54,7 @@ impl Identities {
     }
 }
 
-/// Names that differ in case alone are one peer's.
+/// Returns a keyed, case-insensitive digest of an identity.
 fn digest(identity: &Identity, seed: u64) -> u32 {
     let name = identity.to_string().to_ascii_lowercase();
     let digest = PrfAlgorithm::HmacSha256.prf(&seed.to_be_bytes(), &[name.as_bytes()]);
@@ -64,9 +65,10 @@ fn digest(identity: &Identity, seed: u64) -> u32 {
 mod tests {
     use super::*;
 
-    /// Else a successor of another release would look for connections at other targets.
+    /// If the digest changed, a successor running another release would send flows to different
+    /// targets.
     #[test]
-    fn the_digest_of_a_name_stays_what_it_is_in_whatever_case() {
+    fn identity_digest_is_stable_and_case_insensitive() {
         let of = |name: &str| digest(&Identity::Email(name.to_owned()), 7);
         assert_eq!([of("ann@example.org"), of("Ann@Example.ORG")], [0x0a19_3238; 2]);
         assert_ne!(of("bob@example.org"), of("ann@example.org"));

@@ -1,14 +1,16 @@
-//! Station addresses of one network: learnt from ARP and neighbour discovery, kept warm by asking, needed to send.
+//! The neighbour cache of one network: MAC addresses learned from ARP and neighbour discovery, and
+//! refreshed by periodic queries.
 //!
 //! ```text
-//!   want(address) ---> due? ---> question ----------> heard(address, mac) ---> known
+//!   want(address) ---> due? ---> query -------------> heard(address, mac) ---> known
 //!                        ^                               |        |
 //!                        '--- interval, or sooner while unanswered '---> report ---> standbys
 //! ```
 //!
-//! The owner asks, and tells the standbys, so that each can send at once when it takes over. A standby
-//! has no address to ask from, and a question from none is a probe: a host that has just started and
-//! probes for its own address would take it for a conflict and go without (RFC 5227 section 2.1.1).
+//! The owner sends the queries and reports the results to the standbys, so that a standby can send
+//! as soon as it takes over. A standby has no address to query from, and an ARP request without a
+//! sender address is a probe. A host that has just started and is probing for its own address would
+//! see that as a conflict and give up the address (RFC 5227 section 2.1.1).
 
 use crate::limits;
 use crate::networks::conflicts::{Contest, Evidence};
@@ -17,40 +19,40 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::ops::Bound;
 
-/// Why an address is asked for.
+/// The reason why an address is in the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Interest {
-    /// It spoke to us: kept while there is room, never asked for.
+    /// The host contacted us. It is kept while there is room, and never queried.
     Passive,
-    /// A worker has a packet for it: asked for until known.
+    /// A worker has a packet for the host. It is queried until it is resolved.
     Wanted,
-    /// The next hop of a peer: asked for regularly.
+    /// The next hop to a peer, which is queried regularly.
     NextHop,
-    /// A target: asked for often, and down when it does not answer.
+    /// A target, which is queried often and is down if it does not answer.
     Target,
 }
 
-/// Who asks where the neighbours are.
+/// The rate at which this member queries its neighbours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asking {
-    /// Another member does, and tells.
+    /// No queries, because the owner reports the neighbours.
     Never,
-    /// A standby whose owner runs a release that tells nobody.
+    /// Infrequent queries, by a standby that gets no usable reports from the owner.
     Rarely,
-    /// The owner.
+    /// Frequent queries, by the owner.
     Often,
 }
 
-/// What hearing of an address changed.
+/// The effect of a received address mapping on the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Heard {
-    /// Nothing.
+    /// Nothing changed.
     Known,
-    /// The station address is new or another one.
+    /// The MAC address is new or has changed.
     Changed,
-    /// It answers again after it was taken for down.
+    /// A neighbour that was down answers again.
     Back,
-    /// Nobody here needs it.
+    /// The mapping is invalid or not needed.
     Ignored,
     /// A second host also answers for the address. The MAC address in use is kept.
     Conflict,
@@ -63,11 +65,11 @@ struct Entry {
     is_guess: bool,
     contest: Contest,
     interest: Interest,
-    /// Questions since it was last heard of.
+    /// The number of queries since the last answer.
     unanswered: u32,
     due: Nanos,
     heard: Nanos,
-    /// Frames that wait for the station address, with the moment each is given up.
+    /// The frames that wait for the MAC address, each with its expiry time.
     held: VecDeque<(Nanos, Vec<u8>)>,
 }
 
@@ -76,7 +78,8 @@ impl Entry {
         self.mac.is_none() || self.unanswered > limits::UNANSWERED_MAX
     }
 
-    /// Returns whether the address is probed regularly, so that it is known when its MAC address stops answering.
+    /// Returns whether the address is probed regularly, so that it is known when its MAC address
+    /// stops answering.
     fn is_probed(&self) -> bool {
         self.interest > Interest::Wanted && !self.is_guess
     }
@@ -91,17 +94,16 @@ impl Entry {
 #[derive(Debug, Clone)]
 pub(crate) struct Neighbours {
     entries: BTreeMap<IpAddr, Entry>,
-    /// Every address with a question to come, by its moment.
+    /// The scheduled queries, ordered by time.
     due: BTreeSet<(Nanos, IpAddr)>,
     held: usize,
     next_round: Nanos,
     asking: Asking,
-    /// The last next hop that was told to others.
+    /// The last next hop that was reported to the standbys.
     told: Option<IpAddr>,
 }
 
 impl Neighbours {
-    /// Nobody known yet.
     pub(crate) fn new() -> Self {
         Self {
             entries: BTreeMap::new(),
@@ -113,7 +115,8 @@ impl Neighbours {
         }
     }
 
-    /// Begins to ask, or leaves it to another. Who begins asks for unknown and doubtful addresses at once.
+    /// Sets the query rate. When queries start, unresolved and doubtful addresses are queried
+    /// immediately.
     pub(crate) fn set_asking(&mut self, now: Nanos, asking: Asking) {
         if self.asking == asking {
             return;
@@ -130,7 +133,7 @@ impl Neighbours {
         }
     }
 
-    /// When an address that has just answered is asked for again.
+    /// Returns the time of the next query for an address that has just answered.
     fn next_check(&self, now: Nanos, interest: Interest) -> Nanos {
         match interest {
             Interest::Passive | Interest::Wanted => Nanos::MAX,
@@ -142,8 +145,8 @@ impl Neighbours {
         }
     }
 
-    /// What other members should know: each target, and the next hops in turn, with their stations;
-    /// `None` for who does not answer.
+    /// Returns the report for the standbys: all targets and the next page of next hops, each with
+    /// its MAC address, or `None` if it does not answer.
     pub(crate) fn report(&mut self) -> Vec<(IpAddr, Option<MacAddr>)> {
         let told = |(address, entry): (&IpAddr, &Entry)| {
             (*address, entry.mac.filter(|_| !entry.is_down()))
@@ -160,7 +163,8 @@ impl Neighbours {
         report
     }
 
-    /// Another member asked for `address` in vain. Returns whether it was up before.
+    /// Marks `address` as down because it did not answer another member. Returns whether it was up
+    /// before.
     pub(crate) fn lose(&mut self, address: IpAddr) -> bool {
         let Some(entry) = self.entries.get_mut(&address) else { return false };
         let was_up = !entry.is_down();
@@ -168,7 +172,7 @@ impl Neighbours {
         was_up
     }
 
-    /// Someone needs `address` from now on; a lesser interest than known changes nothing.
+    /// Registers an interest in `address`. An existing stronger interest is kept.
     pub(crate) fn want(&mut self, now: Nanos, address: IpAddr, interest: Interest) {
         if !self.entries.contains_key(&address) && !self.make_room() {
             return;
@@ -193,7 +197,8 @@ impl Neighbours {
         }
     }
 
-    /// `address` is at `mac`. Addresses nobody wants are taken only when `create` says so.
+    /// Records that `address` is at `mac`. An address that is not in the cache is added only if
+    /// `create` is true.
     pub(crate) fn heard(
         &mut self,
         now: Nanos,
@@ -240,7 +245,8 @@ impl Neighbours {
         }
     }
 
-    /// `address` was learnt from something any station can send: asks its owner.
+    /// Queries `address` to verify a mapping that was learned from a packet that any host could
+    /// have sent.
     pub(crate) fn confirm(&mut self, now: Nanos, address: IpAddr) {
         self.want(now, address, Interest::Wanted);
         self.reschedule(address, now);
@@ -249,13 +255,14 @@ impl Neighbours {
         }
     }
 
-    /// Returns the MAC address in use for an address in conflict, the other MAC address, and whether the latter is silent.
+    /// Returns the MAC address in use for an address in conflict, the other MAC address, and
+    /// whether the latter is silent.
     pub(crate) fn conflict(&self, now: Nanos, address: IpAddr) -> Option<(MacAddr, MacAddr, bool)> {
         self.entries.get(&address)?.conflict(now)
     }
 
-    /// Returns the addresses for which two hosts answer. A member that sends no requests returns none, because it would
-    /// not learn when a conflict ends.
+    /// Returns the addresses for which two hosts answer. A member that sends no requests returns
+    /// none, because it would not learn when a conflict ends.
     pub(crate) fn in_conflict(&self, now: Nanos) -> impl Iterator<Item = IpAddr> {
         let asked = self.entries.iter().filter(|_| self.asking != Asking::Never);
         asked.filter_map(move |(address, entry)| entry.conflict(now).map(|_| *address))
@@ -267,30 +274,31 @@ impl Neighbours {
         needed.filter(|(_, entry)| !entry.is_down()).map(|(address, _)| *address)
     }
 
-    /// An address that a worker had a packet for is there: it is asked for regularly from now on, and told to others.
+    /// Promotes a resolved address that a worker needed to a next hop, which is queried regularly
+    /// and reported to the standbys.
     pub(crate) fn settle(&mut self, now: Nanos, address: IpAddr) {
         if self.entries.get(&address).is_some_and(|entry| entry.interest == Interest::Wanted) {
             self.want(now, address, Interest::NextHop);
         }
     }
 
-    /// The addresses of this interest that answer.
+    /// Returns the addresses with this interest that answer.
     pub(crate) fn answering(&self, interest: Interest) -> BTreeSet<IpAddr> {
         let of_interest = self.entries.iter().filter(|(_, entry)| entry.interest == interest);
         of_interest.filter(|(_, entry)| !entry.is_down()).map(|(address, _)| *address).collect()
     }
 
-    /// The station of `address`, as last heard.
+    /// Returns the last known MAC address of `address`.
     pub(crate) fn mac(&self, address: IpAddr) -> Option<MacAddr> {
         self.entries.get(&address)?.mac
     }
 
-    /// Whether a target at `address` answers.
+    /// Returns whether the neighbour at `address` answers.
     pub(crate) fn is_up(&self, address: IpAddr) -> bool {
         self.entries.get(&address).is_some_and(|entry| !entry.is_down())
     }
 
-    /// Whether every station somebody needs is known, or known to be silent.
+    /// Returns whether every target and next hop has been resolved or found unresponsive.
     pub(crate) fn is_warm(&self) -> bool {
         let needed = self.entries.values().filter(|entry| entry.interest > Interest::Wanted);
         needed
@@ -298,7 +306,7 @@ impl Neighbours {
             .all(|entry| entry.mac.is_some() || entry.unanswered >= limits::UNANSWERED_MAX)
     }
 
-    /// All known stations.
+    /// Returns all known MAC addresses.
     pub(crate) fn known(&self) -> BTreeMap<IpAddr, MacAddr> {
         self.entries
             .iter()
@@ -306,7 +314,7 @@ impl Neighbours {
             .collect()
     }
 
-    /// Keeps `frame` until the station of `address` is known; false when there is no room.
+    /// Queues `frame` until `address` is resolved. Returns false if the queue is full.
     pub(crate) fn hold(&mut self, now: Nanos, address: IpAddr, frame: Vec<u8>) -> bool {
         self.want(now, address, Interest::Wanted);
         if self.held >= limits::HELD_FRAMES_MAX {
@@ -321,7 +329,8 @@ impl Neighbours {
         true
     }
 
-    /// The frames that waited for `address`, addressed to its station; without those kept too long.
+    /// Removes and returns the unexpired frames that waited for `address`, with their MAC addresses
+    /// filled in.
     pub(crate) fn release(&mut self, now: Nanos, address: IpAddr, own: MacAddr) -> Vec<Vec<u8>> {
         let Some(entry) = self.entries.get_mut(&address) else { return Vec::new() };
         let Some(mac) = entry.mac else { return Vec::new() };
@@ -337,13 +346,13 @@ impl Neighbours {
             .collect()
     }
 
-    /// Frames that wait for their next hop.
+    /// Returns the number of frames that wait for a next hop.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn held(&self) -> usize {
         self.held
     }
 
-    /// Forgets the frames that wait: they were ours to send as the owner.
+    /// Drops the waiting frames, which only the owner may send.
     pub(crate) fn drop_held(&mut self) {
         for entry in self.entries.values_mut() {
             entry.held.clear();
@@ -351,7 +360,7 @@ impl Neighbours {
         self.held = 0;
     }
 
-    /// Nobody else is of this interest any more; the others are kept while there is room.
+    /// Limits `interest` to `addresses`. Other entries with that interest become passive.
     pub(crate) fn keep(&mut self, interest: Interest, addresses: &BTreeSet<IpAddr>) {
         let left: Vec<IpAddr> = self
             .entries
@@ -367,12 +376,13 @@ impl Neighbours {
         }
     }
 
-    /// When [`Self::questions`] has something to do.
+    /// Returns the time at which [`Self::questions`] next has work to do.
     pub(crate) fn next_due(&self) -> Option<Nanos> {
         self.due.first().map(|(due, _)| (*due).max(self.next_round))
     }
 
-    /// The addresses to ask for now, and the targets that are down because they did not answer.
+    /// Returns the addresses to query now, and the targets that have just gone down for not
+    /// answering.
     pub(crate) fn questions(&mut self, now: Nanos) -> (Vec<IpAddr>, Vec<IpAddr>) {
         let (mut ask, mut down) = (Vec::new(), Vec::new());
         if now < self.next_round {
@@ -421,8 +431,8 @@ impl Neighbours {
         }
     }
 
-    /// Makes room for one more address, at the cost of the one that was heard longest ago and is
-    /// not needed.
+    /// Makes room for one more address by evicting the least recently heard entry that is neither a
+    /// target nor a next hop.
     fn make_room(&mut self) -> bool {
         if self.entries.len() < limits::NEIGHBOURS_MAX {
             return true;
@@ -442,8 +452,8 @@ impl Neighbours {
     }
 }
 
-/// Unanswered questions are repeated sooner than answered ones, until it is clear that nobody is
-/// there; then rarely.
+/// Returns the delay before the next query. Unanswered queries are retried quickly until the
+/// neighbour counts as down, and slowly after that.
 fn retry_ms(now: Nanos, entry: &Entry) -> u64 {
     let gone = entry.unanswered > limits::UNANSWERED_MAX;
     match entry.interest {
@@ -466,7 +476,7 @@ mod tests {
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 11]);
     const OWN: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 
-    /// Those of an owner.
+    /// Returns an owner's neighbour cache.
     fn asking() -> Neighbours {
         let mut neighbours = Neighbours::new();
         neighbours.set_asking(Nanos::ZERO, Asking::Often);
@@ -484,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_asked_at_once_and_down_after_three_unanswered_questions() {
+    fn target_is_queried_at_once_and_down_after_three_unanswered_queries() {
         let mut neighbours = asking();
         neighbours.want(Nanos::ZERO, TARGET, Interest::Target);
         assert_eq!(neighbours.questions(Nanos::ZERO), (vec![TARGET], vec![]));
@@ -510,7 +520,8 @@ mod tests {
 
     const OTHER: MacAddr = MacAddr([2, 0, 0, 0, 0, 99]);
 
-    /// Has these hosts answer every question for [`PEER`] until `until_ms`. Returns the number of questions.
+    /// Lets `hosts` answer every query for [`PEER`] until `until_ms`. Returns the number of
+    /// queries.
     fn answer(neighbours: &mut Neighbours, hosts: &[MacAddr], until_ms: u64) -> usize {
         let mut questions = 0;
         while let Some(due) = neighbours.next_due().filter(|due| due.ms() <= until_ms) {
@@ -523,7 +534,8 @@ mod tests {
         questions
     }
 
-    /// Returns a table in which [`PEER`] is a gateway at [`MAC`], and [`OTHER`] announces that address after a second.
+    /// Returns a table in which [`PEER`] is a gateway at [`MAC`], and [`OTHER`] announces that
+    /// address after a second.
     fn contested_gateway(asking: Asking) -> Neighbours {
         let mut neighbours = Neighbours::new();
         neighbours.set_asking(Nanos::ZERO, asking);
@@ -582,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_wait_for_the_station_but_not_for_ever() {
+    fn frames_waiting_for_a_mac_address_are_limited_in_time_and_number() {
         let mut neighbours = asking();
         assert!(neighbours.hold(Nanos::ZERO, PEER, vec![0; 60]));
         assert!(neighbours.hold(Nanos::from_ms(400), PEER, vec![1; 60]));
@@ -598,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wanted_address_is_given_up_and_asked_for_again_on_demand() {
+    fn unanswered_neighbour_resolution_stops_and_restarts_on_demand() {
         let mut neighbours = asking();
         neighbours.want(Nanos::ZERO, PEER, Interest::Wanted);
         let (asked, _) = ask_all(&mut neighbours, Nanos::from_secs(60));
@@ -608,7 +620,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_mere_datagram_taught_is_asked_for_and_corrected() {
+    fn mac_address_learned_from_a_datagram_is_verified_and_corrected() {
         let mut neighbours = asking();
         let now = Nanos::from_secs(1);
         let [peer, attacker, own] = [[10, 0, 0, 9], [0, 0, 0, 6], [0, 0, 0, 7]];
@@ -623,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_learnt_only_when_they_speak_to_us_and_leave_first() {
+    fn unneeded_neighbours_are_cached_only_if_they_contact_us_and_are_evicted_first() {
         let mut neighbours = asking();
         assert_eq!(
             neighbours.heard(Nanos::ZERO, PEER, (MAC, Evidence::Reply), false),
@@ -646,7 +658,7 @@ mod tests {
     }
 
     #[test]
-    fn many_questions_are_paced() {
+    fn neighbour_queries_are_rate_limited() {
         let mut neighbours = asking();
         for n in 0..100 {
             let address = Ipv4Addr::from_bits(0x0a00_0000 + n).into();
@@ -658,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_asks_nobody_and_knows_what_the_owner_tells() {
+    fn standby_sends_no_neighbour_queries_and_learns_from_the_owner() {
         let (now, mut owner, mut standby) = (Nanos::from_secs(9), asking(), Neighbours::new());
         for neighbours in [&mut owner, &mut standby] {
             neighbours.want(now, TARGET, Interest::Target);
@@ -670,7 +682,8 @@ mod tests {
         standby.heard(now, PEER, (MAC, Evidence::Reply), false);
         assert!(!standby.lose(TARGET), "it was not known to be up");
         assert_eq!((standby.next_due(), standby.is_warm()), (None, true));
-        // Once it owns, it asks for who was silent at once, and for the other in its turn.
+        // As the owner, it queries the silent neighbour immediately and the other at the normal
+        // interval.
         standby.set_asking(now, Asking::Often);
         assert_eq!(standby.questions(now).0, [TARGET]);
         let next = now.plus_ms(limits::NEXT_HOP_CHECK_MS);
@@ -680,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn many_next_hops_are_told_in_turn() {
+    fn next_hops_are_reported_to_standbys_page_by_page() {
         let mut neighbours = asking();
         let all = limits::NEXT_HOPS_TOLD * 2 + 5;
         for n in 0..all as u32 {

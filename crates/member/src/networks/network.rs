@@ -1,5 +1,5 @@
-//! What comes from the two networks for this member itself, and what it asks and tells them: ARP and neighbour
-//! discovery.
+//! Handles the frames addressed to the member itself, and sends its ARP and neighbour discovery
+//! messages.
 
 use crate::event::MemberEvent;
 use crate::limits;
@@ -16,15 +16,15 @@ use holdfast_packet::{MacAddr, Nanos, Side, arp, mld, ndp};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The worker that sends what the member makes; any would do.
+/// The worker that transmits the member's own frames. Any worker would do.
 const SENDER: u32 = 0;
 
-/// Answers to stations that claim our addresses, not too many.
+/// The rate limit for defending the floating addresses against other hosts' claims.
 #[derive(Debug)]
 pub(crate) struct Defence {
-    /// When such a claim may be answered again.
+    /// The earliest time of the next defence.
     next: Nanos,
-    /// One came too soon after the last answer.
+    /// Whether a claim arrived during the pause and still needs an answer.
     is_due: bool,
 }
 
@@ -33,13 +33,13 @@ impl Defence {
         Self { next: Nanos::ZERO, is_due: false }
     }
 
-    /// Whether a claim is answered now; if not, it will be.
+    /// Returns whether a claim may be answered now. If not, the answer is deferred.
     fn may_answer(&mut self, now: Nanos) -> bool {
         self.is_due |= now < self.next;
         now >= self.next
     }
 
-    /// When a claim is to be answered that was not yet.
+    /// Returns the time of a deferred answer.
     pub(crate) fn due(&self) -> Option<Nanos> {
         self.is_due.then_some(self.next)
     }
@@ -70,8 +70,8 @@ impl Member {
         }
         if packet.operation == arp::Operation::Reply && packet.target == self.prober_address(side) {
             self.on_host_reply(side, packet.source.into());
-            // The owner learns its neighbours' MAC addresses from its own requests, which come from the cluster's
-            // address.
+            // The owner learns its neighbours' MAC addresses from its own requests, which come from
+            // the cluster's address.
             let is_only_probe =
                 self.config.is_on_link(side) && self.asking(now, side) != Asking::Rarely;
             if is_only_probe || arp::is_prober_address(packet.target) {
@@ -91,7 +91,8 @@ impl Member {
         self.hear(now, side, packet.source.into(), heard, to_us);
     }
 
-    /// Inside, only targets with addresses of IPv6 are asked for, and who claims our address is of interest.
+    /// Handles a neighbour discovery message. On the inside network, the message never creates a
+    /// cache entry.
     fn on_neighbour(&mut self, now: Nanos, side: Side, message: &ndp::Repr) {
         if let ndp::Repr::Advertisement(reply) = message
             && reply.destination == ndp::link_local(self.mac(side))
@@ -119,9 +120,10 @@ impl Member {
         }
     }
 
-    /// Another station says it has our address. A predecessor that has not noticed yet, or a
-    /// mistake in the network: say who has it (RFC 5227 section 2.4). A claim too soon after the last
-    /// answer is answered at the end of the pause, for hosts claim several times and the last one counts.
+    /// Defends a floating address that another host claims (RFC 5227 section 2.4). That host is
+    /// either a previous owner that has not noticed the failover, or misconfigured. A claim during
+    /// the rate-limiting pause is answered when the pause ends, because hosts announce several
+    /// times and the last announcement wins.
     fn on_foreign_claim(&mut self, now: Nanos, side: Side, address: IpAddr, by: MacAddr) {
         if !self.speaks(now) {
             return;
@@ -133,7 +135,8 @@ impl Member {
         self.defend(now);
     }
 
-    /// Another station has an address of this member alone: two members' files may say the same.
+    /// Reports that another host uses one of this member's own addresses, perhaps because two
+    /// members are configured with it.
     fn on_double(&mut self, now: Nanos, side: Side, address: IpAddr, by: MacAddr) {
         if now >= self.networks.double_told_until {
             self.networks.double_told_until = now.plus_ms(limits::DOUBLE_TOLD_MS);
@@ -141,17 +144,17 @@ impl Member {
         }
     }
 
-    /// Whether an address on a side is one that moves with the ownership.
+    /// Returns whether `address` is a floating address on `side`.
     fn moves(&self, side: Side, address: IpAddr) -> bool {
         self.config.addresses().is_some_and(|own| own.moving(side).any(|own| own == address))
     }
 
-    /// Whether this member has `address` for itself.
+    /// Returns whether `address` is one of this member's own addresses.
     fn has(&self, side: Side, address: IpAddr) -> bool {
         self.config.traffic.as_ref().is_some_and(|traffic| traffic.own.has(side, address))
     }
 
-    /// A question for `address` that claims none of the cluster's.
+    /// Returns an ARP request for `address` that does not use a floating address as its sender.
     fn question(&self, side: Side, address: Ipv4Addr) -> arp::Repr {
         let mac = self.mac(side);
         let own = self.config.traffic.as_ref().and_then(|traffic| traffic.own.v4_on(side));
@@ -161,7 +164,7 @@ impl Member {
         )
     }
 
-    /// Says who has the addresses, and not again for a while.
+    /// Announces the floating addresses and starts the rate-limiting pause.
     pub(crate) fn defend(&mut self, now: Nanos) {
         self.networks.defence =
             Defence { next: now.plus_ms(limits::DEFEND_PAUSE_MS), is_due: false };
@@ -197,13 +200,13 @@ impl Member {
         }
     }
 
-    /// The owner tells where its neighbours are.
+    /// Handles the owner's list of neighbours.
     pub(crate) fn on_neighbours_told(&mut self, now: Nanos, from: MemberId, told: Vec<Neighbour>) {
         let owner = self.replica.state().owner().map(|owner| owner.member);
         if self.is_owner() || owner != Some(from) {
             return;
         }
-        // Who is in another network has other neighbours.
+        // A member in a different subnet has different neighbours.
         let told = told.into_iter().filter(|neighbour| self.config.is_on_link(neighbour.side));
         for Neighbour { side, address, station } in told.collect::<Vec<_>>() {
             match station {
@@ -217,12 +220,13 @@ impl Member {
                 None => {}
             }
         }
-        // All it knows: a target that is in this member's file alone it cannot speak of.
+        // The list counts as complete, because the owner cannot report a target that only this
+        // member's file has.
         self.succession.note_neighbours_told();
     }
 
-    /// Returns the neighbours that the owner reports to the standbys. A side whose port has failed is left out, because
-    /// all neighbours seem silent there.
+    /// Returns the neighbours that the owner reports to the standbys. A side whose port has failed
+    /// is left out, because all neighbours seem silent there.
     pub(crate) fn neighbours_to_tell(&mut self) -> Vec<Neighbour> {
         let mut told = Vec::new();
         for side in Side::ALL {
@@ -242,8 +246,9 @@ impl Member {
         }
     }
 
-    /// Who speaks for the cluster asks where the neighbours are, and tells the others; but for those in a network of
-    /// its own.
+    /// Returns how often this member queries its neighbours. The owner queries and reports to the
+    /// standbys, but a standby in its own subnet, or under an owner of an earlier release, must
+    /// query too.
     fn asking(&self, now: Nanos, side: Side) -> Asking {
         let owner = self.replica.state().owner();
         let tells = |member| !self.succession.is_of_earlier_release(member);
@@ -256,7 +261,7 @@ impl Member {
         }
     }
 
-    /// Asks for the stations whose turn it is.
+    /// Sends the neighbour queries that are due.
     pub(crate) fn ask_neighbours(&mut self, now: Nanos) {
         let speaks = self.speaks(now);
         for side in Side::ALL {
@@ -266,13 +271,14 @@ impl Member {
             let (ask, down) = self.networks.on(side).questions(now);
             for address in ask {
                 let question = match address {
-                    // A router takes questions from its own network alone.
+                    // A router accepts ARP requests only from its own subnet.
                     IpAddr::V4(address) if speaks && self.config.is_on_link(side) => {
                         let [voice, _] = self.voice(side);
                         ask_by_arp(&arp::Repr::request(voice, self.asker(side, address), address))
                     }
                     IpAddr::V4(address) => ask_by_arp(&self.question(side, address)),
-                    // From an address that is this station's own: so it claims none of the cluster's.
+                    // Use this member's link-local address, so that the query claims no floating
+                    // address.
                     IpAddr::V6(address) => {
                         let question = ndp::Solicitation::new(mac, ndp::link_local(mac), address);
                         Box::from(question.frame(None, mac).as_slice())
@@ -284,7 +290,8 @@ impl Member {
         }
     }
 
-    /// From which of its addresses the owner asks for a neighbour: one of the same network, or it may get no answer.
+    /// Returns the owner's sender address for an ARP request. It is in the neighbour's subnet, or
+    /// the neighbour might not answer.
     fn asker(&self, side: Side, neighbour: Ipv4Addr) -> Ipv4Addr {
         let beside = self.config.addresses().and_then(|own| own.common_beside(neighbour.into()));
         match (side, beside) {
@@ -293,7 +300,7 @@ impl Member {
         }
     }
 
-    /// Tells both networks that the addresses are here.
+    /// Announces the floating addresses on both networks.
     pub(crate) fn announce(&mut self) {
         if mutated(Mutation::NotAnnounced) {
             return;
@@ -321,8 +328,8 @@ impl Member {
         Some(target.id)
     }
 
-    /// An IKE datagram came through this station. Answers to a peer nobody asked for yet can go back to where its
-    /// message came from; a known neighbour is not overridden by a mere datagram.
+    /// Learns an unresolved next hop from the source MAC address of an IKE datagram, so that the
+    /// response can be sent at once. A datagram never overrides a known neighbour.
     pub(crate) fn learn_next_hop(&mut self, now: Nanos, datagram: &Datagram, station: MacAddr) {
         let own = self.config.addresses().and_then(|addresses| addresses.own_end(datagram));
         let passed_on = self.succession.stations().iter().any(|known| known.outside == station);
@@ -331,12 +338,12 @@ impl Member {
             && !passed_on
         {
             self.hear(now, Side::Outside, hop, (station, Evidence::Reply), true);
-            // Its sender's address may be forged, or it may be a repetition by somebody else.
+            // The source address may be spoofed, or another host may have replayed the datagram.
             self.networks.outside.confirm(now, hop);
         }
     }
 
-    /// Tells both networks that the addresses are here from now on, and goes on telling.
+    /// Announces the floating addresses and starts the schedule of repeats.
     pub(crate) fn begin_announcing(&mut self, now: Nanos) {
         let mut announcer = Announcer::new(now);
         announcer.fire(now);
@@ -344,7 +351,7 @@ impl Member {
         self.announce();
     }
 
-    /// Says who has the addresses when it is time to say it again.
+    /// Sends the scheduled announcements and deferred defences that are due.
     pub(crate) fn announce_when_due(&mut self, now: Nanos) {
         if self.networks.announcer.as_mut().is_some_and(|announcer| announcer.fire(now)) {
             self.announce();
@@ -354,7 +361,7 @@ impl Member {
         }
     }
 
-    /// Drops what time has made worthless: next hops of peers that left, and narrow paths.
+    /// Runs periodic maintenance: drops unused next hops, sends MLD reports and expires path MTUs.
     pub(crate) fn review_networks(&mut self, now: Nanos) {
         if self.networks.next_hop_review <= now {
             self.review_next_hops(now);
@@ -367,8 +374,8 @@ impl Member {
         }
     }
 
-    /// Tells switches with MLD snooping what this member listens to: questions for its own addresses, and for those that
-    /// move, so that a successor need not be learnt first.
+    /// Sends MLD reports for the solicited-node groups of this member's own and floating addresses.
+    /// Standbys join too, so that snooping switches need not learn a successor first.
     fn tell_groups(&mut self, now: Nanos) {
         self.networks.groups_due = now.plus_ms(limits::GROUPS_TOLD_MS);
         let Some(traffic) = &self.config.traffic else { return };
@@ -390,7 +397,7 @@ impl Member {
         }
     }
 
-    /// Asks for the next hops of the peers there are, and no longer for those of peers that left.
+    /// Resolves the next hops of the current peers, and stops querying those of departed peers.
     pub(crate) fn review_next_hops(&mut self, now: Nanos) {
         self.networks.next_hop_review = now.plus_ms(limits::NEXT_HOP_REVIEW_MS);
         let Some(addresses) = self.config.addresses() else { return };

@@ -1,14 +1,14 @@
-//! Paths to peers that are narrower than our own link, as routers tell.
+//! Path MTU discovery towards peers.
 //!
 //! ```text
-//!   worker: ICMP "too big" (paced) ------------- --> owner with a lease? --> about a packet of ours to a
-//!     peer with an IKE SA, and of one of its Child SAs? --> narrower than known, and not absurd?
-//!     --> remembered for ten minutes, published to the workers
+//!   worker: ICMP "too big" (rate-limited) --> owner with a lease? --> quotes our packet to a
+//!     peer with an IKE SA, on one of its Child SAs? --> below the known MTU, and not too small?
+//!     --> cached for ten minutes, published to the workers
 //! ```
 //!
-//! The report is not authentic (RFC 4301, 8.2.1). What a forger gains who can guess an SPI is that
-//! packets to one peer are no longer than [`limits::PATH_MTU_MIN`] for a while. A new owner learns
-//! anew: the first packet that does not fit tells it.
+//! ICMP messages are not authenticated (RFC 4301, 8.2.1). An attacker who guesses an SPI can at
+//! worst limit the packets to one peer to [`limits::PATH_MTU_MIN`] for a while. Path MTUs are not
+//! replicated: a new owner learns them from the first packet that is too big.
 
 use crate::event::MemberEvent;
 use crate::limits;
@@ -19,23 +19,23 @@ use holdfast_packet::path::TooNarrow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// What is known of one path.
+/// A learned path MTU and its expiry time.
 #[derive(Debug, Clone, Copy)]
 struct Narrow {
     mtu: u16,
     until: Nanos,
 }
 
-/// The narrow paths.
+/// The path MTU cache.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Paths {
     narrow: BTreeMap<IpAddr, Narrow>,
-    /// When the first of them is forgotten.
+    /// The earliest expiry time.
     due: Option<Nanos>,
 }
 
 impl Paths {
-    /// A path is narrower than was known; false when that is no news.
+    /// Lowers the path MTU to `remote`. Returns false if the report is ignored.
     fn narrow(&mut self, now: Nanos, remote: IpAddr, mtu: u16) -> bool {
         let known = self.narrow.get(&remote).map(|path| path.mtu);
         let room = known.is_some() || self.narrow.len() < limits::PATHS_MAX;
@@ -48,7 +48,7 @@ impl Paths {
         news
     }
 
-    /// Forgets what is long ago; true when there was something.
+    /// Removes the expired entries. Returns whether there were any.
     pub(crate) fn expire(&mut self, now: Nanos) -> bool {
         if self.due.is_none_or(|due| now < due) {
             return false;
@@ -62,24 +62,24 @@ impl Paths {
         self.narrow.values().map(|path| path.until).min()
     }
 
-    /// When [`Self::expire`] has something to do.
+    /// Returns the time at which [`Self::expire`] next has work to do.
     pub(crate) const fn due(&self) -> Option<Nanos> {
         self.due
     }
 
-    /// How long packets to a peer may be, if less than usual.
+    /// Returns the path MTU to a peer, if a reduced value is known.
     pub(crate) fn mtu(&self, peer: IpAddr) -> Option<u16> {
         self.narrow.get(&peer).map(|path| path.mtu)
     }
 
-    /// For the workers.
+    /// Returns all path MTUs, for the workers' tables.
     pub(crate) fn mtus(&self) -> BTreeMap<IpAddr, u16> {
         self.narrow.iter().map(|(remote, path)| (*remote, path.mtu)).collect()
     }
 }
 
 impl Member {
-    /// A router tells that a packet did not fit.
+    /// Handles an ICMP "too big" message.
     pub(crate) fn on_too_narrow(&mut self, now: Nanos, report: &TooNarrow) {
         let own = self.config.addresses();
         let ours = own.is_some_and(|own| own.commons().any(|common| common == report.source));
@@ -93,8 +93,8 @@ impl Member {
         }
     }
 
-    /// Whether the packet a report is about can have been one of ours: the peer has an IKE SA, and the SPI
-    /// is that of one of its Child SAs.
+    /// Returns whether the quoted packet can be ours: its destination has an IKE SA, and its SPI,
+    /// if any, belongs to one of that peer's Child SAs.
     fn is_of_peer(&self, report: &TooNarrow) -> bool {
         let state = self.replica.state();
         let has_sa = |ike: IkeSpi| {
@@ -117,7 +117,7 @@ mod tests {
     const PEER: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 10));
 
     #[test]
-    fn a_path_only_becomes_narrower_until_it_is_forgotten() {
+    fn path_mtu_only_decreases_until_it_expires() {
         let mut paths = Paths::default();
         let start = Nanos::from_secs(100);
         assert!(paths.narrow(start, PEER, 1400));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn absurd_and_surplus_reports_are_no_news() {
+    fn path_mtu_reports_below_the_minimum_or_beyond_the_cache_size_are_ignored() {
         let mut paths = Paths::default();
         assert!(!paths.narrow(Nanos::ZERO, PEER, limits::PATH_MTU_MIN - 1));
         for peer in 0..limits::PATHS_MAX {

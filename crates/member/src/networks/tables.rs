@@ -1,4 +1,4 @@
-//! What the workers look up, kept ready to be published.
+//! Maintains the workers' lookup tables and publishes them.
 
 use crate::config::{Delivery, MemberConfig, TargetConfig, Traffic};
 use crate::event::MemberEvent;
@@ -25,7 +25,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// A Child SA that is not sent with yet.
+/// A Child SA that is not yet used for sending.
 #[derive(Debug, Clone)]
 struct HeldBack {
     replaces: Spi,
@@ -43,61 +43,66 @@ struct Reordering {
     next: Bound<Spi>,
 }
 
-/// The policies and the distribution, updated with every applied entry on every member.
+/// The security policies and the load-balancing table, which every member updates with each applied
+/// log entry.
 #[derive(Debug)]
 pub(crate) struct TablesKeeper {
     policies: Spd<SaRef>,
-    /// The highest [age](age_of) among them.
+    /// The highest [age](age_of) among the policies.
     newest: u64,
-    /// Child SAs a peer made by a rekey: their traffic stays with the one each replaces until the peer
-    /// is known to have them. Few: each ends with the peer's next message.
+    /// Child SAs created by a peer's rekey. Traffic stays on the old SA until the peer is known to
+    /// have the new SA. The list is short, because the peer's next message clears an entry.
     held_back: Vec<HeldBack>,
-    /// What each SA protects, to find its policies when it is gone.
+    /// The selectors of each SA, for finding its policies on removal.
     selectors: BTreeMap<Spi, Arc<Selectors>>,
     nested: Nested,
     ike_spis: IkeSpis,
     identities: Identities,
     /// Metrics of connections, where they are not 0.
     metrics: BTreeMap<String, u8>,
-    /// What the SAs of connections may use, where that is limited.
+    /// The limits of the connections that have any.
     limits: BTreeMap<String, Limits>,
-    /// Traffic for which a connection is begun.
+    /// The traffic that triggers an on-demand connection.
     awaited: Arc<Spd<()>>,
-    /// SAs of whole networks: without one nobody has addresses out of another's.
+    /// The SAs whose remote selectors cover whole networks. Without such an SA, no selectors can be
+    /// nested.
     wide: BTreeSet<Spi>,
     /// Connections whose peers may have an SA for each worker.
     per_worker: BTreeSet<String>,
-    /// Their SAs, each with its [age](age_of).
+    /// The SAs of the `per_worker` connections, each with its [age](age_of).
     spread: BTreeMap<Spi, (u64, SaRef)>,
-    /// SAs whose policies may not be what the records say.
+    /// The SAs whose policies may differ from the replicated records.
     unreviewed: VecDeque<Spi>,
     reordering: Option<Reordering>,
     review_due: Nanos,
-    /// What the Maglev table was built of; building takes milliseconds.
+    /// The target IDs and weights from which the Maglev table was built. Rebuilding takes
+    /// milliseconds.
     distributed: Vec<(u64, u32)>,
     maglev: Arc<Table>,
     generation: u64,
     dirty: bool,
-    /// A Child SA came into use that the workers have no table with yet.
+    /// Whether a Child SA has come into use since the tables were last published.
     is_behind: bool,
     published: Option<Nanos>,
     connections: BTreeMap<TargetId, ConnectionCount>,
     inherited: Option<Arc<Placement>>,
-    /// Until when any of the connections may be left that were there then.
+    /// The time by which all inherited flows would have timed out.
     inherited_until: Nanos,
-    /// Until then the table is the one of the owner before.
+    /// The time until which the previous owner's Maglev table is used.
     trusted_until: Nanos,
     retention: Retention,
-    /// Since when targets get new connections; those that did so under the owner before, for ever.
+    /// The time since which each target has received new flows; zero if it did so under the
+    /// previous owner.
     opened: BTreeMap<TargetId, Nanos>,
-    /// When some of them get more than now.
+    /// The time of the next slow-start step.
     next_share: Nanos,
-    /// Those of the present ownership; deriving a key takes a microsecond.
+    /// The packet markers for the current epoch. They are cached because deriving a key takes a
+    /// microsecond.
     markers: BTreeMap<TargetId, Arc<Marker>>,
 }
 
-/// Both sides have rekeyed the SA that is gone: the one in use for the same traffic beside `held`, on the same
-/// worker, is the one that the peer is known to have.
+/// Returns the competing SA after both sides rekeyed at once: the SA in use for the same traffic
+/// and worker as `held`, which the peer is known to have.
 fn rival(
     held: &HeldBack,
     in_use: &BTreeMap<Spi, Arc<Selectors>>,
@@ -112,25 +117,25 @@ fn rival(
         .find(|spi| in_use.get(spi).is_some_and(same))
 }
 
-/// The connections whose peers may have an SA on each worker.
+/// Returns the connections whose peers may have an SA on each worker.
 fn spread_over_workers(config: &MemberConfig) -> BTreeSet<String> {
     let spread = config.connections().iter().filter(|it| it.per_worker && config.workers() > 1);
     spread.map(|connection| connection.name.clone()).collect()
 }
 
-/// Connections that are not the first of several ways to a network.
+/// Returns the non-zero metrics by connection. Such connections are backup tunnels.
 fn metrics(config: &MemberConfig) -> BTreeMap<String, u8> {
     let lesser = config.connections().iter().filter(|connection| connection.metric > 0);
     lesser.map(|connection| (connection.name.clone(), connection.metric)).collect()
 }
 
-/// Connections that may use only so much.
+/// Returns the limits of the connections that have any.
 fn limited(config: &MemberConfig) -> BTreeMap<String, Limits> {
     let limited = config.connections().iter().filter(|connection| !connection.limits.are_none());
     limited.map(|connection| (connection.name.clone(), connection.limits)).collect()
 }
 
-/// What connections would protect that are begun when there is traffic for them.
+/// Returns the selectors of the on-demand connections.
 fn awaited(config: &MemberConfig) -> Arc<Spd<()>> {
     let mut awaited = Spd::new();
     for connection in config.connections().iter().filter(|it| it.start == Start::OnTraffic) {
@@ -140,7 +145,8 @@ fn awaited(config: &MemberConfig) -> Arc<Spd<()>> {
     Arc::new(awaited)
 }
 
-/// Packets from inside to an address of this member alone go through no tunnel, for whatever one is.
+/// Returns the policies that keep packets for this member's own inside addresses out of all
+/// tunnels.
 fn of_this_member(config: &MemberConfig) -> Spd<SaRef> {
     let mut policies = Spd::new();
     let Some(Traffic { own, .. }) = &config.traffic else { return policies };
@@ -162,7 +168,7 @@ fn of_this_member(config: &MemberConfig) -> Spd<SaRef> {
 }
 
 impl TablesKeeper {
-    /// Without policies and targets.
+    /// Creates tables without SAs or targets.
     pub(crate) fn new(config: &MemberConfig) -> Self {
         let seed = config.maglev_seed;
         Self {
@@ -199,7 +205,7 @@ impl TablesKeeper {
         }
     }
 
-    /// Connections, targets or rules are others from now on.
+    /// Applies a configuration change.
     pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State) {
         self.per_worker = spread_over_workers(config);
         let before = std::mem::replace(&mut self.metrics, metrics(config));
@@ -208,13 +214,13 @@ impl TablesKeeper {
         }
         self.limits = limited(config);
         self.awaited = awaited(config);
-        // A target may have another address.
+        // A target's address may have changed.
         self.markers.clear();
         self.dirty = true;
     }
 
-    /// Starts to move the policies of the connections that had another metric `before`. A sweep that is under way starts
-    /// again and keeps its connections.
+    /// Starts to move the policies of the connections that had another metric `before`. A sweep
+    /// that is under way starts again and keeps its connections.
     fn begin_reordering(&mut self, before: &BTreeMap<String, u8>, state: &State) {
         let metrics = &self.metrics;
         let mut connections = self.reordering.take().map(|it| it.connections).unwrap_or_default();
@@ -230,7 +236,8 @@ impl TablesKeeper {
         self.reorder_some(state);
     }
 
-    /// Visits the next slice of Child SAs. After the last slice, the tables are due to be published.
+    /// Visits the next slice of Child SAs. After the last slice, the tables are due to be
+    /// published.
     fn reorder_some(&mut self, state: &State) {
         let Some(Reordering { connections, next }) = self.reordering.take() else { return };
         let mut rest = self.selectors.range((next, Bound::Unbounded));
@@ -256,11 +263,12 @@ impl TablesKeeper {
         self.dirty |= self.reordering.is_none();
     }
 
-    /// This member is the owner from now on: connections are counted anew, and are where they were `inherited`.
+    /// Resets the flow counters and installs the `inherited` flow placements when this member
+    /// becomes the owner.
     ///
-    /// New ones go on as under the owner before, by the table of these `weights`, until this member has asked all
-    /// targets itself: what it heard of them as a standby, or did not, may be old. Else connections that it cannot
-    /// tell from new ones would move, and every one to the target that answers first.
+    /// New flows use the previous owner's table, built from `weights`, until this member has
+    /// checked all targets itself, because what it learned as a standby may be stale. Otherwise,
+    /// existing flows that look new would all move to the target that answers first.
     pub(crate) fn begin_ownership(
         &mut self,
         now: Nanos,
@@ -283,17 +291,17 @@ impl TablesKeeper {
         self.dirty = true;
     }
 
-    /// What each SA of a connection may use, if that is limited.
+    /// Returns the limits for each SA of a connection, if it has any.
     pub(crate) fn limits(&self, connection: &str) -> Option<Limits> {
         self.limits.get(connection).copied()
     }
 
-    /// Where connections were when this member became the owner.
+    /// Returns the flow placements inherited from the previous owner.
     pub(crate) fn inherited(&self) -> Option<&Placement> {
         self.inherited.as_deref()
     }
 
-    /// The table by which new connections are placed.
+    /// Returns the Maglev table that assigns new flows to targets.
     pub(crate) const fn maglev(&self) -> &Arc<Table> {
         &self.maglev
     }
@@ -308,12 +316,12 @@ impl TablesKeeper {
         self.retention.take_events()
     }
 
-    /// Id and weight of the targets in that table.
+    /// Returns the ID and weight of each target in the Maglev table.
     pub(crate) fn weights(&self) -> &[(u64, u32)] {
         &self.distributed
     }
 
-    /// The table of these targets; making one takes a millisecond or two.
+    /// Returns the Maglev table for `weights`. Building a new table takes a millisecond or two.
     pub(crate) fn table_of(&self, config: &MemberConfig, weights: &[(u64, u32)]) -> Arc<Table> {
         if weights == self.distributed {
             return Arc::clone(&self.maglev);
@@ -321,12 +329,12 @@ impl TablesKeeper {
         Arc::new(Table::new(weights, limits::MAGLEV_ROWS, config.maglev_seed))
     }
 
-    /// Connections given to a target since this member is the owner.
+    /// Returns the number of flows assigned to a target since this member became the owner.
     pub(crate) fn connections(&self, target: TargetId) -> u64 {
         self.connections.get(&target).map_or(0, ConnectionCount::get)
     }
 
-    /// The SA that protects a flow from our side, by the policies as they will be published next.
+    /// Returns the SA for an outbound flow, according to the policies that will be published next.
     pub(crate) fn policy(&self, flow: &Flow) -> Option<SaRef> {
         let found = match flow {
             Flow::V4(flow) => self.policies.lookup(flow),
@@ -335,28 +343,29 @@ impl TablesKeeper {
         found.copied().filter(|sa| *sa != SaRef::MEMBER)
     }
 
-    /// The workers whose SAs protect the same traffic as `sa`, its own first.
+    /// Returns the workers whose SAs protect the same traffic as `sa`, starting with the worker of
+    /// `sa`.
     pub(crate) fn workers_of(&self, state: &State, sa: SaRef) -> Vec<u32> {
         let siblings = self.siblings(state);
         let others = siblings.family(sa).iter().map(|sibling| sibling.worker);
         std::iter::once(sa.worker).chain(others.filter(|worker| *worker != sa.worker)).collect()
     }
 
-    /// The target a new connection would get if every one of them served, also those without weight.
-    /// Computed while some do not; that takes a millisecond or two.
+    /// Returns the target that a new flow would get if all targets were in service, including those
+    /// with weight 0. If some are not, this builds a table, which takes a millisecond or two.
     pub(crate) fn target_if_all_served(&self, config: &MemberConfig, flow: &Flow) -> Option<u64> {
         let all: Vec<(u64, u32)> =
             config.targets().iter().map(|target| (target.id.0, target.weight.max(1))).collect();
         self.table_of(config, &all).lookup(self.spread_hash(config, flow))
     }
 
-    /// The place of a connection in the table of targets.
+    /// Returns the hash that selects a flow's row in the Maglev table.
     pub(crate) fn spread_hash(&self, config: &MemberConfig, flow: &Flow) -> u64 {
         config.spread().hash(flow, config.flow_seed, self.identities.policies())
     }
 
-    /// How packets reach a target: on this member's own host without the inside network, else marked
-    /// in the name of the present ownership, if it wants that.
+    /// Returns how packets are delivered to a target: locally if it runs on this member's host,
+    /// otherwise plain or marked with the current epoch's key, as configured.
     fn way(
         &mut self,
         config: &MemberConfig,
@@ -386,20 +395,21 @@ impl TablesKeeper {
         Way::Marked(marker)
     }
 
-    /// Publishes to the workers whether an IKE SA exists, so that a flood cannot use up the rate limit for its
-    /// messages.
+    /// Publishes to the workers whether an IKE SA exists, so that a flood cannot use up the rate
+    /// limit for its messages.
     pub(crate) fn note_ike_sa(&mut self, spi: IkeSpi, exists: bool) {
         // A removal can wait for the next generation that is published anyway.
         self.dirty |= self.ike_spis.set(spi.0, exists) && exists;
     }
 
-    /// Something a worker looks up has changed.
+    /// Marks the tables as changed.
     pub(crate) fn touch(&mut self) {
         self.dirty = true;
     }
 
-    /// A Child SA is new. Its traffic goes through it from now on, or, when the peer may not know it
-    /// yet, from the moment the one it replaces is gone or it is [confirmed](Self::confirm).
+    /// Adds a Child SA. It carries traffic immediately, unless the peer may not know it yet. In
+    /// that case it waits until the SA that it replaces is removed or it is
+    /// [confirmed](Self::confirm).
     pub(crate) fn add(&mut self, child: &ChildRecord, state: &State, mask: u32) {
         let spi = child.parameters.inbound_spi;
         let sa = SaRef { worker: spi.worker(mask), spi };
@@ -417,7 +427,7 @@ impl TablesKeeper {
         }
     }
 
-    /// Remembers which SAs of the same peer have addresses out of each other's networks.
+    /// Records which SAs of the same peer have remote selectors nested in each other.
     fn note_nested(&mut self, child: &ChildRecord, state: &State) {
         let has_part = |wide: &ChildRecord, narrow: &ChildRecord| {
             let (wide, narrow) =
@@ -445,7 +455,8 @@ impl TablesKeeper {
         }
     }
 
-    /// Has a policy lead to an SA: in its place by its metric and its age, without one before all others of the metric.
+    /// Installs the policy of an SA, ordered by metric and age. Without an age, the SA takes
+    /// precedence over all others with that metric.
     fn use_from_now_on(
         &mut self,
         sa: SaRef,
@@ -459,12 +470,12 @@ impl TablesKeeper {
         (self.dirty, self.is_behind) = (true, true);
     }
 
-    /// The peer was heard on this Child SA: it has it.
+    /// Starts sending on a Child SA, because the peer has used it.
     pub(crate) fn confirm(&mut self, spi: Spi) {
         self.use_held_back(|held| held.sa.spi == spi);
     }
 
-    /// The Child SA `old` cannot be sent with any more: what replaces it must be.
+    /// Starts sending on the replacement of `old`, which can no longer send.
     pub(crate) fn release(&mut self, old: Spi) {
         self.use_held_back(|held| held.replaces == old);
     }
@@ -475,7 +486,7 @@ impl TablesKeeper {
         }
     }
 
-    /// Child SAs are gone.
+    /// Removes Child SAs.
     pub(crate) fn remove(&mut self, gone: &BTreeSet<Spi>, state: &State, mask: u32) {
         self.held_back.retain(|held| !gone.contains(&held.sa.spi));
         for held in &mut self.held_back {
@@ -500,13 +511,14 @@ impl TablesKeeper {
         self.dirty = true;
     }
 
-    /// The SAs that protect the same traffic of the same peer: the newest of each worker.
+    /// Returns the groups of SAs that protect the same traffic of the same peer, with the newest SA
+    /// of each worker.
     fn siblings(&self, state: &State) -> Siblings {
         let mut families: BTreeMap<IkeSpi, Vec<(&Selectors, Vec<SaRef>)>> = BTreeMap::new();
         let mut spread: Vec<&(u64, SaRef)> = self.spread.values().collect();
         spread.sort_unstable_by_key(|(order, _)| Reverse(*order));
         for (_, sa) in spread {
-            // One that is held back has no selectors here yet.
+            // An SA that is held back has no selectors here yet.
             let Some((selectors, child)) = self.selectors.get(&sa.spi).zip(state.child(sa.spi))
             else {
                 continue;
@@ -524,7 +536,7 @@ impl TablesKeeper {
         siblings
     }
 
-    /// The state was replaced as a whole: every SA there was, and every one there is, is to be reviewed.
+    /// Schedules a review of all old and new SAs after the replicated state was replaced.
     pub(crate) fn reload(&mut self, state: &State) {
         self.held_back.clear();
         self.ike_spis = state.ike_sas().map(|(spi, _)| spi.0).collect();
@@ -532,7 +544,7 @@ impl TablesKeeper {
         self.unreviewed = self.selectors.keys().copied().chain(present).collect();
     }
 
-    /// Whether the policies are what the records say.
+    /// Returns whether the policies match the replicated records.
     pub(crate) fn is_whole(&self) -> bool {
         self.unreviewed.is_empty()
     }
@@ -542,8 +554,8 @@ impl TablesKeeper {
         (!self.is_whole() || self.reordering.is_some()).then_some(self.review_due)
     }
 
-    /// Reviews or reorders the next slice, when it is due. Nobody uses the policies of a standby, so a review is
-    /// published once, at the end.
+    /// Reviews or reorders the next slice, when it is due. Nobody uses the policies of a standby,
+    /// so a review is published once, at the end.
     pub(crate) fn reload_some(&mut self, now: Nanos, state: &State, mask: u32) {
         if self.reload_due().is_none_or(|due| now < due) {
             return;
@@ -557,7 +569,7 @@ impl TablesKeeper {
         self.dirty = dirty || self.is_whole();
     }
 
-    /// Reviews whatever is left, for whoever is to use the policies now.
+    /// Finishes the review at once, because the policies are needed now.
     pub(crate) fn reload_rest(&mut self, state: &State, mask: u32) {
         self.review(usize::MAX, state, mask);
     }
@@ -592,17 +604,17 @@ impl TablesKeeper {
         }
     }
 
-    /// Whether the workers send with every Child SA that is to be sent with.
+    /// Returns whether the published tables include every Child SA that should be used for sending.
     pub(crate) const fn names_all_in_use(&self) -> bool {
         !self.is_behind
     }
 
-    /// Whether the workers have tables.
+    /// Returns whether tables have been published at least once.
     pub(crate) fn is_published(&self) -> bool {
         self.published.is_some()
     }
 
-    /// When [`Self::publish`] has something to publish.
+    /// Returns the time at which [`Self::publish`] next has something to publish.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let policies = u64::try_from(self.policies.len()).unwrap_or(u64::MAX);
         let times = 1u64.saturating_add(policies / limits::PUBLISH_POLICIES);
@@ -614,7 +626,8 @@ impl TablesKeeper {
         changed.into_iter().chain(ends.filter(|end| Some(*end) > self.published)).min()
     }
 
-    /// The next generation, when it is due. `at_once` ignores the pause between generations.
+    /// Returns the next generation of the tables, if it is due. `at_once` skips the pause between
+    /// generations.
     pub(crate) fn publish(
         &mut self,
         (now, unix_s): (Nanos, u64),
@@ -673,7 +686,7 @@ impl TablesKeeper {
         }))
     }
 
-    /// How many quarters of its share a target that begins to serve gets, and when it is to get more.
+    /// Returns a target's slow-start share in quarters, and schedules its next increase.
     fn share(&mut self, now: Nanos, target: &TargetConfig) -> u32 {
         let since = *self.opened.entry(target.id).or_insert(now);
         let (quarters, wait_ms) = ramp(target.slow_start_ms, now.ms_since(since));
@@ -693,7 +706,7 @@ impl TablesKeeper {
     ) -> TargetTable {
         let conditions = config.targets().iter().map(|target| Condition {
             target,
-            // A router says nothing of who is behind it.
+            // A router's answer says nothing about the target behind it.
             is_up: inside.is_up(target.hop())
                 && (target.behind.is_none() || targets.has_joined(target.id)),
             standing: targets.standing(target.id),
@@ -740,28 +753,28 @@ impl TablesKeeper {
     }
 }
 
-/// The place of a Child SA in the order of all, the same on every member however it learnt of it. Those that came
-/// without one, in the snapshot of an earlier release, are older than all others.
+/// Returns a Child SA's rank in creation order, which is the same on every member. SAs from the
+/// snapshot of an earlier release have no recorded order and rank as the oldest.
 fn age_of(child: &ChildRecord) -> u64 {
-    // Of those that one entry of the log made, so many are told apart: more than a peer can have.
+    // The number of distinct ranks within one log entry, which is more than a peer can have SAs.
     const IN_ENTRY_MAX: u64 = (1 << 12) - 1;
     let (entry, in_entry) = (child.order >> 16, child.order & u64::from(u16::MAX));
     match child.order {
         0 => child.parameters.inbound_spi.get().into(),
-        // Between two of them there is room for those that came into use later than they were made.
+        // Leave gaps for SAs that come into use later than they were created.
         _ => (1 << u32::BITS) + (entry << 16 | in_entry.min(IN_ENTRY_MAX) << 4),
     }
 }
 
-/// The place of a policy among those for the same addresses: by metric, then by age, which has room for 2^40 entries of
-/// the log.
+/// Returns a policy's priority among those for the same addresses: by metric, then by age. The age
+/// field has room for 2^40 log entries.
 const fn place(metric: u8, age: u64) -> u64 {
     const AGES: u64 = (1 << 56) - 1;
     ((u8::MAX - metric) as u64) << 56 | if age < AGES { age } else { AGES }
 }
 
-/// The weight of each target, given its configured one and the quarters of it that count. As they
-/// are configured while all of them count whole.
+/// Returns each target's effective weight from its configured weight and its share in quarters. The
+/// weights stay as configured while all targets have their full share.
 fn weights(targets: &[(u64, u32, u32)]) -> Vec<(u64, u32)> {
     let whole = targets.iter().all(|(.., quarters)| *quarters == QUARTERS);
     let weight = |weight: u32, quarters: u32| {
@@ -770,7 +783,8 @@ fn weights(targets: &[(u64, u32, u32)]) -> Vec<(u64, u32)> {
     targets.iter().map(|(id, configured, q)| (*id, weight(*configured, *q))).collect()
 }
 
-/// How many quarters of its share a target has that has served for so long, and after how long it gets one more.
+/// Returns the slow-start share in quarters after `served_ms`, and the time until the next
+/// increase.
 fn ramp(slow_start_ms: u64, served_ms: u64) -> (u32, Option<u64>) {
     let step_ms = slow_start_ms.div_ceil(u64::from(QUARTERS - 1)).max(1);
     let steps = u32::try_from(served_ms / step_ms).unwrap_or(QUARTERS);
@@ -785,7 +799,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_gets_its_share_quarter_by_quarter() {
+    fn slow_start_raises_a_targets_share_in_quarters() {
         let at = [0, 19_999, 20_000, 40_500, 60_000, 90_000].map(|ms| ramp(60_000, ms));
         let [first, soon, second, third, whole, later] = at;
         assert_eq!([first, soon], [(1, Some(20_000)), (1, Some(1))]);

@@ -1,4 +1,5 @@
-//! Certificates of IKE that end soon: with them everybody whom they prove loses the service at one moment.
+//! Warns about IKE certificates that expire soon, because all peers that depend on a certificate
+//! lose service at once.
 
 use crate::config::Traffic;
 use crate::limits;
@@ -47,7 +48,7 @@ impl Member {
                 add(format!("connection {}: {problem}", connection.name), problem.remedy());
             }
             let (authority, crl) = trust.ends();
-            // A new list comes shortly before the old one ends.
+            // Warn only after expiry, because a new CRL is normally issued shortly before.
             let crl = crl.filter(|end| *end < now).map(|_| OVER.to_owned());
             let ends = [
                 ("a CA certificate", ending(now, authority), RENEW_CA),
@@ -62,7 +63,7 @@ impl Member {
     }
 }
 
-/// How long something is valid that ends soon.
+/// Returns a description of the remaining validity, if `end` is near or past.
 fn ending(now: u64, end: u64) -> Option<String> {
     let days = end.saturating_sub(now) / DAY_S;
     match end < now {
@@ -80,7 +81,7 @@ mod tests {
     use super::{DAY_S, ending};
 
     #[test]
-    fn an_end_is_told_in_time_and_when_it_is_over() {
+    fn certificate_expiry_is_reported_in_advance_and_afterwards() {
         let now = 100 * DAY_S;
         for (end, expected) in [
             (140, None),

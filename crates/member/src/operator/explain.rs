@@ -1,4 +1,4 @@
-//! What becomes of a flow: its worker says, and this module knows the names and the circumstances.
+//! Implements `holdfast explain`: asks a worker how it handles a flow, and adds names and context.
 
 use crate::limits;
 use crate::member::Member;
@@ -8,27 +8,27 @@ use holdfast_datapath::{Explanation, WorkerCommand};
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, Nanos, ipv4, ipv6};
 use std::net::IpAddr;
 
-/// Which flow is meant.
+/// A flow as the operator specified it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FlowName {
     /// The IP protocol.
     pub protocol: u8,
-    /// One end, with its port if that is known; of a ping with its identifier.
+    /// One endpoint, with its port or ICMP echo identifier if known.
     pub source: (IpAddr, Option<u16>),
-    /// The other end, over the same version of IP; `None` for the first service.
+    /// The other endpoint, of the same IP version; `None` for the primary service address.
     pub destination: Option<(IpAddr, Option<u16>)>,
 }
 
 impl FlowName {
-    /// The flow from the peer to the service, in whichever direction it was named, and whether its ports
-    /// are known as far as it has any. `None` when its ends are of two versions of IP.
+    /// Returns the flow in the direction from peer to service, and whether all its ports are known.
+    /// Returns `None` if the endpoints have different IP versions.
     fn resolve(self, service: IpAddr, serves: impl Fn(IpAddr) -> bool) -> Option<(Flow, bool)> {
         let (source, destination) = (self.source, self.destination.unwrap_or((service, None)));
         let answers = serves(source.0) && !serves(destination.0);
         let (from, to) = if answers { (destination, source) } else { (source, destination) };
-        // As a flow's key has them: an identifier counts for both.
+        // As in a flow key, an ICMP identifier stands for both ports.
         let protocol = match self.protocol {
-            // Whoever asks for a ping means that of the version.
+            // With IPv6 addresses, ICMP means ICMPv6.
             ipv4::PROTOCOL_ICMP if from.0.is_ipv6() => ipv6::PROTOCOL_ICMPV6,
             protocol => protocol,
         };
@@ -53,37 +53,40 @@ impl FlowName {
     }
 }
 
-/// What becomes of a flow.
+/// An explanation of how a flow is handled.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ExplainReply {
     /// The flow, from the peer to the service.
     pub flow: Flow,
-    /// Whether all of its ports were named: the target depends on them.
+    /// Whether all ports were specified. The choice of target depends on them.
     pub ports_known: bool,
-    /// How long a packet was meant; 0 for none in particular.
+    /// The packet length from the request; 0 if unspecified.
     pub length: usize,
     /// The worker that has its SA.
     pub worker: u32,
-    /// What that worker would do.
+    /// The worker's handling of the flow.
     pub explanation: Explanation,
-    /// The SA that its policy names.
+    /// The SA that the flow's policy selects.
     pub child: Option<ChildSaReply>,
     /// The target of its next packet.
     pub target: Option<TargetReply>,
-    /// Whether that is on this member's own host, so that the flow never uses the inside network.
+    /// Whether the target is on this member's own host, so that the flow never uses the inside
+    /// network.
     pub local: bool,
-    /// The target that it had, or would have if all served, when that is another one.
+    /// The flow's previous target, or the target it would have if all were in service, if different
+    /// from `target`.
     pub passed_over: Option<TargetReply>,
 }
 
-/// A question to the worker that has the flow's SA, or to all that have one for the same traffic: the peer
-/// chooses which of them it uses.
+/// A pending query to the worker that has the flow's SA. If several workers have an SA for the same
+/// traffic, all are asked, because the peer chooses which SA it uses.
 #[derive(Debug)]
 pub(super) struct Explaining {
     operator: u64,
-    /// Those that have not answered yet.
+    /// The workers that have not answered yet.
     workers: Vec<u32>,
-    /// The answer of the worker that the policy names, until one knows the flow.
+    /// The answer of the worker that the policy selects, until some worker reports that it knows
+    /// the flow.
     answer: Option<(u32, Explanation)>,
     flow: Flow,
     ports_known: bool,
@@ -133,7 +136,8 @@ impl Member {
         self.operations.explaining.push(question);
     }
 
-    /// The answer of a worker. That of the one which knows the flow counts, or else that of the first asked.
+    /// Handles a worker's answer. The answer of the worker that knows the flow is used, or else
+    /// that of the first worker asked.
     pub(crate) fn on_explained(
         &mut self,
         now: Nanos,
@@ -141,7 +145,7 @@ impl Member {
         explanation: Explanation,
     ) {
         let asked = &mut self.operations.explaining;
-        // None: it took too long, or another one knew the flow.
+        // The request may have timed out, or another worker may have known the flow.
         let Some(at) = asked.iter().position(|asked| asked.operator == question) else { return };
         let Some(asking) = asked.get_mut(at) else { return };
         let is_first = asking.workers.first() == Some(&worker) && asking.answer.is_none();
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flow_is_the_same_in_whichever_direction_it_is_named() {
+    fn explain_resolves_the_same_flow_from_either_direction() {
         let (client, service) = ((CLIENT.into(), Some(40_000)), (SERVICE.into(), Some(443)));
         let name = |source, destination| FlowName { protocol: 6, source, destination };
         let flow =
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ping_over_ipv6_is_one_of_that_version_and_no_flow_has_two() {
+    fn explain_maps_icmp_to_icmpv6_and_rejects_mixed_ip_versions() {
         let source = (Ipv6Addr::LOCALHOST.into(), Some(7));
         let ping = FlowName { protocol: 1, source, destination: None };
         let (flow, ports_known) = ping.resolve(Ipv6Addr::LOCALHOST.into(), |_| false).unwrap();

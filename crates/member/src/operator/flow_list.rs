@@ -1,5 +1,5 @@
-//! Connections, listed a page at a time, for which the workers are asked one after the other and each
-//! for a small piece of its table: packets wait meanwhile.
+//! Lists flows page by page. The workers are asked in turn, each for a small part of its table,
+//! because packets wait in the meantime.
 
 use crate::limits;
 use crate::member::Member;
@@ -7,34 +7,34 @@ use crate::operator::{FlowListReply, FlowReply, OperatorReply, RefusedKind};
 use holdfast_datapath::{FlowInfo, WorkerCommand};
 use holdfast_packet::Nanos;
 
-/// Which connections are wanted. Each has its place in the table of its worker, so one that is there
-/// all the time is listed once, whatever comes and goes between two pages.
+/// A cursor into the flow list. Each flow has a fixed position in its worker's table, so a flow
+/// that exists throughout is listed exactly once, whatever changes between pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FlowQuery {
-    /// Of this worker and those behind it.
+    /// The worker to start with.
     pub worker: u32,
-    /// Of its table, from this place on.
+    /// The position in that worker's table to start at.
     pub place: u32,
-    /// The most wanted, on all pages together. What is behind them is counted.
+    /// The maximum number of flows on all pages together. Further flows are only counted.
     pub limit: usize,
-    /// How many the pages before had.
+    /// The number of flows on earlier pages.
     pub listed: usize,
 }
 
 impl FlowQuery {
-    /// Every connection.
+    /// The query for all flows.
     pub const ALL: Self = Self { worker: 0, place: 0, limit: usize::MAX, listed: 0 };
 }
 
 /// A page the workers are filling.
 #[derive(Debug)]
 pub(super) struct FlowPage {
-    /// Who asked; names the questions to the workers too.
+    /// The operator's request ID, which also identifies the queries to the workers.
     operator: u64,
-    /// What is missing yet; its worker has been asked.
+    /// The remainder of the query. Its worker has been asked.
     rest: FlowQuery,
     reply: FlowListReply,
-    /// How many there are behind the limit.
+    /// The number of flows beyond the limit.
     beyond: usize,
     pub(super) until: Nanos,
 }
@@ -67,7 +67,7 @@ impl Member {
         self.command(worker, WorkerCommand::list_flows(question, place));
     }
 
-    /// A worker has listed a piece of its table, and tells where the next one begins.
+    /// Handles part of a worker's flow table. `next` is the position of the next part.
     pub(crate) fn on_flows(
         &mut self,
         now: Nanos,
@@ -80,7 +80,7 @@ impl Member {
         }
         let pages = &mut self.operations.flow_pages;
         let asked = |page: &FlowPage| (page.rest.worker, page.operator) == (worker, question);
-        // None: it took too long.
+        // The request may have timed out.
         let Some(at) = pages.iter().position(asked) else { return };
         let mut page = pages.swap_remove(at);
         let room = page.rest.limit.saturating_sub(page.reply.flows.len());
@@ -112,7 +112,8 @@ impl Member {
         self.reply(operator, OperatorReply::FlowList(reply));
     }
 
-    /// Gives up on workers that did not answer in time; the next page begins behind them.
+    /// Gives up on workers that did not answer in time. The next page starts with the following
+    /// worker.
     pub(crate) fn expire_flow_pages(&mut self, now: Nanos) {
         let pages = std::mem::take(&mut self.operations.flow_pages);
         let (late, going): (Vec<_>, Vec<_>) = pages.into_iter().partition(|page| page.until <= now);
@@ -126,7 +127,7 @@ impl Member {
 }
 
 impl FlowQuery {
-    /// On from a place of the same worker, or with the next worker.
+    /// Advances to `place` in the same worker's table, or to the next worker.
     fn go_on(&mut self, place: Option<u32>) {
         (self.worker, self.place) = match place {
             Some(place) => (self.worker, place),

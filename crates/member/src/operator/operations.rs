@@ -1,4 +1,5 @@
-//! What the operator asked for and has not been answered yet; and handing over.
+//! Dispatches operator requests, including switchovers, and tracks the changes that await their
+//! commit.
 
 use crate::event::HandoverCause;
 use crate::io::Output;
@@ -158,7 +159,7 @@ impl Member {
         }
     }
 
-    /// An entry was applied: perhaps a change somebody waits for.
+    /// Answers the operator who is waiting for the applied entry `id`, if there is one.
     pub(crate) fn operations_applied(&mut self, id: ProposalId, refused: bool) {
         let changes = &mut self.operations.changes;
         let Some(at) = changes.iter().position(|change| change.id == id) else { return };
@@ -177,7 +178,7 @@ impl Member {
         }
     }
 
-    /// This member leads anew, or no more: what it proposed may be lost.
+    /// Fails the pending changes when this member stops leading, because their entries may be lost.
     pub(crate) fn operations_role_changed(&mut self, leads: bool) {
         if leads {
             return;
@@ -230,7 +231,7 @@ impl Member {
         self.refuse(operator, RefusedKind::Failed, why, next_action);
     }
 
-    /// Gives up what took too long.
+    /// Ends the requests that have timed out.
     pub(crate) fn expire_operations(&mut self, now: Nanos) {
         self.expire_flow_pages(now);
         self.expire_explaining(now);

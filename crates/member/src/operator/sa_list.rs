@@ -1,4 +1,4 @@
-//! The SAs, listed a page at a time: the controller has packets to wait for.
+//! Lists SAs page by page, so that a long list does not block the controller.
 
 use crate::limits;
 use crate::member::Member;
@@ -11,28 +11,28 @@ use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Which SAs are wanted. SAs are listed in the order of their SPIs, so one that is there all the time
-/// is listed once, whatever comes and goes between two pages.
+/// A cursor into the SA list. SAs are listed in SPI order, so an SA that exists throughout is
+/// listed exactly once, whatever changes between pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SaQuery {
-    /// Only IKE SAs behind this one, whether it is still there or not.
+    /// The SPI after which to list IKE SAs. That SA need not exist any more.
     pub after_ike: Option<IkeSpi>,
-    /// Only Child SAs behind this one, whether it is still there or not.
+    /// The SPI after which to list Child SAs. That SA need not exist any more.
     pub after_child: Option<Spi>,
-    /// The most wanted of each kind, on all pages together.
+    /// The maximum number of SAs of each kind, on all pages together.
     pub limit: usize,
 }
 
 impl SaQuery {
-    /// Every SA.
+    /// The query for all SAs.
     pub const ALL: Self = Self { after_ike: None, after_child: None, limit: usize::MAX };
 
-    /// The most of each kind on the next page.
+    /// Returns the maximum number of SAs of each kind on the next page.
     pub(crate) fn page(self) -> usize {
         self.limit.min(limits::SA_LIST_MAX)
     }
 
-    /// What is wanted behind a page that ended with these.
+    /// Returns the query for the page after one that ended with these SAs.
     pub(crate) fn after(self, ike: Option<IkeSpi>, child: Option<Spi>) -> Option<Self> {
         let rest = Self {
             after_ike: ike.or(self.after_ike),
@@ -43,25 +43,26 @@ impl SaQuery {
     }
 }
 
-/// The first `count`, and whether there are more.
+/// Returns the first `count` items, and whether there are more.
 pub(crate) fn first<T>(mut all: impl Iterator<Item = T>, count: usize) -> (Vec<T>, bool) {
     let page = all.by_ref().take(count).collect();
     (page, all.next().is_some())
 }
 
-/// A page of which the workers are asked what its SAs carried.
+/// A page that is waiting for traffic counters from the workers.
 #[derive(Debug)]
 pub(super) struct Counting {
-    /// Who asked; names the questions to the workers too.
+    /// The operator's request ID, which also identifies the queries to the workers.
     operator: u64,
-    /// Answers missing yet.
+    /// The number of outstanding answers.
     missing: usize,
     reply: SaListReply,
     pub(super) until: Nanos,
 }
 
 impl Member {
-    /// Answers with a page; on the owner once its workers have told what the SAs carried, or did not in time.
+    /// Replies with a page of SAs. The owner first waits, up to a timeout, for the workers' traffic
+    /// counters.
     pub(crate) fn list_sas(&mut self, now: Nanos, operator: u64, query: SaQuery) {
         let reply = self.sa_list(query);
         let serves =
@@ -86,10 +87,10 @@ impl Member {
         self.operations.counting.push(Counting { operator, missing, reply, until });
     }
 
-    /// A worker has told what some SAs of a page carried.
+    /// Adds a worker's traffic counters to a page.
     pub(crate) fn on_counted(&mut self, question: u64, sas: &[SaInfo]) {
         let counting = &mut self.operations.counting;
-        // None: it took too long.
+        // The request may have timed out.
         let Some(at) = counting.iter().position(|asked| asked.operator == question) else { return };
         let Some(page) = counting.get_mut(at) else { return };
         for info in sas {
@@ -106,7 +107,7 @@ impl Member {
         }
     }
 
-    /// Answers without what workers did not tell in time.
+    /// Sends the pages whose workers did not answer in time, without the missing counters.
     pub(crate) fn expire_counting(&mut self, now: Nanos) {
         let asked = std::mem::take(&mut self.operations.counting);
         let (late, going): (Vec<_>, Vec<_>) = asked.into_iter().partition(|one| one.until <= now);
@@ -133,8 +134,8 @@ impl Member {
         }
     }
 
-    /// The next IKE SAs, one more than a page of them: those of the records, and on the owner those
-    /// that run.
+    /// Returns the next page of IKE SAs plus one, from the replicated records and, on the owner,
+    /// from the IKE state machine.
     fn known_ike_sas(&self, query: SaQuery) -> impl Iterator<Item = IkeSaReply> {
         let readiness = self.readiness();
         let count = query.page().saturating_add(1);
@@ -175,7 +176,7 @@ impl Member {
         }
     }
 
-    /// Where IKE does not run, the Child SAs tell it.
+    /// Derives a peer's pool addresses from its Child SAs, for members on which IKE does not run.
     fn recorded_lease(&self, spi: IkeSpi, connection: &str) -> Vec<IpAddr> {
         let state = self.replica.state();
         let connection = self.config.connections().iter().find(|known| known.name == connection);
@@ -205,7 +206,7 @@ impl Member {
     }
 }
 
-/// What only the machine that runs it knows of an IKE SA.
+/// Adds the fields that only the running IKE state machine knows.
 fn add_running(reply: &mut IkeSaReply, sa: &IkeSaSummary) {
     reply.initiator_spi = Some(sa.spi_i);
     reply.responder_spi = Some(sa.spi_r);

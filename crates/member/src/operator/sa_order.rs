@@ -1,5 +1,6 @@
-//! Closing and rekeying SAs as an operator wants it. Thousands may be meant: they are looked for some at a time, then
-//! the operator is told how many there are, and their exchanges begin some at a time.
+//! Closes or rekeys SAs at an operator's request. A request may match thousands of SAs, so they are
+//! searched in batches, the operator is told the count, and then the exchanges are started in
+//! batches.
 
 use crate::event::MemberEvent;
 use crate::limits;
@@ -13,16 +14,16 @@ use holdfast_packet::Nanos;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 
-/// What can be done to SAs.
+/// An action that an operator can request for SAs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SaChange {
-    /// Both sides forget them.
+    /// Delete the SAs on both sides.
     Close,
-    /// Each gets a successor with new keys.
+    /// Replace each SA with one that has new keys.
     Rekey,
 }
 
-/// Which SAs are meant: those of which all that is said here is true.
+/// A filter for SAs. An SA must match every field that is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SaSelection {
     /// Either side's SPI of the IKE SA.
@@ -36,7 +37,8 @@ pub struct SaSelection {
 }
 
 impl SaSelection {
-    /// The exchanges that change what is meant of an IKE SA and its Child SAs.
+    /// Returns the exchanges needed to apply `change` to the selected parts of an IKE SA and its
+    /// Child SAs.
     fn exchanges(&self, change: SaChange, sa: &IkeSaSummary) -> Vec<Subject> {
         let is_peer = |name: &String| {
             name.parse() == Ok(sa.peer.ip())
@@ -54,7 +56,8 @@ impl SaSelection {
         let ike = Subject::Ike(IkeSpi(sa.spi.0));
         match (self.child_spi, self.ike_spi, change) {
             (Some(spi), ..) => vec![Subject::Child(spi)],
-            // Whoever names one IKE SA wants new keys for that. With its end all end.
+            // Rekeying an IKE SA by SPI affects only that SA. Closing an IKE SA also closes its
+            // Child SAs.
             (None, Some(_), _) | (None, None, SaChange::Close) => vec![ike],
             (None, None, SaChange::Rekey) => {
                 sa.children.iter().map(|spi| Subject::Child(*spi)).chain([ike]).collect()
@@ -62,7 +65,8 @@ impl SaSelection {
         }
     }
 
-    /// How an SA that is not meant would have been named in the same way.
+    /// Returns the name by which a non-matching SA could have been selected, as a hint for the
+    /// operator.
     fn alternative(&self, sa: &IkeSaSummary) -> Option<String> {
         let IkeSaSummary { connection, identity, peer, .. } = sa;
         match (&self.peer, &self.connection) {
@@ -85,26 +89,26 @@ impl fmt::Display for SaSelection {
     }
 }
 
-/// An order that is being carried out.
+/// A close or rekey request in progress.
 #[derive(Debug)]
 pub(super) struct SaOrder {
     change: SaChange,
     selection: SaSelection,
-    /// Who is still to hear how many are meant.
+    /// The operator who is still waiting for the count.
     operator: Option<u64>,
-    /// Behind which IKE SA the search goes on.
+    /// The IKE SA after which the search continues.
     behind: Option<holdfast_ike::IkeSpi>,
-    /// IKE SAs and Child SAs that are meant.
+    /// The numbers of matching IKE SAs and Child SAs.
     found: (usize, usize),
-    /// Some of what is not meant, for who mistyped a name.
+    /// Some non-matching names, as hints in case of a typo.
     others: BTreeSet<String>,
-    /// What is to begin.
+    /// The exchanges still to start.
     exchanges: VecDeque<Subject>,
     pub(super) due: Nanos,
 }
 
 impl SaOrder {
-    /// Looks at some more IKE SAs; true when there are no others.
+    /// Searches the next batch of IKE SAs. Returns true when the search is complete.
     fn look_on(&mut self, ike: &Ike) -> bool {
         let mut looked_at = 0;
         for sa in ike.sas_after(self.behind).take(limits::SA_LIST_MAX) {
@@ -137,7 +141,8 @@ impl SaOrder {
 }
 
 impl Member {
-    /// Closes or rekeys SAs. Here this member owns, or says who does.
+    /// Starts closing or rekeying SAs. A member that is not the owner refers the operator to the
+    /// owner.
     pub(crate) fn change_sas(
         &mut self,
         now: Nanos,
@@ -166,7 +171,7 @@ impl Member {
         });
     }
 
-    /// Goes on with the orders whose time has come.
+    /// Advances the close and rekey requests that are due.
     pub(crate) fn advance_sa_orders(&mut self, now: Nanos) {
         for mut order in std::mem::take(&mut self.operations.sa_orders) {
             if self.advance_sa_order(now, &mut order) {
@@ -181,7 +186,7 @@ impl Member {
         }
     }
 
-    /// False when that was its end.
+    /// Advances one request. Returns false when the request is finished.
     fn advance_sa_order(&mut self, now: Nanos, order: &mut SaOrder) -> bool {
         if !self.is_owner() {
             if let Some(operator) = order.operator {
@@ -243,7 +248,7 @@ impl Member {
                 self.ike.rekey_ike(now, holdfast_ike::IkeSpi(spi))
             }
         };
-        // One that is gone by itself, or busy with the same, needs nothing from here.
+        // An SA that is already gone, or already being closed or rekeyed, needs no action.
         drop(begun);
     }
 }

@@ -1,4 +1,4 @@
-//! Answers about the state of things.
+//! Builds the replies to status requests.
 
 use crate::event::FAILING_OPEN;
 use crate::limits;
@@ -40,7 +40,7 @@ impl Member {
                 .map(|child| self.child_reply(child, &readiness))
                 .collect(),
             child_sas_total: state.children().len(),
-            // What makes one ready makes all of them.
+            // Readiness is the same for all SAs.
             child_sas_ready: if readiness.ready { state.children().len() } else { 0 },
             targets: self.target_replies(now),
         }
@@ -70,7 +70,7 @@ impl Member {
                 id,
                 this,
                 leader: leads,
-                // A follower hears of nobody but its leader.
+                // A follower hears only from its leader.
                 reachable: progress.map_or(this || leads, |member| member.active),
                 matched_index: progress.map(|member| member.matched),
                 witness: self.replica.is_witness(id),
@@ -185,8 +185,8 @@ impl Member {
         self.config.targets().iter().map(reply).collect()
     }
 
-    /// Whether the committed records could be carried on by a successor now: without this member
-    /// the others must still be a majority.
+    /// Returns whether a successor could adopt the committed records now. The other members must
+    /// form a majority without this member.
     pub(crate) fn readiness(&self) -> TakeoverReadiness {
         let status = self.replica.status();
         let configuration = self.replica.configuration();
@@ -226,7 +226,7 @@ impl Member {
         TakeoverReadiness { ready, reason }
     }
 
-    /// What is not as it should be, worst first.
+    /// Returns the current problems, worst first.
     fn problems(&self, now: Nanos) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut add = |what: String, next_action: &str| {
@@ -316,7 +316,8 @@ impl Member {
         }
     }
 
-    /// Nobody speaks for the address, or nobody would once this member is gone.
+    /// Reports that no member holds the ownership lease, or that a standby could not keep it after
+    /// a failover.
     fn lease_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
         let distance = self.distance_advice(now);
         let or = |advice: &str| distance.clone().unwrap_or_else(|| String::from(advice));
@@ -343,8 +344,8 @@ impl Member {
         let heirs = self.replica.configuration().voters.iter().copied();
         let heirs: Vec<_> =
             heirs.filter(|id| *id != own && !self.replica.is_witness(*id)).collect();
-        // If a standby is also far from this member, only that standby is reported, and not the others that depend on
-        // it.
+        // If a standby also has a high latency to this member, report only that standby, and not
+        // the others that depend on it.
         let limit_ns = self.config.timing.round_trip_ns_max();
         let is_far = |id: &MemberId| self.apart_ns(now, own, *id).is_some_and(|ns| ns > limit_ns);
         let has_culprit = heirs.iter().any(is_far);
@@ -455,7 +456,8 @@ impl Member {
     }
 }
 
-/// An algorithm by its name; a cipher and what authenticates its packets by both.
+/// Returns an algorithm's display name. An encrypt-then-MAC suite is named by its cipher and its
+/// integrity algorithm.
 fn name_of(algorithm: AeadAlgorithm) -> String {
     match algorithm {
         AeadAlgorithm::Composed(Composition { mode, integrity }) => {
@@ -471,7 +473,7 @@ mod tests {
     use holdfast_crypto::{BlockMode, IntegrityAlgorithm};
 
     #[test]
-    fn algorithms_have_names_that_people_know() {
+    fn esp_algorithms_have_conventional_display_names() {
         let (mode, integrity) = (BlockMode::Cbc256, IntegrityAlgorithm::HmacSha256_128);
         let of_two = AeadAlgorithm::Composed(Composition { mode, integrity });
         assert_eq!(name_of(of_two), "AesCbc256-HmacSha256_128");

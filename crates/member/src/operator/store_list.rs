@@ -1,4 +1,4 @@
-//! The common store as this member has it applied: which records, under whom, how they stand.
+//! Lists the replicated SA records as applied on this member, with their owners and states.
 
 use crate::member::Member;
 use crate::operator::sa_list::{SaQuery, first};
@@ -17,72 +17,72 @@ pub struct StoreListReply {
     pub common: Ipv4Addr,
     /// The member that answers.
     pub member: MemberId,
-    /// The last entry applied here: what the answer contains.
+    /// The index of the last applied log entry, which the reply reflects.
     pub applied_index: u64,
     /// The last entry known here to be committed.
     pub commit_index: u64,
-    /// Whether a leader is known, from whom news would come.
+    /// Whether this member knows a leader, from which it would receive updates.
     pub follows: bool,
-    /// Who owns the common address.
+    /// The owner of the common address.
     pub owner: Option<Owner>,
-    /// When this member learnt of that ownership.
+    /// The time at which this member learned of the current owner.
     pub owner_since: Option<Nanos>,
     /// How many records of IKE SAs there are.
     pub ike_sas: usize,
     /// How many records of Child SAs there are.
     pub child_sas: usize,
-    /// Records under an earlier owner.
+    /// The number of records that the current owner has not adopted yet.
     pub inherited: usize,
-    /// Records whose SA is being re-established.
+    /// The number of records whose SA is being re-established.
     pub pending: usize,
-    /// Records whose SA could not be carried on.
+    /// The number of records whose SA could not be restored.
     pub failed: usize,
-    /// Whether a successor could carry on.
+    /// Whether a successor could adopt the records.
     pub takeover: TakeoverReadiness,
-    /// A page of the records, those of IKE SAs first.
+    /// A page of the records, IKE SAs first.
     pub records: Vec<RecordReply>,
     /// Whether there are more.
     pub truncated: bool,
-    /// What to ask for the next page, when there is one and more are wanted.
+    /// The query for the next page, if there is one and more records are wanted.
     pub next: Option<SaQuery>,
     /// Refused commands by reason, since the start of this member.
     pub refusals: Vec<(&'static str, u64)>,
 }
 
-/// One record. A Child SA's stands for its relation to the IKE SA too.
+/// One SA record. A Child SA's record includes its link to the IKE SA.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordReply {
-    /// The IKE SA it is of or belongs to.
+    /// The record's IKE SA, or the parent of its Child SA.
     pub ike_spi: IkeSpi,
     /// The Child SA, its peer and its mode; `None` in the record of an IKE SA.
     pub child: Option<(Spi, IpAddr, Mode)>,
     /// The connection.
     pub connection: String,
-    /// Under whom it stands.
+    /// The owner that created or last adopted the record.
     pub owner: Owner,
-    /// How it stands.
+    /// The record's state.
     pub readiness: RecordReadiness,
-    /// Why it is held; else empty.
+    /// The reason why the record is on hold; otherwise empty.
     pub reason: String,
-    /// How long it is held.
+    /// The time for which a record on hold is kept.
     pub keep_ms: u64,
 }
 
-/// How a record stands.
+/// The state of an SA record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordReadiness {
-    /// Recorded or carried on by the present owner.
+    /// Created or adopted by the current owner.
     Ready,
-    /// Of an earlier owner, not carried on yet.
+    /// Left by an earlier owner and not adopted yet.
     Inherited,
     /// Being re-established.
     Pending,
-    /// Could not be carried on.
+    /// Could not be restored.
     Failed,
 }
 
 impl Member {
-    /// A page of the records, and counts of all.
+    /// Returns a page of the records, with the totals.
     pub(crate) fn store_list(&self, address: Option<Ipv4Addr>, query: SaQuery) -> OperatorReply {
         let common = self.address(Side::Outside);
         if let Some(other) = address.filter(|address| *address != common) {

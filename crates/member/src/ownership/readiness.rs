@@ -1,38 +1,38 @@
-//! Whether somebody could take the common address over at once: the gauge, and the alarm when nobody
-//! could.
+//! Counts the standbys that could take over immediately, and warns when there are none.
 //!
 //! ```text
-//!   bulletins --> fit? --+
-//!   log ------> lag? ----+--> gauge: how many of the others could    `holdfast cluster status`
-//!   connections ---------+         none --> problem, warning in the log; told again when one can
-//!   distances -> lease? -+
+//!   status messages --> healthy? --+
+//!   log --------------> lag? ------+--> number of ready standbys (`holdfast cluster status`)
+//!   connections -------------------+    none --> status problem and log warning; recovery is logged
+//!   round-trip times -> lease? ----+
 //! ```
 //!
-//! Only the leader hears from all, so others know no number. A member that is not ready takes over
-//! all the same when no other does (`replica`, who stands when): later, and less well prepared.
+//! Only the leader hears from all members, so only the leader knows the number. A standby that is
+//! not ready still takes over if no other member does, but later and less well prepared (see the
+//! election order in `replica`).
 
 use crate::event::MemberEvent;
 use crate::member::Member;
 use holdfast_packet::{Nanos, Side};
 
-/// Which of the others could take over at once.
+/// The readiness of the standbys to take over.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Successors {
-    /// How many could.
+    /// The number of ready standbys.
     pub(crate) ready: usize,
-    /// Of the rest each with what is in its way.
+    /// The remaining standbys, each with the reason why it is not ready.
     pub(crate) missing: Vec<String>,
 }
 
 impl Successors {
-    /// There are others, and none of them could.
+    /// Returns whether there are standbys and none of them is ready.
     pub(crate) fn are_missing(&self) -> bool {
         self.ready == 0 && !self.missing.is_empty()
     }
 }
 
 impl Member {
-    /// Which of the others could take over at once; `None` on who does not lead.
+    /// Returns the readiness of the standbys, or `None` if this member is not the leader.
     pub(crate) fn successors(&self, now: Nanos) -> Option<Successors> {
         if !self.replica.is_leader() {
             return None;
@@ -42,7 +42,7 @@ impl Member {
             if id == self.config.id || self.replica.is_witness(id) {
                 continue;
             }
-            // Once this member is gone the lease rests on the others alone.
+            // After a failover, this member no longer counts towards the lease.
             let too_far = || self.too_far_to_own(now, id, Some(self.config.id));
             match self.in_the_way_of(now, id).or_else(too_far) {
                 None => successors.ready = successors.ready.saturating_add(1),
@@ -52,7 +52,7 @@ impl Member {
         Some(successors)
     }
 
-    /// Tells when the last successor went missing, and when there is one again.
+    /// Logs when no standby is ready any more, and when one is ready again.
     pub(crate) fn review_readiness(&mut self, now: Nanos) {
         if !self.is_owner() {
             self.ownership.alone = false;
@@ -71,7 +71,7 @@ impl Member {
         });
     }
 
-    /// The problem for the operator, when nobody could take over.
+    /// Returns the status problem to show if no standby is ready.
     pub(crate) fn readiness_problem(&self, now: Nanos) -> Option<String> {
         let successors = self.successors(now).filter(|_| self.is_owner())?;
         let address = self.address(Side::Outside);

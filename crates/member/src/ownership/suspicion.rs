@@ -1,7 +1,7 @@
-//! How a member comes to think that the owner has failed, for the log: when it heard it last, and
-//! whether it was proved dead, its connections ended or it just fell silent.
+//! Records for the log how an owner's failure was detected: when it was last heard, and whether it
+//! was proved dead, disconnected or went silent.
 //!
-//! Nothing rests on it: who owns is decided by votes and leases.
+//! No decision depends on this module. Votes and leases determine the owner.
 
 use crate::event::{FailureCause, MemberEvent};
 use crate::member::Member;
@@ -9,22 +9,22 @@ use holdfast_cluster::{MemberId, Owner};
 use holdfast_packet::Nanos;
 use holdfast_replica::Role;
 
-/// What this member saw of an owner's failure.
+/// This member's observations of an owner's failure.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Suspicion {
-    /// Whose connections ended last, and when.
+    /// The member that disconnected most recently, and the time.
     lost: Option<(MemberId, Nanos)>,
-    /// The owner that was given up, why, and after how long a silence.
+    /// The owner presumed failed, the symptom, and the length of its silence in milliseconds.
     given_up: Option<(Owner, FailureCause, u64)>,
 }
 
 impl Suspicion {
-    /// The transport lost a member.
+    /// Records that the connection to a member was lost.
     pub(super) fn connection_lost(&mut self, now: Nanos, member: MemberId) {
         self.lost = Some((member, now));
     }
 
-    /// This member asks for votes because it has not heard `owner` since `heard`.
+    /// Records that this member is campaigning because it has not heard from `owner` since `heard`.
     fn give_up(&mut self, now: Nanos, owner: Owner, (heard, died): (Nanos, bool)) {
         let disconnected =
             self.lost.is_some_and(|(member, at)| member == owner.member && at >= heard);
@@ -38,8 +38,8 @@ impl Suspicion {
 }
 
 impl Member {
-    /// Takes note of what a change of the own role says about the owner, and tells of its failure
-    /// once the others agree. A campaign while the owner is heard is a handover.
+    /// Infers an owner's failure from this member's role changes, and logs it once this member is
+    /// elected. A campaign while the owner is still heard is a switchover, not a failure.
     pub(crate) fn suspect_owner(&mut self, now: Nanos, role: Role) {
         match role {
             Role::Follower => self.ownership.suspicion.given_up = None,

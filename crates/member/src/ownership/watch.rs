@@ -1,39 +1,41 @@
-//! Whether a worker still polls: told from its count of polls, at every tick.
+//! A watchdog that detects a stuck worker from its poll counter, which is sampled at every tick.
 //!
-//! A member with a stuck worker serves nobody and must hand over as soon as the others would replace a
-//! dead one. A worker that only waits for its CPU must not cost a takeover, and on a crowded machine it
-//! may wait long. Both look alike in the count; the thread's state tells them apart:
+//! A member with a stuck worker must hand over as quickly as the others would replace a dead
+//! member. However, a worker that is only waiting for its CPU, which can take long on a busy
+//! machine, must not cause a failover. The counter stops in both cases, so the thread's state tells
+//! them apart:
 //!
 //! ```text
 //!   no poll for one lease,   not runnable: stopped, or asleep in the kernel      stuck
-//!                            runnable, and had a lease's worth of CPU meanwhile  stuck in a loop
-//!                            runnable, and had little of it                      waits: not stuck
-//!   no poll for a second     whatever its thread does                            stuck
+//!                            runnable, and used a lease's worth of CPU time      stuck in a loop
+//!                            runnable, and used little CPU time                  waiting, not stuck
+//!   no poll for a second     in any state                                        stuck
 //! ```
 //!
-//! Silence is counted in looks, each for two ticks at most: a controller that was away itself, or a
-//! whole machine that was paused, learns nothing about the worker from that.
+//! Each sample adds at most two ticks to the time without polls, so a stalled controller or a
+//! paused machine does not count against the worker.
 
 use holdfast_packet::Nanos;
 use holdfast_replica::Timing;
 
-/// A worker that had no CPU for so long is as good as stuck: nothing is served meanwhile, and another
-/// member may have a better machine.
+/// The time without CPU after which a worker counts as stuck. It forwards nothing meanwhile, and
+/// another member may have a less loaded machine.
 const STARVED_MS: u64 = 1_000;
 
-/// A worker is late after this time plus half a lease, which is a little over a third of the health probe timeout.
+/// A worker is late after this time plus half a lease, which is a little over a third of the health
+/// probe timeout.
 const LATE_MS: u64 = 25;
 
-/// What the system says of a worker's thread.
+/// The state of a worker's thread, as reported by the operating system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ThreadSight {
-    /// It has a CPU or waits for one.
+    /// Whether the thread is running or waiting for a CPU.
     pub runnable: bool,
-    /// CPU time it has had since its start, in nanoseconds.
+    /// The thread's total CPU time in nanoseconds.
     pub cpu_ns: u64,
 }
 
-/// Watches one worker. Pure: the count, the thread and the time are arguments.
+/// The watchdog of one worker. It does no I/O: the poll count, thread state and time are arguments.
 #[derive(Debug, Clone)]
 pub struct WorkerWatch {
     patience_ns: u64,
@@ -41,14 +43,14 @@ pub struct WorkerWatch {
     polls: Option<u64>,
     looked: Nanos,
     silent_ns: u64,
-    /// CPU time at the first look without a poll.
+    /// The thread's CPU time at the first sample without a new poll.
     cpu_ns: Option<u64>,
     stuck: bool,
 }
 
 impl WorkerWatch {
-    /// A worker of a member with this clockwork, looked at every tick. A stuck one is found after as long
-    /// as a follower waits for its leader at least, and two ticks more.
+    /// Creates a watchdog to be sampled at every tick. A stuck worker is detected after the minimum
+    /// time that a follower waits for its leader, plus up to two ticks.
     #[must_use]
     pub const fn new(timing: Timing) -> Self {
         Self {
@@ -62,8 +64,8 @@ impl WorkerWatch {
         }
     }
 
-    /// Whether the worker is stuck, given how often it has polled so far. `thread` is asked only while it
-    /// does not poll; without an answer only the second counts.
+    /// Returns whether the worker is stuck, given its poll count. `thread` is called only while the
+    /// worker is not polling. If it returns `None`, only the one-second limit applies.
     pub fn is_stuck(
         &mut self,
         now: Nanos,
@@ -77,14 +79,15 @@ impl WorkerWatch {
             return false;
         }
         self.silent_ns = self.silent_ns.saturating_add(since_look);
-        // Once found stuck it is stuck until it polls.
+        // A stuck worker stays stuck until it polls.
         if !self.stuck {
             self.stuck = self.cannot_poll(thread());
         }
         self.stuck
     }
 
-    /// Returns whether the worker has been without its CPU for so long that it answers health probes late.
+    /// Returns whether the worker has been without its CPU for so long that it answers health
+    /// probes late.
     #[must_use]
     pub const fn is_late(&self) -> bool {
         self.silent_ns >= LATE_MS * 1_000_000 + self.patience_ns / 2
@@ -104,8 +107,8 @@ impl WorkerWatch {
 mod tests {
     use super::*;
 
-    /// Milliseconds of silence until a worker is found stuck, looked at every tick; its thread as it is so
-    /// many milliseconds after its last poll.
+    /// Returns the milliseconds until a silent worker is found stuck. `thread` gives the thread's
+    /// state by milliseconds since the last poll.
     fn found_after_ms(timing: Timing, thread: impl Fn(u64) -> ThreadSight) -> Option<u64> {
         let mut watch = WorkerWatch::new(timing);
         let start = Nanos::from_secs(5);
@@ -127,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn one_in_an_endless_loop_is_found_once_it_has_had_a_lease_of_cpu() {
+    fn looping_worker_is_stuck_after_one_lease_of_cpu_time() {
         let alone = |ms| ThreadSight { runnable: true, cpu_ns: ms * 1_000_000 };
         assert_eq!(found_after_ms(Timing::DEFAULT, alone), Some(30));
         let half = |ms| ThreadSight { runnable: true, cpu_ns: ms * 500_000 };
@@ -135,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_waits_for_its_cpu_is_not_stuck_for_a_second() {
+    fn worker_waiting_for_its_cpu_is_stuck_only_after_a_second() {
         let waiting = |_| ThreadSight { runnable: true, cpu_ns: 11 };
         assert_eq!(found_after_ms(Timing::DEFAULT, waiting), Some(1_000));
     }
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn it_polls_again_and_all_is_forgotten() {
+    fn worker_watchdog_resets_when_the_worker_polls_again() {
         let mut watch = WorkerWatch::new(Timing::DEFAULT);
         let at = |ms| Nanos::from_secs(5).plus_ms(ms);
         assert!(!watch.is_stuck(at(0), 7, || None));
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_controller_that_was_away_learns_nothing_from_it() {
+    fn stalled_controller_does_not_declare_a_worker_stuck() {
         let mut watch = WorkerWatch::new(Timing::DEFAULT);
         let start = Nanos::from_secs(5);
         assert!(!watch.is_stuck(start, 7, || None));

@@ -1,4 +1,5 @@
-//! What operators want of the shared configuration, at any member: the owner does it.
+//! Handles operators' requests to change the shared configuration. Any member accepts a request and
+//! forwards it to the owner.
 
 use super::{Requester, SettingsReply, in_parts, not_now, too_large};
 use crate::limits;
@@ -12,64 +13,65 @@ use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// Settings that are entries of a list, in which each has its place.
+/// The name prefixes of the settings that are entries of ordered lists.
 const LISTS: [&str; 7] =
     ["pool.", "credential.", "authority.", "connection.", "user.", "radius.", "target."];
 
-/// A change of the shared configuration that an operator wants.
+/// An operator's request to change the shared configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SettingsWish {
-    /// What it is to be.
+    /// The requested configuration.
     pub change: WishedSettings,
-    /// Who wants it, or what for; for people who look back.
+    /// A note for the history, such as the author or the purpose.
     pub note: String,
-    /// Goes back by itself unless it is confirmed within so many seconds; 0 for a change that stays.
+    /// The seconds after which the change is rolled back unless it is confirmed; 0 if no
+    /// confirmation is needed.
     pub confirm_within_s: u32,
-    /// Users whose entries it changes stay connected.
+    /// Whether users whose entries are changed stay connected.
     pub spares_users: bool,
-    /// Tell what it would do, and change nothing.
+    /// Whether this is a dry run, which only reports the effects.
     pub is_plan: bool,
 }
 
-/// What the shared configuration is to be.
+/// The content of a requested configuration change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WishedSettings {
-    /// These, and no others.
+    /// Replace the whole configuration.
     Whole(SettingMap),
-    /// Some have these texts, or are gone; all others stay.
+    /// Set or remove the named settings, and keep all others.
     Some(Vec<(String, Option<SecretBytes>)>),
-    /// Those of an earlier revision.
+    /// Return to an earlier revision.
     BackTo(u64),
 }
 
-/// Changes that the owner was asked for, by the numbers they have here.
+/// The requests that were forwarded to the owner, by request number.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     last: u64,
     waiting: BTreeMap<u64, Waiting>,
-    /// Orders of other members of which not every piece is here.
+    /// The incompletely received requests from other members.
     partial: BTreeMap<MemberId, Partial>,
 }
 
-/// An operator whose order the owner has.
+/// An operator's request that was forwarded to the owner.
 #[derive(Debug)]
 struct Waiting {
     operator: u64,
     until: Nanos,
-    /// What the owner has answered, before the log told the same here: what the operator asks for next has to be
-    /// built upon it.
+    /// The owner's answer, held back until the change is applied here, so that the operator's next
+    /// request builds on it.
     done: Option<DoneReply>,
     /// A remark that is appended to the operator's answer if the request succeeds.
     remark: String,
 }
 
-/// The pieces of a long order that are here; each member has one at a time.
+/// The parts of a large request received so far. Each member has at most one such request.
 #[derive(Debug)]
 struct Partial {
     number: u64,
-    /// By their places: they may overtake each other.
+    /// The parts by index, because they may arrive out of order.
     pieces: BTreeMap<u32, Vec<SettingEdit>>,
-    /// The place of the last one, once that is here.
+    /// The index of the last part, once it has arrived.
     last: Option<u32>,
     until: Nanos,
 }
@@ -82,7 +84,7 @@ impl Orders {
 }
 
 impl Member {
-    /// The shared configuration as the log has it.
+    /// Returns the replicated configuration.
     pub(crate) fn settings_reply(&self) -> SettingsReply {
         let settings = self.replica.state().settings();
         let of_file = (settings.generation() == 0).then(|| self.config.file_settings.clone());
@@ -144,7 +146,7 @@ impl Member {
         self.order_settings(now, operator, command, remark);
     }
 
-    /// The latest revision stays.
+    /// Confirms the latest revision, so that it is not rolled back.
     pub(crate) fn confirm_settings(&mut self, now: Nanos, operator: u64) {
         let settings = self.replica.state().settings();
         if settings.on_trial_s().is_none() {
@@ -157,7 +159,7 @@ impl Member {
         self.order_settings(now, operator, command, String::new());
     }
 
-    /// Why nothing can be changed now.
+    /// Checks that the configuration can be changed now.
     fn settings_can_change(&self, change: &WishedSettings) -> Result<(), RefusedReply> {
         let refused = |message: &str, next_action: &str| RefusedReply {
             kind: RefusedKind::Degraded,
@@ -186,7 +188,8 @@ impl Member {
         Ok(())
     }
 
-    /// Asks the owner, which may be this member, to take a step. `remark` is appended to a positive answer.
+    /// Asks the owner, which may be this member, to take a step. `remark` is appended to a positive
+    /// answer.
     fn order_settings(
         &mut self,
         now: Nanos,
@@ -215,7 +218,8 @@ impl Member {
             );
         };
         let orders = &mut self.settings.orders;
-        // Not from 0 again after a restart: a late answer would be taken for that to a new order.
+        // Do not restart from 0 after a restart, or a late answer could be matched to a new
+        // request.
         orders.last = orders.last.saturating_add(1).max(now.0);
         let number = orders.last;
         let until = now.plus_ms(limits::SETTINGS_ORDER_MS);
@@ -241,7 +245,7 @@ impl Member {
         }
     }
 
-    /// Another member passes on what its operator wants.
+    /// Handles an operator's request that another member forwarded.
     pub(crate) fn on_settings_order(
         &mut self,
         now: Nanos,
@@ -258,7 +262,7 @@ impl Member {
         }
     }
 
-    /// Another member passes on a piece of what its operator wants.
+    /// Handles one part of a large request that another member forwarded.
     pub(crate) fn on_settings_part(
         &mut self,
         now: Nanos,
@@ -287,7 +291,7 @@ impl Member {
         if partial.get(&from).is_some_and(|newer| newer.number > number) {
             return;
         }
-        // What is there of an earlier order is of no use; who waits for it is told when it has waited for long enough.
+        // Discard the parts of an earlier request, which will time out at its sender.
         let begun = partial.remove(&from).filter(|it| it.number == number);
         let until = now.plus_ms(limits::SETTINGS_ORDER_MS);
         let mut partial =
@@ -325,7 +329,7 @@ impl Member {
         self.tell(to, &answer);
     }
 
-    /// The owner answers an order.
+    /// Handles the owner's answer to a forwarded request.
     pub(crate) fn on_settings_answer(
         &mut self,
         number: u64,
@@ -343,7 +347,8 @@ impl Member {
         }
     }
 
-    /// Answers operators whose orders are carried out here too, and those whose owner does not answer.
+    /// Answers the operators whose change has been applied on this member, or whose request has
+    /// timed out.
     pub(super) fn expire_orders(&mut self, now: Nanos) {
         let known = self.replica.state().settings().generation();
         let orders = &mut self.settings.orders;
@@ -363,13 +368,14 @@ impl Member {
         }
     }
 
-    /// Seconds since 1970, from the clock that this member was started by.
+    /// Returns the Unix time in seconds, extrapolated from the clock at startup.
     pub(crate) fn unix_s(&self, now: Nanos) -> u64 {
         self.config.epoch_floor.saturating_add(now.ms_since(self.settings.started) / 1_000)
     }
 }
 
-/// Returns a clause for the operator that describes the effect of a change on the running trial, if there is one.
+/// Returns a clause for the operator that describes the effect of a change on the running trial, if
+/// there is one.
 fn effect_on_trial(settings: &Settings, wish: &SettingsWish, level: u32) -> Option<String> {
     let (first, latest) = settings.first_on_trial().zip(settings.revisions().next_back())?;
     let named = |last: u64| match last == first {
@@ -398,7 +404,7 @@ fn effect_on_trial(settings: &Settings, wish: &SettingsWish, level: u32) -> Opti
     })
 }
 
-/// A step as commands that fit into a message each.
+/// Splits a command into parts that each fit into one message.
 fn pieces(command: SettingsCommand) -> Vec<SettingsCommand> {
     let SettingsCommand::Propose { generation, edits, occasion, .. } = command else {
         return vec![command];

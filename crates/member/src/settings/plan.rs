@@ -1,7 +1,8 @@
-//! Plans: what a change of the shared configuration would do.
+//! Plans, which are previews of a change to the shared configuration.
 //!
-//! The shell reads the configuration that would result. This module then counts the SAs that would end, for one plan
-//! at a time and in slices, so that neither many SAs nor many questions delay a heartbeat.
+//! The I/O shell parses the resulting configuration. This module then counts the SAs that would be
+//! closed, for one plan at a time and in slices, so that neither many SAs nor many requests delay a
+//! heartbeat.
 
 use super::not_now;
 use super::rules::{Budget, Index, Withdrawn, verdict};
@@ -17,12 +18,12 @@ use holdfast_ike::{AccessPolicy, Verdict};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 
-/// What a change would do.
+/// A preview of a configuration change.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct SettingsPlan {
-    /// The revision it would be; the present one when nothing would change.
+    /// The resulting revision, or the current revision if nothing would change.
     pub generation: u64,
-    /// The settings that would be new, others or gone, by name.
+    /// The settings that would be added, changed or removed, by name.
     pub edits: Vec<(String, EditKind)>,
     /// By connection, how many IKE SAs and how many further Child SAs would end.
     pub ends: BTreeMap<String, (usize, usize)>,
@@ -30,21 +31,22 @@ pub struct SettingsPlan {
     pub at_next_start: Vec<String>,
 }
 
-/// What becomes of one setting.
+/// The effect of a change on one setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EditKind {
-    /// There was none of this name.
+    /// The setting is new.
     Added,
-    /// It has another text, or another place in its list.
+    /// The setting's text, or its position in its list, changes.
     Changed,
-    /// It goes.
+    /// The setting is removed.
     Removed,
 }
 
 /// The plans in preparation.
 #[derive(Debug, Default)]
 pub(super) struct Plans {
-    /// Plans whose configuration the daemon is parsing, by operator, each with whether users stay connected.
+    /// Plans whose configuration the daemon is parsing, by operator, each with whether users stay
+    /// connected.
     reading: BTreeMap<u64, (SettingsPlan, bool)>,
     /// Plans whose SAs are being counted, in the order in which they are served.
     counting: VecDeque<Count>,
@@ -157,7 +159,8 @@ impl Member {
         });
     }
 
-    /// Counts one slice of the first plan when that is due, and answers its operator after the last slice.
+    /// Counts one slice of the first plan when that is due, and answers its operator after the last
+    /// slice.
     pub(super) fn advance_plans(&mut self, now: Nanos) {
         let plans = &mut self.settings.plans;
         if plans.due().is_none_or(|due| now < due) {

@@ -1,4 +1,5 @@
-//! The rules by which a configuration ends SAs. Plans and the sweep apply the same rules, in slices.
+//! The rules by which a configuration ends SAs. Plans and the sweep apply the same rules, in
+//! slices.
 
 use crate::config::SharedConfig;
 use crate::limits;
@@ -91,8 +92,9 @@ impl Budget {
     }
 }
 
-/// Returns the verdict on a recorded IKE SA. The log says whether a local user's login was withdrawn, and `judge` decides
-/// everything else. It is told whether the selectors of the connection have just changed.
+/// Returns the verdict on a recorded IKE SA. The log says whether a local user's login was
+/// withdrawn, and `judge` decides everything else. It is told whether the selectors of the
+/// connection have just changed.
 pub(super) fn verdict(
     state: &State,
     (ike, record): (IkeSpi, &IkeRecord),
@@ -109,8 +111,8 @@ pub(super) fn verdict(
     judge(withdrawn.selectors.contains(&*record.connection))
 }
 
-/// Returns whether peers of a connection may have logged in by password. That is assumed of a connection that is
-/// gone, because renaming a connection must not save a withdrawn user.
+/// Returns whether peers of a connection may have logged in by password. That is assumed of a
+/// connection that is gone, because renaming a connection must not save a withdrawn user.
 pub(super) fn takes_passwords(connection: Option<&Connection>) -> bool {
     connection.is_none_or(|it| {
         matches!(it.remote_auth, RemoteAuth::Eap(Offer::Passwords | Offer::PasswordsOrRelay))

@@ -1,4 +1,4 @@
-//! What the shared configuration changes in a running member, and what it ends.
+//! Applies the shared configuration to a running member, and closes the SAs that it forbids.
 
 use super::Keeper;
 use super::rules::{Budget, Index, Withdrawn, is_withdrawn_user, takes_passwords, verdict};
@@ -18,11 +18,12 @@ pub(super) struct Sweep {
     /// The pass over all IKE SAs that is under way.
     pass: Option<Pass>,
     withdrawn: Withdrawn,
-    /// IKE SAs of withdrawn users that this member closes as soon as it owns.
+    /// IKE SAs of revoked users, which this member closes as soon as it is the owner.
     condemned: BTreeSet<IkeSpi>,
-    /// IKE SAs that were recorded during a change and do not fit the new configuration. They are judged again.
+    /// IKE SAs that were recorded during a change and do not fit the new configuration. They are
+    /// judged again.
     suspects: BTreeSet<IkeSpi>,
-    /// When the next slice is looked at; `None` while this member has nothing to do.
+    /// The time of the next slice; `None` while there is no work.
     due: Option<Nanos>,
 }
 
@@ -43,16 +44,17 @@ impl Sweep {
     }
 
     fn begin(&mut self, withdrawn: Withdrawn) {
-        // A running pass is finished first. If every change restarted the pass, a stream of changes would keep it from
-        // ever reaching the last SAs.
+        // A running pass is finished first. If every change restarted the pass, a stream of changes
+        // would keep it from ever reaching the last SAs.
         let behind = self.pass.take().and_then(|pass| pass.behind);
         self.pass = Some(Pass { behind, index: None, is_outdated: behind.is_some() });
         self.withdrawn.selectors.extend(withdrawn.selectors);
         self.withdrawn.users.extend(withdrawn.users);
     }
 
-    /// Returns whether there is work. A standby only looks for users whose withdrawal the log does not record. It has
-    /// to note their SAs now, because after a takeover it could not distinguish them from later logins.
+    /// Returns whether there is work. A standby only looks for users whose withdrawal the log does
+    /// not record. It has to note their SAs now, because after a takeover it could not distinguish
+    /// them from later logins.
     fn has_work(&self, is_owner: bool) -> bool {
         match is_owner {
             true => self.pass.is_some() || !self.condemned.is_empty() || !self.suspects.is_empty(),
@@ -62,7 +64,8 @@ impl Sweep {
 }
 
 impl Keeper {
-    /// A new owner looks whether the one before came to its end with what was forbidden.
+    /// Starts a sweep for forbidden SAs, for example because the previous owner may not have
+    /// finished its own.
     pub(crate) fn look_for_forbidden(&mut self) {
         if mutated(Mutation::TakeoverUnreviewed) {
             self.sweep = Sweep::default();
@@ -79,7 +82,7 @@ impl Keeper {
 }
 
 impl Member {
-    /// Goes by other settings from now on. Addresses and what IKE says of itself wait for the next start.
+    /// Applies a new revision. The addresses and IKE's own settings change only at the next start.
     pub(super) fn use_settings(&mut self, now: Nanos, generation: u64, shared: SharedConfig) {
         let untracked = self.untracked_changes(generation);
         let counts = |name: &str| untracked.contains(&format!("user.{name}"));
@@ -107,9 +110,9 @@ impl Member {
         self.event(MemberEvent::SettingsUsed { generation });
     }
 
-    /// Returns the settings that revisions up to `generation` changed without sparing users, where the log records no
-    /// withdrawals: below [`level::SAFE_OPERATIONS`]. Only revisions that this member saw coming count. Users may have
-    /// logged in again since those that it missed.
+    /// Returns the settings that revisions up to `generation` changed without sparing users, where
+    /// the log records no withdrawals: below [`level::SAFE_OPERATIONS`]. Only revisions that this
+    /// member saw coming count. Users may have logged in again since those that it missed.
     fn untracked_changes(&mut self, generation: u64) -> BTreeSet<String> {
         let later = self.settings.watched.split_off(&generation.saturating_add(1));
         let watched = std::mem::replace(&mut self.settings.watched, later);
@@ -120,8 +123,8 @@ impl Member {
         untracked.flat_map(|it| &it.undo).map(|edit| edit.name.clone()).collect()
     }
 
-    /// Gives each new IKE SA among `changes` the revision under which its peer logs in. An IKE SA that a rekey made
-    /// inherits the revision of its predecessor, which the same exchange records.
+    /// Gives each new IKE SA among `changes` the revision under which its peer logs in. An IKE SA
+    /// that a rekey made inherits the revision of its predecessor, which the same exchange records.
     pub(crate) fn note_logins(&self, changes: &mut [StateChange]) {
         if self.level() < level::SAFE_OPERATIONS {
             return;
@@ -146,8 +149,8 @@ impl Member {
         }
     }
 
-    /// Looks at an IKE SA that this owner has just recorded. A rekey, or a login that was under way during a change,
-    /// can give a withdrawn peer an SA at a place that the sweep has passed.
+    /// Checks an IKE SA that this owner has just recorded. A rekey, or a login in progress during a
+    /// change, can give a revoked peer an SA with an SPI that the sweep has already passed.
     pub(crate) fn check_login(&mut self, spi: IkeSpi) {
         let state = self.replica.state();
         let Some(record) = state.ike_sa(spi) else { return };
@@ -163,7 +166,7 @@ impl Member {
         }
     }
 
-    /// Ends SAs that the configuration forbids, some at a time, once IKE knows all there are.
+    /// Closes a batch of the SAs that the configuration forbids, once IKE has loaded all SAs.
     pub(super) fn sweep(&mut self, now: Nanos) {
         let is_owner = self.is_owner();
         let sweep = &mut self.settings.sweep;
@@ -178,7 +181,8 @@ impl Member {
         if is_owner && !(self.ike_is_complete() && self.may_begin_exchange(now)) {
             return;
         }
-        // A new owner that is still parsing the latest revision would end the SAs which that revision admitted.
+        // A new owner that is still parsing the latest revision would end the SAs which that
+        // revision admitted.
         let is_behind = self.settings.used < self.replica.state().settings().generation();
         if is_owner && is_behind && self.settings.unusable.is_none() {
             return;
@@ -253,7 +257,8 @@ impl Member {
     }
 }
 
-/// Carries out a verdict. Every withdrawal passes through here, so that one mutation covers all of them.
+/// Carries out a verdict. Every withdrawal passes through here, so that one mutation covers all of
+/// them.
 fn enforce(ike: &mut Ike, now: Nanos, spi: holdfast_ike::IkeSpi, verdict: Verdict) {
     match verdict {
         Verdict::Ends if mutated(Mutation::WithdrawalOnlyAsks) => drop(ike.delete_ike(now, spi)),

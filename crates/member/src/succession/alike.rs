@@ -1,15 +1,16 @@
-//! Whether the members' configuration files agree where they must. A mistake in a standby's file would
-//! else show when that member takes over.
+//! Checks that the members' configurations agree where they must. Otherwise a mistake in a
+//! standby's file would only show when that member takes over.
 //!
 //! ```text
-//!   bulletin ------------>
+//!   status   ------------>
 //!            <------------ echo: a digest of each section
-//!   entries  ------------>        where lists differ: the name and digest of each entry, both ways
+//!   entries  ------------> if lists differ: the name and digest of each entry, in both directions
 //! ```
 //!
-//! Digests are keyed with what all members derive from their authority and no outsider can, and go from
-//! member to member only: they tell nothing of a pre-shared key. Members of different releases are not
-//! compared, for one may write into a digest what the other does not know.
+//! The digests are keyed with a secret that only members can derive from the cluster's CA, and are
+//! exchanged only between members, so they reveal nothing about a pre-shared key. Members of
+//! different releases are not compared, because one release may digest options that the other does
+//! not know.
 
 use crate::config::{MemberConfig, Traffic};
 use crate::limits;
@@ -23,7 +24,8 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-/// A part of the configuration that is to be equal on all members. Its number is for the wire.
+/// A configuration section that must be the same on all members. The discriminant is its wire
+/// value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Section {
     Release = 1,
@@ -37,7 +39,7 @@ enum Section {
 }
 
 impl Section {
-    /// Those the operator writes, the gravest difference first.
+    /// The sections that the operator writes, with the most serious mismatch first.
     const WRITTEN: [Self; 7] = [
         Self::Addresses,
         Self::Connections,
@@ -52,7 +54,8 @@ impl Section {
         self as u32
     }
 
-    /// What the operator finds in the file. The digests cover this text, so it must not change.
+    /// Returns the section's name in the configuration file. The digests cover this text, so it
+    /// must not change.
     const fn name(self) -> &'static str {
         match self {
             Self::Release => "the release",
@@ -66,7 +69,7 @@ impl Section {
         }
     }
 
-    /// What an entry of it is called, where it is a list.
+    /// Returns the noun for an entry of a list section.
     const fn entry(self) -> &'static str {
         match self {
             Self::Targets => "target",
@@ -75,26 +78,27 @@ impl Section {
     }
 }
 
-/// Sections by their numbers, each with its digest.
+/// The digest of each section, by section number.
 pub(crate) type Digests = BTreeMap<u32, u64>;
 
-/// The entries of a list by their names, each with its digest.
+/// The digest of each list entry, by name.
 pub(crate) type Entries = BTreeMap<String, u64>;
 
-/// What one member's file says, in digests.
+/// The digests of one member's configuration.
 #[derive(Debug, Clone, Default)]
 struct Sheet {
     sections: Digests,
-    /// The lists among them by their digests, for each travels by itself.
+    /// The entries of the list sections, keyed by the list's digest because each list is sent
+    /// separately.
     lists: BTreeMap<u64, Entries>,
 }
 
-/// This member's file beside those of the others.
+/// The configuration digests of this member and of the other members.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Agreement {
     own: Sheet,
     others: BTreeMap<MemberId, Sheet>,
-    /// When each was told the entries here, last.
+    /// The time at which each member was last sent this member's list entries.
     told: BTreeMap<MemberId, Nanos>,
 }
 
@@ -103,13 +107,13 @@ impl Agreement {
         Self { own: Sheet::of(config, None), ..Self::default() }
     }
 
-    /// This member goes by another configuration.
+    /// Recomputes this member's digests after a configuration change.
     pub(crate) fn follow(&mut self, config: &MemberConfig, connections: Option<Entries>) {
         self.own = Sheet::of(config, connections);
     }
 
-    /// What another member's file lacks of the one here; `None` while that is not known, or when it says anything
-    /// else or more.
+    /// Returns the entries of this member's configuration that member `id` lacks. Returns `None` if
+    /// that is unknown, or if that member has different or additional entries.
     fn lacking(&self, id: MemberId) -> Option<Vec<String>> {
         let other = self.others.get(&id).filter(|other| !other.sections.is_empty())?;
         let sections = std::iter::once(Section::Release).chain(Section::WRITTEN);
@@ -127,12 +131,13 @@ impl Agreement {
         lacking.map(|all| all.concat())
     }
 
-    /// The digest of each section here.
+    /// Returns the digest of each of this member's sections.
     pub(crate) fn digests(&self) -> Digests {
         self.own.sections.clone()
     }
 
-    /// A member told its digests. Returns the lists it should see, because its own are others.
+    /// Records another member's digests. Returns the lists to send to that member because its lists
+    /// differ.
     pub(crate) fn heard(
         &mut self,
         now: Nanos,
@@ -153,7 +158,8 @@ impl Agreement {
         lists.into_iter().map(|(digest, entries)| (digest, entries.clone())).collect()
     }
 
-    /// A member told the entries of the list that has this digest, before or after the digest itself.
+    /// Records the entries of another member's list. They may arrive before or after the list's
+    /// digest.
     pub(crate) fn heard_entries(&mut self, from: MemberId, digest: u64, entries: Entries) {
         let other = self.others.entry(from).or_default();
         if other.lists.len() >= limits::LISTS_KEPT {
@@ -162,13 +168,13 @@ impl Agreement {
         other.lists.insert(digest, entries);
     }
 
-    /// Whether another member would speak for other addresses than this one.
+    /// Returns whether another member's `[addresses]` differ from this member's.
     pub(crate) fn addresses_differ(&self, other: MemberId) -> bool {
         let section = Section::Addresses.number();
         self.others.get(&other).is_some_and(|other| self.own.differs_from(other, section))
     }
 
-    /// What another member's file says otherwise than the one here, for people.
+    /// Returns human-readable differences between another member's configuration and this member's.
     fn differences(&self, id: MemberId) -> Vec<String> {
         let Some(other) = self.others.get(&id) else { return Vec::new() };
         let sections = Section::WRITTEN.into_iter();
@@ -177,7 +183,8 @@ impl Agreement {
     }
 }
 
-/// Returns the function that digests a part of a section. `seeds` are the Maglev seed and the flow seed.
+/// Returns the function that digests a part of a section. `seeds` are the Maglev seed and the flow
+/// seed.
 fn digester(seeds: [u64; 2]) -> impl Fn(Section, &dyn Debug, &[&SecretBytes]) -> u64 {
     let secret = seeds.map(u64::to_be_bytes).concat();
     let key = PrfAlgorithm::HmacSha256.prf(&secret, &[b"holdfast configuration"]);
@@ -198,11 +205,12 @@ pub fn connection_digests(
     connections: &[holdfast_ike::Connection],
 ) -> BTreeMap<String, u64> {
     let digest = digester(seeds);
-    // A secret shows its length only, so each goes in by itself.
+    // A secret's debug output shows only its length, so each secret is hashed separately.
     let connection = |it: &holdfast_ike::Connection| {
         let others = it.other_keys.iter().map(|other| &other.psk);
         let secrets: Vec<&SecretBytes> = std::iter::once(&it.psk).chain(others).collect();
-        // The field is left out while it is unset, so that members of an earlier release compute the same digest.
+        // The field is left out while it is unset, so that members of an earlier release compute
+        // the same digest.
         let text = format!("{it:?}").replace(", previous_remote_id: None", "");
         (it.name.clone(), digest(Section::Connections, &format_args!("{text}"), &secrets))
     };
@@ -229,7 +237,7 @@ impl Sheet {
         let targets: Entries = config.targets().iter().map(target).collect();
         let of_connections = plain(Section::Connections, &connections);
         let of_targets = plain(Section::Targets, &targets);
-        // As before where there are no users, for members of an earlier release.
+        // Without users, the digest stays the same as in earlier releases.
         let names: Vec<&String> = ike.users.keys().collect();
         let passwords: Vec<&SecretBytes> = ike.users.values().map(PasswordHash::secret).collect();
         let base = (&ike.local_identity, ike.nat_traversal_port, &ike.credentials);
@@ -237,12 +245,13 @@ impl Sheet {
             true => digest(Section::Ike, &base, &[]),
             false => digest(Section::Ike, &(&base, &names), &passwords),
         };
-        // Without the order of the members: whoever joined later has a longer list of them.
+        // The preference order is left out, because a member that joined later lists more members.
         let takeover = &config.succession;
         let takeover = (takeover.takeback, takeover.hold_down_ms, takeover.idle_ms);
-        // Who finishes checksums depends on the ports that each member has.
+        // Checksum offload depends on each member's NICs, so it is left out.
         let tunnel = format!("{:?}", TunnelRules { finish_checksums: false, ..*tunnel });
-        // The option is left out while it is off, so that members of an earlier release compute the same digest.
+        // The option is left out while it is off, so that members of an earlier release compute the
+        // same digest.
         let tunnel = tunnel.replace(", fail_open: false", "");
         sections.extend([
             plain(Section::Addresses, &config.shared_addresses(addresses)),
@@ -256,13 +265,13 @@ impl Sheet {
         Self { sections, lists }
     }
 
-    /// The digest and the entries of a section that is a list, where they are known.
+    /// Returns the digest and entries of a list section, if known.
     fn list(&self, section: u32) -> Option<(u64, &Entries)> {
         let digest = *self.sections.get(&section)?;
         Some((digest, self.lists.get(&digest)?))
     }
 
-    /// Whether both have this section, in another form each.
+    /// Returns whether both members run the same release and have different digests for `section`.
     fn differs_from(&self, other: &Self, section: u32) -> bool {
         let both = |section: u32| self.sections.get(&section).zip(other.sections.get(&section));
         let alike = both(Section::Release.number()).is_some_and(|(here, there)| here == there);
@@ -297,14 +306,15 @@ impl Sheet {
 }
 
 impl Member {
-    /// Whether this member would speak for other addresses than the owner does.
+    /// Returns whether this member's `[addresses]` differ from the owner's.
     pub(crate) fn differs_from_owner(&self) -> bool {
         let owner = self.replica.state().owner();
         owner.is_some_and(|owner| self.succession.agreement.addresses_differ(owner.member))
     }
 
-    /// What the other members' files lack of this one's: nothing where all say the same. `None` unless all members
-    /// that could own are heard and none says anything else or more.
+    /// Returns the entries of this member's file that the other members' files lack. Returns `None`
+    /// unless every member that could become the owner is reachable and has no different or
+    /// additional entries.
     pub(crate) fn lacking_elsewhere(&self, now: Nanos) -> Option<Vec<String>> {
         let others = self.replica.configuration().members().into_iter();
         let others = others.filter(|id| *id != self.config.id && !self.replica.is_witness(*id));
@@ -316,7 +326,7 @@ impl Member {
         lacking.map(|all| all.concat())
     }
 
-    /// What the files of the members that run say otherwise than this one's.
+    /// Returns the differences between the running members' configurations and this member's.
     pub(crate) fn configuration_problems(&self, now: Nanos) -> Vec<String> {
         let members = self.replica.configuration().members().into_iter();
         let heard = members.filter(|id| self.succession.fellows.round_trip_ns(now, *id).is_some());

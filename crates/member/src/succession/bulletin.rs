@@ -1,9 +1,10 @@
-//! What members tell each other beside the replication: how they are, and who is to take over.
+//! Messages between members outside the replication protocol, such as status messages (bulletins)
+//! and switchover offers.
 //!
-//! None of it is agreed upon or kept: it is true at the moment it is sent, and old news is no news.
-//! It travels like the replica's messages, in the lane of the heartbeats, and is told from them by
-//! its first octet, which is no version of the replica's envelope. A release that does not know it
-//! refuses it as a message of an unknown version and goes on.
+//! These messages are neither agreed on nor stored: each describes the moment at which it was sent,
+//! and old ones are ignored. They share the transport with the replica's messages, mostly in the
+//! heartbeat lane, and are recognized by a first byte that is not a valid version of the replica's
+//! envelope. A release that does not know them rejects them as an unknown version and continues.
 //!
 //! ```text
 //!    0      1 ...
@@ -12,8 +13,8 @@
 //!                              | settings part | leaving }
 //! ```
 //!
-//! Who sends a bulletin with the time it was made knows what was added behind `answer`: nobody else is sent
-//! any of it.
+//! The message types after `answer` are sent only to members whose bulletins carry a timestamp,
+//! which shows that their release knows those types.
 
 use crate::settings::Verdict;
 use crate::succession::alike::{Digests, Entries};
@@ -30,145 +31,150 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-/// The first octet of everything here; versions of the replica's envelope count up from 1.
+/// The first byte of every message. The versions of the replica's envelope count up from 1.
 const FIRST_OCTET: u8 = b'H';
 
-/// The largest message: an order as long as an entry of the log.
+/// The maximum message size, which fits a configuration request as large as a log entry.
 const BYTES_MAX: usize = holdfast_cluster::limits::COMMAND_BYTES_MAX + 4_096;
 
 /// The longest reason shown to an operator.
 const REASON_BYTES_MAX: usize = 256;
 
-/// Something one member tells another.
+/// A message from one member to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MemberMessage {
-    /// How the sender is. To everybody, at every change and now and then.
+    /// The sender's status, sent to all members periodically and on every change.
     Bulletin(Bulletin, Particulars),
-    /// The sender stops on purpose. This is sent only to members whose status messages include a health report.
+    /// The sender stops on purpose. This is sent only to members whose status messages include a
+    /// health report.
     Leaving,
-    /// The owner asks the receiver to take over: keep what arrives from now on, and answer.
+    /// The owner asks the receiver to take over. The receiver starts buffering frames and answers.
     Offer {
-        /// Names the handover.
+        /// The ID of the switchover.
         number: u64,
     },
     /// The answer to an offer.
     Answer {
-        /// Which one.
+        /// The ID of the switchover.
         number: u64,
-        /// Why not; `None` when the sender is ready and keeps what arrives.
+        /// The reason for declining; `None` if the sender is ready and is buffering frames.
         refusal: Option<String>,
     },
-    /// The answer to a bulletin, at once: so its sender learns how long the way is.
+    /// The immediate reply to a bulletin, which lets the bulletin's sender measure the round-trip
+    /// time.
     Echo {
-        /// When the bulletin was made, by the clock of its sender.
+        /// The bulletin's timestamp, on the clock of the bulletin's sender.
         sent: Nanos,
-        /// What the configuration of who answers says, section by section.
+        /// The digest of each section of the replying member's configuration.
         digests: Digests,
     },
-    /// The entries of a list in the sender's configuration, for somebody who has another list.
+    /// The entries of a list in the sender's configuration, for a member whose list differs.
     Entries {
         /// The digest of the list.
         digest: u64,
-        /// Name and digest of each.
+        /// The name and digest of each entry.
         entries: Entries,
     },
-    /// Where the owner's neighbours are.
+    /// The MAC addresses of the owner's neighbours.
     Neighbours(Vec<Neighbour>),
-    /// The sender lacks a part of the owner's list of connections.
+    /// A request for one part of the owner's flow placement list.
     AskPlacements(ListRequest),
-    /// That part.
+    /// One part of the owner's flow placement list.
     Placements(Part),
-    /// An operator of the sender wants the shared configuration changed, which the owner does.
+    /// An operator's configuration request, forwarded to the owner.
     SettingsOrder {
-        /// The sender's name for it.
+        /// The sender's request number.
         number: u64,
-        /// The step, as a command of the log. Contains keys.
+        /// The request, encoded as a log command. Contains secret keys.
         order: SecretBytes,
     },
-    /// A piece of an order that is too long for one message. A release that does not know it never sees an order then,
-    /// rather than half of one.
+    /// One part of a configuration request that is too large for one message. As a separate type,
+    /// it makes an older release ignore the whole request instead of applying part of it.
     SettingsPart {
-        /// The sender's name for the order.
+        /// The sender's request number.
         number: u64,
-        /// Which piece it is, from 0.
+        /// The index of the part, from 0.
         place: u32,
-        /// A change with some of the edits, as a command of the log, which says whether it is the last. Contains keys.
+        /// Some of the edits, encoded as a log command that says whether it is the last part.
+        /// Contains secret keys.
         part: SecretBytes,
     },
-    /// What became of it.
+    /// The result of a forwarded configuration request.
     SettingsAnswer {
-        /// Which order.
+        /// The request number.
         number: u64,
-        /// The revision that came of it; 0 for none.
+        /// The resulting revision; 0 for none.
         operation: u64,
-        /// What was done, or why it was not.
+        /// A description of the change, or the reason for the refusal.
         text: String,
-        /// What to do about it, where it was not done.
+        /// The suggested remedy, if the request was refused.
         next_action: Option<String>,
     },
 }
 
-/// Where one of the owner's neighbours is.
+/// One entry of the owner's neighbour cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Neighbour {
-    /// On which network.
+    /// The network.
     pub(crate) side: Side,
-    /// Its address.
+    /// The IP address.
     pub(crate) address: IpAddr,
-    /// Its station; `None` when it does not answer.
+    /// The MAC address; `None` if the neighbour does not answer.
     pub(crate) station: Option<MacAddr>,
 }
 
-/// What goes with a bulletin. Earlier releases neither send nor read it.
+/// The extended fields of a bulletin, which earlier releases neither send nor read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Particulars {
-    /// When the bulletin was made, by the sender's clock.
+    /// The bulletin's creation time, on the sender's clock.
     pub(crate) sent: Option<Nanos>,
     /// The usual round trip from the sender to each other member, in nanoseconds.
     pub(crate) round_trips_ns: BTreeMap<MemberId, u64>,
-    /// For outside and inside, whether the sender receives nothing on that network. Only earlier releases act on this.
+    /// For outside and inside, whether the sender receives nothing on that network. Only earlier
+    /// releases act on this.
     pub(crate) deaf: [bool; 2],
     /// The results of the sender's probes; `None` from a release that sends none.
     pub(crate) health: Option<Box<HealthReport>>,
-    /// The list of connections that the sender has; 0 for none.
+    /// The ID of the sender's flow placement list; 0 for none.
     pub(crate) placements: u64,
-    /// What the sender says of the configuration that is put to the members.
+    /// The sender's verdict on the proposed configuration.
     pub(crate) verdict: Verdict,
-    /// Child SAs that the sender has yet to make ready for a takeover.
+    /// The number of Child SAs that the sender has yet to prepare for a failover.
     pub(crate) unready_sas: u64,
 }
 
-/// How a member is, by its own account.
+/// A member's status message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Bulletin {
-    /// The boot that speaks.
+    /// The sender's boot counter.
     pub(crate) incarnation: Incarnation,
-    /// Its ports.
+    /// The MAC addresses of the sender's ports.
     pub(crate) stations: Stations,
-    /// Whether it could serve.
+    /// The sender's health.
     pub(crate) fitness: Fitness,
 }
 
-/// Whether a member could serve, and if not, what is in the way.
+/// A member's health: whether it could serve as the owner and, if not, why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fitness {
     /// The outside port has a link.
     pub outside_up: bool,
     /// The inside port has a link.
     pub inside_up: bool,
-    /// Workers that do not poll.
+    /// The number of workers that have stopped polling.
     pub stalled_workers: u32,
-    /// It may vote, its tables are built, and its neighbours are known or known to be silent.
+    /// Whether the member has warmed up: it may vote, its tables are built, and its neighbours are
+    /// resolved or known to be unresponsive.
     pub warm: bool,
-    /// It would speak for other addresses than the owner: `[addresses]` of their files differ.
+    /// Whether the member's `[addresses]` differ from the owner's.
     pub addresses_differ: bool,
     /// The faults that the member has detected in itself.
     pub faults: Faults,
-    /// For outside and inside, whether one of the member's probes has been answered on that network. An unverified
-    /// member is fit, but a verified member is preferred to it.
+    /// For outside and inside, whether one of the member's probes has been answered on that
+    /// network. An unverified member is fit, but a verified member is preferred to it.
     pub verified: [bool; 2],
-    /// For outside and inside, whether the gateways or targets have never answered the member's probes. Losing them
-    /// would then go unnoticed.
+    /// For outside and inside, whether the gateways or targets have never answered the member's
+    /// probes. Losing them would then go unnoticed.
     pub hosts_unverified: [bool; 2],
 }
 
@@ -185,14 +191,14 @@ impl Fitness {
         hosts_unverified: [false; 2],
     };
 
-    /// Nothing is in the way.
+    /// Returns whether the member is fully healthy and eligible to be the owner.
     #[must_use]
     pub fn is_fit(&self) -> bool {
         self.is_able() && !self.addresses_differ && self.faults.is_empty()
     }
 
-    /// Returns whether the member can serve at all, even if it is degraded or its `[addresses]` differ from the
-    /// owner's.
+    /// Returns whether the member can serve at all, even if it is degraded or its `[addresses]`
+    /// differ from the owner's.
     #[must_use]
     pub fn is_able(&self) -> bool {
         let runs = self.outside_up && self.inside_up && self.stalled_workers == 0;
@@ -210,7 +216,7 @@ impl Fitness {
         Side::ALL.into_iter().all(|side| self.is_verified(side) || !other.is_verified(side))
     }
 
-    /// Whether a port has a link.
+    /// Returns whether the port on `side` has a link.
     #[must_use]
     pub const fn is_up(&self, side: Side) -> bool {
         match side {
@@ -239,7 +245,8 @@ impl fmt::Display for Fitness {
 }
 
 impl MemberMessage {
-    /// Where it goes. What may be heard twice goes with the heartbeats, which are; an order is heard once.
+    /// Returns the lane for this message. The heartbeat lane may deliver duplicates, so
+    /// configuration requests and answers, which must not be duplicated, use the append lane.
     pub(crate) const fn lane(&self) -> Lane {
         match self {
             Self::SettingsOrder { .. }
@@ -249,7 +256,7 @@ impl MemberMessage {
         }
     }
 
-    /// Whether these bytes are for [`Self::decode`] rather than for the replica.
+    /// Returns whether `bytes` are for [`Self::decode`] rather than for the replica.
     pub(crate) fn recognises(bytes: &[u8]) -> bool {
         bytes.first() == Some(&FIRST_OCTET)
     }
@@ -307,7 +314,7 @@ impl MemberMessage {
         bytes
     }
 
-    /// `None` for what is broken, and for what only a newer release says.
+    /// Decodes a message. Returns `None` if it is malformed or only a newer release knows its type.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&first, body) = bytes.split_first()?;
         if first != FIRST_OCTET || body.len() > BYTES_MAX {
@@ -609,7 +616,7 @@ struct NeighbourWire {
     station: Vec<u8>,
 }
 
-/// Of a section as a whole, or of an entry with a name.
+/// The digest of a whole section, or of a named list entry.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct DigestWire {
     #[prost(uint32, tag = "1")]
@@ -642,7 +649,7 @@ mod tests {
     const FIT: Fitness = Fitness::FIT;
 
     #[test]
-    fn messages_survive_the_wire() {
+    fn member_messages_round_trip_through_encoding() {
         let stations =
             Stations { outside: MacAddr([2, 0, 0, 0, 0, 1]), inside: MacAddr([2, 0, 0, 0, 0, 2]) };
         let bulletin = Bulletin { incarnation: Incarnation(7), stations, fitness: FIT };
@@ -686,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_the_way_is_named() {
+    fn fitness_display_lists_the_reasons_for_being_unfit() {
         assert_eq!(FIT.to_string(), "fit");
         let unfit = Fitness { inside_up: false, stalled_workers: 2, ..FIT };
         assert_eq!(unfit.to_string(), "inside port down, worker stalled");
@@ -708,7 +715,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn decoding_arbitrary_bytes_as_a_member_message_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             let _message = MemberMessage::decode(&[&[FIRST_OCTET], bytes.as_slice()].concat());
         }
     }

@@ -1,15 +1,16 @@
-//! How far members are from each other, and whether a lease could be kept over that distance.
+//! Measures the round-trip times between members, and checks whether they allow an ownership lease.
 //!
 //! ```text
 //!   bulletin(sent) --------->
 //!                  <--------- echo(sent)      round trip = now - sent
 //! ```
 //!
-//! A lease ends a fixed time after the heartbeat that earned it left, so it has gaps, or never begins,
-//! where answers take too long ([`Timing::round_trip_ns_max`](holdfast_replica::Timing::round_trip_ns_max)).
-//! As long as a near member answers nobody notices a far one: its answers are needed when the near one
-//! dies. So each member measures the way to every other one, witnesses too, and tells the result: who
-//! leads knows then which of the others could keep a lease without it.
+//! A lease ends a fixed time after the heartbeat that earned it was sent. If replies take too long
+//! ([`Timing::round_trip_ns_max`](holdfast_replica::Timing::round_trip_ns_max)), the lease has gaps
+//! or never begins. A distant member goes unnoticed while a nearby member answers, but its replies
+//! are needed when the nearby member fails. Each member therefore measures and reports its
+//! round-trip time to every other member, including witnesses, so that the leader knows which
+//! standbys could keep a lease without it.
 
 use crate::limits;
 use crate::member::Member;
@@ -25,7 +26,7 @@ pub(crate) struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// What was sent at `sent` is answered.
+    /// Records the reply to a message that was sent at `sent`.
     pub(crate) fn add(&mut self, now: Nanos, sent: Nanos) {
         if self.newest_ns.len() >= limits::ROUND_TRIPS_KEPT {
             self.newest_ns.pop_front();
@@ -34,8 +35,8 @@ impl RoundTrips {
         self.heard = now;
     }
 
-    /// The middle one of the newest, so that a moment in which one end was busy counts for nothing;
-    /// `None` when the member has not answered lately.
+    /// Returns the median of the recent round-trip times, which ignores brief delays at either end.
+    /// Returns `None` if the member has not answered recently.
     pub(crate) fn usual_ns(&self, now: Nanos) -> Option<u64> {
         if now.ms_since(self.heard) > limits::BULLETIN_STALE_MS {
             return None;
@@ -47,7 +48,7 @@ impl RoundTrips {
 }
 
 impl Member {
-    /// The round trip between two members, as one of them measured it.
+    /// Returns the round-trip time between two members, as measured by either.
     pub(crate) fn apart_ns(&self, now: Nanos, one: MemberId, other: MemberId) -> Option<u64> {
         let own = self.config.id;
         let measured = if one == own {
@@ -60,8 +61,9 @@ impl Member {
         measured.or_else(|| self.succession.fellows.told_round_trip_ns(now, one, other))
     }
 
-    /// Why `owner` could not keep a lease, `without` one of the others: too many are too far from it.
-    /// Who is not heard counts as near, for distance is not what is in the way there.
+    /// Returns the reason why latency would keep `owner` from holding a lease if the member
+    /// `without` were gone. A member with no measurement counts as near, because latency is not the
+    /// problem in that case.
     pub(crate) fn too_far_to_own(
         &self,
         now: Nanos,
@@ -83,7 +85,7 @@ impl Member {
         ))
     }
 
-    /// What to do where this member gets no lease, when the distance to the others is the cause.
+    /// Returns advice for a member that gets no lease, if high latency is the cause.
     pub(crate) fn distance_advice(&self, now: Nanos) -> Option<String> {
         let limit_ns = self.config.timing.round_trip_ns_max();
         let voters = self.replica.configuration().voters.iter().copied();
@@ -96,7 +98,7 @@ impl Member {
     }
 }
 
-/// What to do about members that are too far from each other.
+/// The advice for members with too much latency between them.
 pub(crate) const NEARER: &str =
     "set a slower `timing` in [cluster] on every member, or reduce the latency between the members";
 
@@ -110,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busy_moment_is_no_distance_and_old_news_none_at_all() {
+    fn round_trip_time_ignores_outliers_and_expires() {
         let mut trips = RoundTrips::default();
         let at = Nanos::from_ms;
         assert_eq!(trips.usual_ns(at(0)), None);

@@ -1,4 +1,4 @@
-//! What the other members said of themselves.
+//! The latest status that each of the other members has reported.
 
 use crate::limits;
 use crate::succession::bulletin::{Bulletin, Fitness, Particulars};
@@ -11,12 +11,12 @@ use holdfast_datapath::Stations;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The newest word of one member.
+/// One member's latest status message.
 #[derive(Debug, Clone, Copy)]
 struct Fellow {
     bulletin: Bulletin,
     heard: Nanos,
-    /// Since when it has been fit without a break, as far as was heard.
+    /// The time since which the member has continuously reported being healthy.
     fit_since: Option<Nanos>,
 }
 
@@ -31,7 +31,7 @@ impl Fellow {
 pub(crate) struct Fellows {
     known: BTreeMap<MemberId, Fellow>,
     round_trips: BTreeMap<MemberId, RoundTrips>,
-    /// How far each says it is from the others, in nanoseconds.
+    /// The round-trip times that each member reports to the others, in nanoseconds.
     told_round_trips: BTreeMap<MemberId, BTreeMap<MemberId, u64>>,
     /// Each member's latest health report, with its times converted to this member's clock.
     reports: BTreeMap<MemberId, HealthReport>,
@@ -41,14 +41,14 @@ pub(crate) struct Fellows {
     faults_seen: BTreeMap<(MemberId, Fault), Nanos>,
     /// When each member last began to report each fault.
     faults_began: BTreeMap<(MemberId, Fault), Nanos>,
-    /// How many Child SAs each has yet to make ready.
+    /// The number of Child SAs that each member has yet to prepare.
     unready_sas: BTreeMap<MemberId, u64>,
-    /// Those whose bulletins ask for an echo.
+    /// The members whose bulletins ask for an echo.
     echoing: BTreeSet<MemberId>,
 }
 
 impl Fellows {
-    /// A member spoke. True when its stations are new.
+    /// Records a member's status message. Returns true if its MAC addresses are new.
     pub(crate) fn heard(&mut self, now: Nanos, from: MemberId, bulletin: Bulletin) -> bool {
         let before = self.known.get(&from).copied();
         let same_boot = |fellow: &Fellow| fellow.bulletin.incarnation == bulletin.incarnation;
@@ -66,7 +66,7 @@ impl Fellows {
         before.is_none_or(|fellow| fellow.bulletin.stations != bulletin.stations)
     }
 
-    /// How a member is, unless it has been silent for long.
+    /// Returns a member's health, unless its last report is too old.
     pub(crate) fn fitness(&self, now: Nanos, member: MemberId) -> Option<Fitness> {
         let fellow = self.known.get(&member).filter(|fellow| !fellow.is_silent(now))?;
         Some(fellow.bulletin.fitness)
@@ -87,28 +87,28 @@ impl Fellows {
         self.faults_began.get(&(member, fault)).copied()
     }
 
-    /// Whether a member is heard in another boot than before.
+    /// Returns whether `bulletin` is the first from this member since it started.
     pub(crate) fn is_new(&self, member: MemberId, bulletin: &Bulletin) -> bool {
         let known = self.known.get(&member).map(|fellow| fellow.bulletin.incarnation);
         known != Some(bulletin.incarnation)
     }
 
-    /// Whether a member that speaks now had fallen silent.
+    /// Returns whether the member that is being heard now had gone silent.
     pub(crate) fn is_back(&self, now: Nanos, member: MemberId) -> bool {
         self.known.get(&member).is_some_and(|fellow| fellow.is_silent(now))
     }
 
-    /// Since when a member has been fit.
+    /// Returns the time since which a member has been healthy.
     pub(crate) fn fit_since(&self, now: Nanos, member: MemberId) -> Option<Nanos> {
         self.known.get(&member).filter(|fellow| !fellow.is_silent(now))?.fit_since
     }
 
-    /// A member answers what was sent to it at `sent`.
+    /// Records a member's echo of a bulletin that was sent at `sent`.
     pub(crate) fn echoed(&mut self, now: Nanos, from: MemberId, sent: Nanos) {
         self.round_trips.entry(from).or_default().add(now, sent);
     }
 
-    /// What else a member says in its bulletin.
+    /// Records the extended fields of a member's status message.
     pub(crate) fn heard_particulars(
         &mut self,
         now: Nanos,
@@ -117,7 +117,8 @@ impl Fellows {
     ) {
         self.told_round_trips.insert(from, particulars.round_trips_ns);
         if let (Some(mut report), Some(sent)) = (particulars.health, particulars.sent) {
-            // The whole round trip is subtracted, because all of the delay may be in this direction.
+            // The whole round trip is subtracted, because all of the delay may be in this
+            // direction.
             let delay_ns = self.round_trip_ns(now, from).unwrap_or(0);
             report.rebase(sent, Nanos(now.0.saturating_sub(delay_ns)));
             let worked = self.worked.entry(from).or_default().iter_mut().flatten();
@@ -136,7 +137,7 @@ impl Fellows {
         }
     }
 
-    /// How many Child SAs a member said it has yet to make ready.
+    /// Returns the number of Child SAs that a member last reported as not yet prepared.
     pub(crate) fn unready_sas(&self, member: MemberId) -> u64 {
         self.unready_sas.get(&member).copied().unwrap_or(0)
     }
@@ -167,34 +168,35 @@ impl Fellows {
         self.reports(now).any(|(_, report)| report.is_in_doubt)
     }
 
-    /// Returns the member that has a MAC address. A machine may have had another ID before, so the last one heard counts.
+    /// Returns the member that has a MAC address. A machine may have had another ID before, so the
+    /// last one heard counts.
     pub(crate) fn member_at(&self, side: Side, station: MacAddr) -> Option<MemberId> {
         let at = self.known.iter().filter(|(_, it)| it.bulletin.stations.on(side) == station);
         at.max_by_key(|(_, fellow)| fellow.heard).map(|(id, _)| *id)
     }
 
-    /// Whether a member knows of echoes, and so of where neighbours are told.
+    /// Returns whether a member's release supports echoes, and therefore also neighbour reports.
     pub(crate) fn knows_echoes(&self, member: MemberId) -> bool {
         self.echoing.contains(&member)
     }
 
-    /// Whether a member was heard and tells nobody where its neighbours are.
+    /// Returns whether a member is known to run a release that sends no neighbour reports.
     pub(crate) fn is_of_earlier_release(&self, member: MemberId) -> bool {
         self.known.contains_key(&member) && !self.knows_echoes(member)
     }
 
-    /// The usual round trip to a member that answers.
+    /// Returns the median round-trip time to a member, if it has answered recently.
     pub(crate) fn round_trip_ns(&self, now: Nanos, member: MemberId) -> Option<u64> {
         self.round_trips.get(&member)?.usual_ns(now)
     }
 
-    /// All of them.
+    /// Returns the median round-trip times to all members that have answered recently.
     pub(crate) fn round_trips_ns(&self, now: Nanos) -> BTreeMap<MemberId, u64> {
         let usual = |(id, trips): (&MemberId, &RoundTrips)| Some((*id, trips.usual_ns(now)?));
         self.round_trips.iter().filter_map(usual).collect()
     }
 
-    /// The round trip between two others, as one of them has told lately.
+    /// Returns the round-trip time between two other members, as recently reported by either.
     pub(crate) fn told_round_trip_ns(
         &self,
         now: Nanos,
@@ -208,12 +210,12 @@ impl Fellows {
         told(one, other).or_else(|| told(other, one))
     }
 
-    /// The ports of a member.
+    /// Returns the MAC addresses of a member's ports.
     pub(crate) fn stations(&self, member: MemberId) -> Option<Stations> {
         self.known.get(&member).map(|fellow| fellow.bulletin.stations)
     }
 
-    /// The ports of all.
+    /// Returns the MAC addresses of all other members' ports.
     pub(crate) fn all_stations(&self) -> Vec<Stations> {
         self.known.values().map(|fellow| fellow.bulletin.stations).collect()
     }
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn fitness_counts_from_the_last_break() {
+    fn healthy_time_restarts_after_an_unhealthy_report_or_a_reboot() {
         let mut fellows = Fellows::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
         assert!(fellows.heard(at(100), id, bulletin(1, true)));
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn old_news_is_no_news() {
+    fn stale_status_message_is_ignored_except_for_its_mac_addresses() {
         let mut fellows = Fellows::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
         fellows.heard(at(100), id, bulletin(1, true));

@@ -1,7 +1,9 @@
-//! An owner that cannot serve gives way to a member that can, and otherwise stays (invariant 4).
+//! Makes an owner that cannot serve hand over to a member that can. If there is no such member, the
+//! owner stays (invariant 4).
 //!
-//! A fault of the data path ends in an ordinary handover, which loses no state. A fault of the disk or of the
-//! replication link would keep a handover from finishing, so the leader steps down and the others hold an election.
+//! A data path fault leads to an ordinary switchover, which loses no state. A fault of the disk or
+//! the replication link would keep a switchover from finishing, so the leader steps down and the
+//! other members hold an election.
 
 use super::bulletin::Fitness;
 use super::health::fault::Fault;
@@ -59,8 +61,9 @@ impl Member {
         faults.iter().find_map(for_fault).or_else(|| Side::ALL.into_iter().find_map(for_silence))
     }
 
-    /// Returns the other members, best successor first: fit before unfit, verified before unverified, then by the
-    /// operator's preference. The member that the last handover failed with comes last, or it would be tried for ever.
+    /// Returns the other members, best successor first: fit before unfit, verified before
+    /// unverified, then by the operator's preference. The member that the last handover failed with
+    /// comes last, or it would be tried for ever.
     pub(super) fn candidates(&self, now: Nanos) -> Vec<MemberId> {
         let mut others: Vec<_> = self.by_preference().filter(|id| *id != self.config.id).collect();
         others.sort_by_key(|id| {
@@ -75,8 +78,8 @@ impl Member {
         others
     }
 
-    /// Returns whether this member should let another standby go first in an election, because probes have shown a
-    /// network to work for that standby and not for this one.
+    /// Returns whether this member should let another standby go first in an election, because
+    /// probes have shown a network to work for that standby and not for this one.
     pub(crate) fn is_less_verified(&self, now: Nanos, own: &Fitness) -> bool {
         let is_better = |(id, other): (MemberId, Fitness)| {
             Some(id) != self.replica.leader()
@@ -87,8 +90,9 @@ impl Member {
         self.succession.fellows.all_fitness(now).any(is_better)
     }
 
-    /// Returns whether `fault` seems to move with the ownership: `member` had it shortly before this member took over,
-    /// and it appeared here right afterwards. Going back there would only move the address to and fro.
+    /// Returns whether `fault` seems to move with the ownership: `member` had it shortly before
+    /// this member took over, and it appeared here right afterwards. Going back there would only
+    /// move the address to and fro.
     fn fault_followed_from(
         &self,
         now: Nanos,
@@ -100,7 +104,8 @@ impl Member {
         let stay_ms =
             if fault.is_partial() { limits::STAY_DEGRADED_MS } else { limits::STAY_DEAD_MS };
         let had = self.succession.fellows.last_had(member, fault);
-        // A fault that `member` got after the takeover, as in an outage that all members shared, did not come from there.
+        // A fault that `member` got after the takeover, as in an outage that all members shared,
+        // did not come from there.
         let began = self.succession.fellows.last_began(member, fault);
         let follows_ms = match fault {
             Fault::Checks | Fault::Bgp if began.is_some_and(|began| began <= taken) => {
@@ -117,7 +122,8 @@ impl Member {
             && had.is_some_and(|had| taken.ms_since(had) < round_ms)
     }
 
-    /// Steps down if this leader's disk or replication link keeps it from serving and the others would do better.
+    /// Steps down if this leader's disk or replication link keeps it from serving and the others
+    /// would do better.
     pub(super) fn step_down_if_in_the_way(&mut self, now: Nanos) {
         let health = &self.succession.health;
         let Some(fault) = health.replication_trouble() else {
@@ -129,7 +135,8 @@ impl Member {
         let stores = |id: MemberId| {
             let has_disk =
                 !fellows.fitness(now, id).is_some_and(|it| it.faults.contains(Fault::Disk));
-            // If this leader's link is bad, every follower looks slow, so only the followers' own reports count then.
+            // If this leader's link is bad, every follower looks slow, so only the followers' own
+            // reports count then.
             id != own
                 && has_disk
                 && (fault != Fault::Disk || health.follows_promptly(id))
@@ -159,10 +166,12 @@ impl Member {
     }
 }
 
-/// Returns how long a fault must last before the owner hands over for it; `None` for those that it steps down for.
+/// Returns how long a fault must last before the owner hands over for it; `None` for those that it
+/// steps down for.
 ///
-/// Probes and health checks were already compared with other members' results. The other faults may hit all members a
-/// moment apart, as when a router restarts, so the owner waits for the other members' reports.
+/// Probes and health checks were already compared with other members' results. The other faults may
+/// hit all members a moment apart, as when a router restarts, so the owner waits for the other
+/// members' reports.
 const fn patience_ms(fault: Fault, cannot_run_checks: bool) -> Option<u64> {
     match fault {
         Fault::Silent(_) | Fault::HostsSilent(_) | Fault::LargeFramesLost(_) | Fault::Lossy(_) => {

@@ -1,34 +1,35 @@
-//! Handing the common address over on purpose, without losing a packet.
+//! Switchover: a planned transfer of the common address that loses no packets.
 //!
 //! ```text
 //!   old owner                                             successor
 //!   ---------                                             ---------
-//!   Draining      IKE under way is committed and sent;
-//!       |         new IKE messages wait here; the
-//!       |         workers have all SAs
-//!   Raising       horizons of busy SAs are moved ahead,
-//!       |         so no packet waits at a worker
-//!   Offered       ------------ Offer ------------------>  fit and warm? then its workers keep
-//!       |         <----------- Answer ------------------  what arrives
-//!   Suspending    workers stop, pass frames on, report
-//!       |         ============ frames =================>  kept
-//!   Settling      Settle, Settle, ... committed
+//!   Draining      pending IKE steps are committed and
+//!       |         sent; new IKE messages are queued;
+//!       |         the workers have loaded all SAs
+//!   Raising       inbound limits (horizons) of busy SAs
+//!       |         are raised, so no packet is waiting
+//!   Offered       ------------ Offer ------------------>  if it can serve, its workers
+//!       |         <----------- Answer ------------------  start buffering frames
+//!   Suspending    workers stop, relay frames, report
+//!       |         ============ frames =================>  buffered
+//!   Settling      final sequence numbers are committed
 //!       |
-//!   Transferring  lease withdrawn, leadership offered ->  elected, TakeOwnership: exact numbers;
-//!       |                                                 lease, announcement, and of each SA that
-//!       |                                                 is loaded the kept frames
-//!   Counting      how many frames were passed on?
+//!   Transferring  lease withdrawn, leadership offered ->  elected; TakeOwnership with exact
+//!       |                                                 numbers; lease; announcement; buffered
+//!       |                                                 frames are processed as each SA loads
+//!   Counting      relayed frames are counted
 //!       |
-//!   (done)        stragglers are passed on for some seconds more, before encryption: what this
-//!                 member could still seal would be numbers the successor has
+//!   (done)        late frames are relayed for a few more seconds without being encrypted,
+//!                 because the remaining sequence numbers now belong to the successor
 //! ```
 //!
-//! Giving up: before the workers stopped nothing has happened; before anything was settled they just
-//! go on; after that this member campaigns anew and takes the ownership in a new term, exactly where
-//! it stopped, like any successor would. What the successor keeps meanwhile expires.
+//! If the switchover is aborted before the workers stop, nothing has changed. If it is aborted
+//! before any sequence numbers are settled, the workers resume. After that, this member campaigns
+//! again and takes ownership in a new term, exactly where it stopped, like any other successor. The
+//! frames buffered by the successor expire.
 //!
-//! A member whose workers do not answer cannot settle. It hands over the plain way: the successor
-//! takes over as after a crash, only sooner.
+//! A member whose workers do not respond cannot settle its sequence numbers. It only transfers the
+//! leadership, and the successor recovers as after a crash, but sooner.
 
 use crate::event::{HandoverCause, MemberEvent};
 use crate::io::Output;
@@ -45,7 +46,7 @@ use holdfast_packet::{Nanos, Side};
 use holdfast_replica::ProposalId;
 use std::collections::{BTreeSet, VecDeque};
 
-/// How far a handover has come.
+/// The phase of a switchover.
 #[derive(Debug)]
 enum Phase {
     Draining,
@@ -57,32 +58,33 @@ enum Phase {
     Counting { owner: Owner, missing: BTreeSet<u32>, frames: u64 },
 }
 
-/// A handover by this member.
+/// A switchover in which this member is the old owner.
 #[derive(Debug)]
 pub(crate) struct Handover {
-    /// Names it to the successor.
+    /// The ID of the switchover in messages to and from the successor.
     number: u64,
     to: MemberId,
     operator: Option<u64>,
     began: Nanos,
-    /// When the workers were told to stop.
+    /// The time at which the workers were told to stop.
     suspended: Option<Nanos>,
-    /// When another member's ownership was applied.
+    /// The time at which the successor's ownership was applied.
     moved: Option<Nanos>,
     phase: Phase,
-    /// The phase is given up then.
+    /// The deadline of the current phase.
     until: Nanos,
-    /// IKE frames that arrived since it began and before the workers stopped.
+    /// The IKE frames that arrived after the switchover began and before the workers stopped.
     punted: VecDeque<(Side, Box<[u8]>)>,
 }
 
 impl Handover {
-    /// When the present phase is given up.
+    /// Returns the deadline of the current phase.
     pub(crate) fn due(&self) -> Nanos {
         self.until
     }
 
-    /// Numbers are settled or about to be: nothing more is asked for.
+    /// Returns whether the sequence numbers are settled or about to be. No more grants are
+    /// requested then.
     pub(crate) fn is_settling(&self) -> bool {
         !matches!(self.phase, Phase::Draining | Phase::Raising { .. } | Phase::Offered)
     }
@@ -94,7 +96,7 @@ impl Handover {
 }
 
 impl Member {
-    /// Two election timeouts: what the log and an election take at most when all goes well.
+    /// Returns two election timeouts, the longest that a commit and an election normally take.
     fn election_patience_ms(&self) -> u64 {
         let timing = self.config.timing;
         timing.tick_ms.saturating_mul(timing.election_ticks).saturating_mul(2)
@@ -119,8 +121,9 @@ impl Member {
             until: now.plus_ms(limits::HANDOVER_DRAIN_MS),
             punted: VecDeque::new(),
         });
-        // A worker that does not poll does not stop on demand, what cannot be stored is not applied
-        // here, and who is silent has nothing to pass on.
+        // Skip straight to the transfer if settling is impossible: a stalled worker does not stop
+        // on demand, entries that cannot be stored are not applied here, and without a lease there
+        // is nothing to relay.
         let stalled = self.succession.health.stalled().next().is_some()
             || self.succession.health.storage_failed();
         let unreadable = !self.all_can_read_a_settlement();
@@ -133,18 +136,18 @@ impl Member {
         }
     }
 
-    /// No member is known to be of a release that cannot read what is about to be in the log.
+    /// Returns whether no member is known to run a release that cannot read settlement entries.
     fn all_can_read_a_settlement(&self) -> bool {
         let members = self.replica.configuration().members();
         let levels = members.into_iter().filter_map(|id| self.replica.told_by(id));
         levels.into_iter().all(|(_, told)| told >= level::SETTLEMENT)
     }
 
-    /// Takes the next step when it can be taken.
+    /// Advances the switchover to its next phase when possible, and handles timeouts.
     pub(crate) fn advance_handover(&mut self, now: Nanos) {
         match self.succession.handover.as_ref().map(|handover| &handover.phase) {
-            // Workers that still get their SAs will be told to serve: not once they were told to stop and
-            // said where.
+            // Workers that are still loading SAs will be told to serve afterwards. That must not
+            // happen after they have stopped and reported their sequence numbers.
             Some(Phase::Draining)
                 if self.exchanges.are_done()
                     && (!self.sas.are_filling() || mutated(Mutation::OfferedWhileFilling)) =>
@@ -163,7 +166,8 @@ impl Member {
         }
     }
 
-    /// Who was removed from the cluster before it answered is not heard any more.
+    /// Aborts the switchover if the successor was removed from the cluster, because its answer
+    /// would be ignored.
     fn mind_removal(&mut self, now: Nanos) {
         let to = self.succession.handover.as_ref().map(|handover| handover.to);
         if let Some(to) = to.filter(|to| !self.replica.configuration().contains(*to)) {
@@ -171,9 +175,11 @@ impl Member {
         }
     }
 
-    /// Keeps an IKE frame that arrived while a handover is under way; false when there is none.
+    /// Queues or relays an IKE frame during a switchover. Returns false if no switchover is in
+    /// progress.
     ///
-    /// A worker that was not told to stop would treat the frame and bring it here again, without end.
+    /// The frame is queued until the workers stop, because a running worker would punt it back here
+    /// endlessly.
     pub(crate) fn keep_for_successor(&mut self, side: Side, frame: &[u8]) -> bool {
         let Some(handover) = &mut self.succession.handover else { return false };
         if handover.suspended.is_none() {
@@ -190,8 +196,8 @@ impl Member {
         self.command(0, WorkerCommand::Pass { side, frame });
     }
 
-    /// Moves the horizons of busy SAs so far ahead that the successor accepts what arrives until its own
-    /// grants are committed. Returns the entry, if one was proposed.
+    /// Moves the horizons of busy SAs so far ahead that the successor accepts what arrives until
+    /// its own grants are committed. Returns the entry, if one was proposed.
     fn move_horizons_ahead(&mut self, now: Nanos) -> Option<ProposalId> {
         let owner = self.ownership.owner()?;
         let state = self.replica.state();
@@ -205,8 +211,8 @@ impl Member {
         self.replica.propose(now, &Command::Grant { owner, grants }).ok()
     }
 
-    /// Delays the offer until the raised horizons are committed. A worker that stops must drop the packets that still wait
-    /// for a horizon, because they are already decrypted.
+    /// Delays the offer until the raised horizons are committed. A worker that stops must drop the
+    /// packets that still wait for a horizon, because they are already decrypted.
     fn raise_then_offer(&mut self, now: Nanos) {
         match (self.move_horizons_ahead(now), &mut self.succession.handover) {
             (Some(ProposalId { index, .. }), Some(handover)) => {
@@ -231,7 +237,7 @@ impl Member {
         });
     }
 
-    /// This member is asked to take over.
+    /// Handles the owner's request that this member take over.
     pub(crate) fn on_offer(&mut self, now: Nanos, from: MemberId, number: u64) {
         let fitness = self.own_fitness();
         let refusal = if self.replica.leader() != Some(from) {
@@ -248,7 +254,7 @@ impl Member {
         self.tell(from, &MemberMessage::Answer { number, refusal });
     }
 
-    /// The successor keeps frames, or does not want to.
+    /// Handles the successor's acceptance or refusal of the offer.
     pub(crate) fn on_answer(
         &mut self,
         now: Nanos,
@@ -270,7 +276,7 @@ impl Member {
         }
     }
 
-    /// From here on this member's workers open and seal nothing.
+    /// Tells the workers to stop encrypting and decrypting, and to relay frames to the successor.
     fn suspend(&mut self, now: Nanos) {
         let workers = 0..self.config.workers();
         let Some(handover) = &mut self.succession.handover else { return };
@@ -288,7 +294,7 @@ impl Member {
         }
     }
 
-    /// A worker says where its SAs stopped.
+    /// Handles a worker's report of the sequence numbers at which its SAs stopped.
     pub(crate) fn on_stopped(
         &mut self,
         now: Nanos,
@@ -299,13 +305,13 @@ impl Member {
         let state = self.replica.state();
         let handover =
             self.succession.handover.as_mut().filter(|handover| handover.number == number);
-        // A report of an earlier handover that was given up tells where the worker was then.
+        // A report from an earlier, aborted switchover is out of date.
         let Some(Handover { phase: Phase::Suspending { missing, items }, .. }) = handover else {
             return;
         };
         for sa in sas {
-            // A Child SA the records do not have any more needs no numbers; a direction that is not
-            // installed has not moved since the records say.
+            // A Child SA that is no longer recorded needs no numbers. A direction that is not
+            // installed is still at its recorded position.
             let Some(child) = state.child(sa.id) else { continue };
             items.push(SettleItem {
                 spi: sa.id,
@@ -360,13 +366,14 @@ impl Member {
         }
     }
 
-    /// Whether something of a settlement is still to be proposed.
+    /// Returns whether part of the settlement still has to be proposed.
     pub(crate) fn has_unproposed_settlement(&self) -> bool {
         let phase = self.succession.handover.as_ref().map(|handover| &handover.phase);
         matches!(phase, Some(Phase::Settling { last: None, .. }))
     }
 
-    /// Our settlement is applied: by all that follows it is known where this member stopped.
+    /// Transfers the leadership once the final sequence numbers are applied, so that any later
+    /// owner knows them.
     pub(crate) fn on_settled(&mut self, now: Nanos, settlement: Settlement) {
         if settlement != Settlement::Complete {
             self.event(MemberEvent::SettlementVoid);
@@ -383,10 +390,10 @@ impl Member {
         handover.enter(Phase::Transferring, until);
         let to = handover.to;
         match self.replica.transfer_to(now, to) {
-            // What comes here after the successor has taken over goes on to it, also from workers that were
-            // not told to stop.
+            // Frames that arrive here after the successor has taken over are relayed to it, even by
+            // workers that were not told to stop.
             Ok(()) => self.succession.passing_on = self.succession.passing_on.or(Some(now)),
-            // Its numbers are settled: it must not go on in this ownership.
+            // The sequence numbers are settled, so this ownership must not continue.
             Err(error) if settling => self.take_back(now, &error.to_string()),
             Err(error) => self.fail_handover(now, &error.to_string()),
         }
@@ -420,7 +427,7 @@ impl Member {
                 self.take_back(now, "the chosen standby was not elected leader in time");
             }
             Phase::Transferring => {
-                // Somebody else was elected and may be about to own.
+                // Another member was elected and may be about to become the owner.
                 let until = handover.began.plus_ms(limits::HANDOVER_PATIENCE_MS);
                 match &mut self.succession.handover {
                     Some(handover) if now < until => handover.until = until,
@@ -431,7 +438,7 @@ impl Member {
         }
     }
 
-    /// Goes on in the same ownership: nothing was settled.
+    /// Aborts the switchover and continues the same ownership. Nothing has been settled yet.
     fn resume(&mut self, now: Nanos, why: &str) {
         if !self.sas.are_filling() {
             self.command_all(|| WorkerCommand::Serve);
@@ -439,14 +446,15 @@ impl Member {
         self.fail_handover(now, why);
     }
 
-    /// This member does not lead in the term of its ownership any more.
+    /// Updates the switchover when this member stops leading in the term of its ownership.
     pub(crate) fn handover_role_lost(&mut self, now: Nanos) {
         let Some(handover) = &mut self.succession.handover else { return };
         match handover.phase {
             Phase::Draining | Phase::Raising { .. } | Phase::Offered => {
                 self.fail_handover(now, "this member is no longer the leader");
             }
-            // Somebody takes over where the workers stopped, or behind it.
+            // The next owner resumes at or beyond the sequence numbers at which the workers
+            // stopped.
             Phase::Suspending { .. } | Phase::Settling { .. } => {
                 handover.enter(Phase::Transferring, now.plus_ms(limits::HANDOVER_PATIENCE_MS));
             }
@@ -454,13 +462,15 @@ impl Member {
         }
     }
 
-    /// Takes the ownership again, in a new term: in this one its numbers are settled, or may be.
+    /// Aborts the switchover and takes ownership again in a new term, because this term's sequence
+    /// numbers may be settled.
     fn take_back(&mut self, now: Nanos, why: &str) {
         self.fail_handover(now, why);
         self.replica.renew_leadership(now);
     }
 
-    /// The common address has a new owner: perhaps the one it was handed to.
+    /// Completes or fails the switchover, depending on whether the new owner is the chosen
+    /// successor.
     pub(crate) fn handover_owner_changed(&mut self, now: Nanos, owner: Owner) {
         self.point_stragglers(now, owner);
         let workers = 0..self.config.workers();
@@ -484,7 +494,7 @@ impl Member {
         self.command_all(|| WorkerCommand::CountForwarded);
     }
 
-    /// Frames that still come here go to whoever owns now, for a while.
+    /// Makes the workers relay late frames to the new owner for a limited time.
     fn point_stragglers(&mut self, now: Nanos, owner: Owner) {
         let Some(suspended) = self.succession.passing_on.filter(|_| owner.member != self.config.id)
         else {
@@ -543,8 +553,8 @@ impl Member {
         }
     }
 
-    /// Ends a handover without a new owner it was meant for. IKE frames that waited are treated here, if this
-    /// member still owns.
+    /// Ends a switchover that failed. The queued IKE frames are processed here if this member is
+    /// still the owner.
     pub(crate) fn fail_handover(&mut self, now: Nanos, why: &str) {
         let Some(handover) = self.succession.handover.take() else { return };
         self.succession.failed_successor = Some(handover.to);

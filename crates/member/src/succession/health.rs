@@ -1,15 +1,15 @@
-//! Whether this member can serve, judged by results (invariant 4).
+//! Determines from observed results whether this member can serve (invariant 4).
 //!
 //! ```text
 //!   probes answered ----> reach --+
 //!   writes completed ---> lag ----+
-//!   entries committed --> lag ----+--> faults --> status message --> the others
+//!   entries committed --> lag ----+--> faults --> status message --> other members
 //!   lease held -------------------+       |
-//!   what the shell observes ------+       '-----> an owner gives way, if another member is better off
+//!   the shell's observations -----+       '-----> the owner hands over to a healthier member
 //! ```
 //!
-//! A link that is up says little: a switch may not forward, a VLAN may be missing, a disk may never finish a write.
-//! `docs/health.md` lists each resource and what happens when it fails.
+//! A link that is up proves little: a switch may not forward, a VLAN may be missing, or a disk may
+//! never finish a write. `docs/health.md` lists each resource and what happens when it fails.
 
 pub(crate) mod fault;
 mod lag;
@@ -35,10 +35,11 @@ use reach::Reach;
 use report::HealthReport;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the shell observes of the resources that only it can see. It reports all of them whenever one changes.
+/// The state of the resources that only the I/O shell can observe. The shell reports all of them
+/// whenever one changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Resources {
-    /// Outside, inside: a queue of the NIC passes no frames.
+    /// For outside and inside, whether a NIC queue passes no frames.
     pub queue_stuck: [bool; 2],
     /// A BGP session is established on the outside network.
     pub has_bgp: bool,
@@ -50,7 +51,7 @@ pub struct Resources {
     pub idle_disk_stalled: bool,
 }
 
-/// What a leader observes of replication.
+/// A leader's observations of the replication.
 #[derive(Debug, Clone, Default)]
 struct Leading {
     commits: Lag,
@@ -63,7 +64,8 @@ struct Leading {
     expiries: u32,
     /// The lease was valid when it was last accounted for.
     had_lease: bool,
-    /// Rises with each review in which the lease had gaps, and falls with each one in which it had none.
+    /// Rises with each review in which the lease had gaps, and falls with each one in which it had
+    /// none.
     lapses: u32,
 }
 
@@ -79,9 +81,11 @@ pub(crate) struct Health {
     schedule: Schedule,
     writes: Lag,
     leading: Leading,
-    /// Reviews in a row in which every target failed its check here and one passed at another member.
+    /// Reviews in a row in which every target failed its check here and one passed at another
+    /// member.
     checks_differ: u32,
-    /// Why this member stepped down as the leader, and for how many more reviews that is held against it.
+    /// The fault for which this member stepped down as the leader, and the number of reviews for
+    /// which it stays reported.
     stepped_down: Option<(Fault, u32)>,
     /// The present faults, and when each was found.
     found: BTreeMap<Fault, Nanos>,
@@ -91,7 +95,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// A member is healthy until a result says otherwise.
+    /// Creates the state of a member that is healthy until a result shows otherwise.
     pub(crate) fn new(now: Nanos, config: &MemberConfig, seed: u64) -> Self {
         Self {
             up: [true; 2],
@@ -112,14 +116,14 @@ impl Health {
         }
     }
 
-    /// A port lost or regained its link.
+    /// Records that a port lost or regained its link.
     pub(crate) fn set_port(&mut self, side: Side, up: bool) {
         if let Some(state) = self.up.get_mut(side.index()) {
             *state = up;
         }
     }
 
-    /// A worker stopped polling or polls again.
+    /// Records that a worker stopped or resumed polling.
     pub(crate) fn set_worker(&mut self, worker: u32, stalled: bool) {
         if stalled {
             self.stalled.insert(worker);
@@ -128,7 +132,7 @@ impl Health {
         }
     }
 
-    /// The log cannot be stored any more; this is for good.
+    /// Records that the log can no longer be written. This is permanent.
     pub(crate) fn set_storage_failed(&mut self) {
         self.storage_failed = true;
     }
@@ -137,7 +141,8 @@ impl Health {
         self.reach_mut(side).note_overload(now);
     }
 
-    /// Takes another member's word for the scopes in which this one was answered, perhaps before this process started.
+    /// Records the scopes in which another member has seen this member's probes answered, possibly
+    /// before this process started.
     pub(super) fn note_worked_before(&mut self, scopes: [[bool; 3]; 2]) {
         self.reach
             .iter_mut()
@@ -145,7 +150,7 @@ impl Health {
             .for_each(|(reach, scopes)| reach.note_worked_before(scopes));
     }
 
-    /// Whether a port has a link.
+    /// Returns whether a port has a link.
     pub(crate) fn is_up(&self, side: Side) -> bool {
         self.up.get(side.index()).copied().unwrap_or(false)
     }
@@ -208,7 +213,8 @@ impl Health {
         self.found.get(&fault).copied()
     }
 
-    /// Returns the failure that needs no comparison with other members: of the log, a link or a worker.
+    /// Returns the failure that needs no comparison with other members: of the log, a link or a
+    /// worker.
     pub(crate) fn plain_failure(&self) -> Option<HandoverCause> {
         if self.storage_failed {
             return Some(HandoverCause::StorageFailed);
@@ -218,7 +224,8 @@ impl Health {
             .or_else(|| self.stalled.first().copied().map(HandoverCause::WorkerStalled))
     }
 
-    /// Returns the fault of replication that this leader would have, if the other members are not its cause.
+    /// Returns the fault of replication that this leader would have, if the other members are not
+    /// its cause.
     pub(super) fn replication_trouble(&self) -> Option<Fault> {
         let Leading { commits, lapses, .. } = &self.leading;
         if self.writes.is_slow() {
@@ -245,12 +252,12 @@ impl Health {
         self.leading.followers.get(&member).is_some_and(Lag::is_stuck)
     }
 
-    /// Whether nothing can be stored any more.
+    /// Returns whether the log can no longer be written.
     pub(crate) fn storage_failed(&self) -> bool {
         self.storage_failed
     }
 
-    /// Workers that do not poll.
+    /// Returns the workers that have stopped polling.
     pub(crate) fn stalled(&self) -> impl Iterator<Item = u32> {
         self.stalled.iter().copied()
     }
@@ -281,10 +288,12 @@ impl Member {
         self.update_faults(now);
     }
 
-    /// Takes the shell's report. The others hear of a change at once, since the owner waits only briefly for that.
+    /// Records the shell's resource report. A change is sent to the other members at once, because
+    /// the owner waits only briefly for their reports.
     pub(crate) fn on_resources(&mut self, now: Nanos, resources: Resources) {
         if resources.idle_disk_stalled && !self.succession.health.resources.idle_disk_stalled {
-            // An entry shows whether the other members' disks do better. Only a leader can propose one.
+            // An entry shows whether the other members' disks do better. Only a leader can propose
+            // one.
             let _proposed = self.replica.propose(now, &Command::Noop);
         }
         self.succession.health.had_bgp |= resources.has_bgp;
@@ -342,19 +351,21 @@ impl Member {
         }
     }
 
-    /// Returns the targets that may get new connections. A drained target's health does not help a member to serve.
+    /// Returns the targets that may get new connections. A drained target's health does not help a
+    /// member to serve.
     fn undrained_targets(&self) -> impl Iterator<Item = &TargetConfig> {
         self.config.targets().iter().filter(move |it| !self.replica.state().is_draining(it.id))
     }
 
-    /// Returns what this member's health checks say of each undrained target; `None` where there is no check or no
-    /// result.
+    /// Returns what this member's health checks say of each undrained target; `None` where there is
+    /// no check or no result.
     fn check_results(&self, now: Nanos) -> impl Iterator<Item = Option<bool>> {
         self.undrained_targets().map(move |it| self.targets.news(now, it.id)?.serves)
     }
 
-    /// Decides whether this member still warms up because a target has no check result yet. Such a target counts as
-    /// healthy, so this member would send connections to a target that the owner knows to be down.
+    /// Decides whether this member still warms up because a target has no check result yet. Such a
+    /// target counts as healthy, so this member would send connections to a target that the owner
+    /// knows to be down.
     pub(super) fn review_first_checks(&mut self, now: Nanos) {
         let Succession { health, fellows, first_checks_until, .. } = &self.succession;
         let has_no_result = |target: &TargetConfig| {
@@ -364,8 +375,8 @@ impl Member {
         let awaits = now < *first_checks_until
             && !health.cannot_run_checks()
             && self.undrained_targets().any(has_no_result);
-        // Serving without results is better than not serving. The wait then ends for good, or two waiting members
-        // would keep yielding to each other.
+        // Serving without results is better than not serving. The wait then ends for good, or two
+        // waiting members would keep yielding to each other.
         let is_needed = awaits
             && self.replica.leader().is_some_and(|leader| {
                 leader == self.config.id

@@ -1,4 +1,5 @@
-//! The operator's changes of the members, and what becomes of a member whose disk fails.
+//! Operator requests to change the membership or finalize an upgrade, and the shutdown of a member
+//! whose disk fails.
 
 use crate::event::MemberEvent;
 use crate::io::Output;
@@ -9,16 +10,16 @@ use holdfast_cluster::{Command, MemberCommand, MemberId, MemberRecord};
 use holdfast_packet::Nanos;
 use holdfast_replica::ProposeError;
 
-/// A disk that takes nothing any more.
+/// A permanent failure to write the log.
 #[derive(Debug)]
 pub(crate) struct StorageFailure {
     reason: String,
-    /// When this member ends, handed over or not.
+    /// The time at which this member exits, whether or not it has handed over.
     pub(super) until: Nanos,
 }
 
 impl Member {
-    /// Begins a change of the members; its steps are the replica's.
+    /// Starts a membership change. The replica carries out its steps.
     pub(crate) fn change_members(
         &mut self,
         now: Nanos,
@@ -44,13 +45,14 @@ impl Member {
         self.propose_for(now, operator, &command, text);
     }
 
-    /// Gives the change under way up.
+    /// Cancels the membership change in progress.
     pub(crate) fn cancel_member_change(&mut self, now: Nanos, operator: u64) {
         let command = Command::Members(MemberCommand::Cancel);
         self.propose_for(now, operator, &command, "the membership change is cancelled".to_owned());
     }
 
-    /// Ends an upgrade that waits for it: from then on the release before cannot return.
+    /// Finalizes a pending upgrade by raising the feature level. A rollback to the previous release
+    /// is then impossible.
     pub(crate) fn finalize(&mut self, now: Nanos, operator: u64) {
         if let Some(level) = self.replica.level_held_back() {
             let command = Command::Members(MemberCommand::RaiseLevel(level));
@@ -78,7 +80,7 @@ impl Member {
         }
     }
 
-    /// What the log would refuse, said before it has to.
+    /// Checks a membership change in advance for the errors with which the log would refuse it.
     fn refusal_of(&self, add: Option<MemberId>, remove: Option<MemberId>) -> Result<(), String> {
         let membership = self.replica.state().membership();
         if membership.change().is_some() {
@@ -117,7 +119,7 @@ impl Member {
         }
     }
 
-    /// How far the change of the members is, in words.
+    /// Returns a description of the progress of the membership change, if there is one.
     pub(crate) fn member_change(&self) -> Option<String> {
         let change = self.replica.state().membership().change()?;
         let configuration = self.replica.configuration();
@@ -157,9 +159,8 @@ impl Member {
         Some(format!("{what}: {step}"))
     }
 
-    /// The log cannot be stored any more. What is not stored is not acknowledged: as a follower
-    /// this member is of no more use. As the owner it hands over first, which needs the others'
-    /// disks only.
+    /// Handles a failure to write the log. The member can no longer acknowledge entries, so it is
+    /// useless as a follower. An owner hands over first, which needs only the other members' disks.
     pub(crate) fn on_storage_failed(&mut self, now: Nanos, reason: String) {
         if self.succession.storage_failure.is_some() {
             return;
@@ -170,7 +171,8 @@ impl Member {
         self.succession.storage_failure = Some(StorageFailure { reason, until });
     }
 
-    /// Ends a member without a disk once it leads no more, or has tried for long enough.
+    /// Halts a member with a failed disk once it is no longer the leader, or its time to hand over
+    /// has run out.
     pub(crate) fn end_without_storage(&mut self, now: Nanos) {
         let leads = self.replica.is_leader();
         let Some(failure) =

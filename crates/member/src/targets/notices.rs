@@ -1,16 +1,16 @@
-//! Telling the targets who owns the common address, and hearing how they are.
+//! Sends owner announcements (notices) to the targets, and tracks the targets' health reports.
 //!
 //! ```text
-//!   ownership taken ---> pending --notice--> target --acknowledged--> settled
-//!   target joins ------>    |  ^------------ pause, doubled --'           |
-//!                           |                                             '-- joins again: pending
-//!                           +--refused: the target knows a later epoch: settled, told to the operator
-//!                           '--patience over: shown as a problem; a marked target gets nothing new
+//!   ownership taken ---> pending --notice--> target --acknowledged--> done
+//!   target connects --->    |  ^------ retry with backoff ----'         |
+//!                           |                                           '-- reconnects: pending
+//!                           +--refused: the target knows a later epoch; shown to the operator
+//!                           '--timed out: shown as a problem; a marked target gets no new flows
 //! ```
 //!
-//! Only a member that holds the lease of the epoch tells anybody anything; the moment it loses the
-//! ownership nothing is pending any more. A target that runs no `holdfast-target` never joins and
-//! is told nothing: it follows gratuitous ARP.
+//! Only the member that holds the epoch's lease sends announcements, and pending announcements are
+//! dropped when it loses ownership. A target that does not run the `holdfast-target` agent never
+//! connects and gets no announcements; it follows gratuitous ARP.
 
 use crate::config::{Addresses, Delivery, TargetConfig};
 use crate::event::MemberEvent;
@@ -24,90 +24,92 @@ use holdfast_packet::{MacAddr, Nanos, Side};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// What the owner tells a target. The shell authenticates both ends and encrypts.
+/// The owner's announcement to a target. The shell sends it over a mutually authenticated,
+/// encrypted connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerNotice {
     /// The owner with its epoch.
     pub owner: Owner,
-    /// The address it speaks for.
+    /// The primary common address.
     pub common: Ipv4Addr,
-    /// Every address that targets serve.
+    /// All service addresses.
     pub services: Vec<IpAddr>,
     /// The address targets reply through.
     pub inside: Ipv4Addr,
-    /// The station that has the inside address now.
+    /// The current MAC address of the inside address.
     pub inside_mac: MacAddr,
-    /// Under which packets for this target are marked in this epoch; `None` when they go in clear.
+    /// The key that authenticates marked packets to this target in this epoch; `None` if packets
+    /// are not marked.
     pub key: Option<MarkKey>,
 }
 
-/// What a target says, as the shell authenticated it.
+/// An event from a target, authenticated by the shell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetEvent {
-    /// Its connection stands: it wants to know who owns the address.
+    /// The target's agent connected and needs to learn the current owner.
     Joined,
-    /// Its connection is gone.
+    /// The target's agent disconnected.
     Left,
-    /// It follows the owner of this epoch.
+    /// The target accepted the owner of this epoch.
     Acknowledged {
         /// The epoch of the notice.
         epoch: Epoch,
     },
-    /// It does not: it knows a later owner.
+    /// The target refused the announcement because it knows of a newer owner.
     Refused {
         /// The epoch of the notice.
         epoch: Epoch,
-        /// The epoch it knows.
+        /// The newer epoch that the target knows.
         known: Epoch,
     },
-    /// How it is.
+    /// The target's health report.
     Report(TargetReport),
-    /// This member has asked it itself, and finds that it serves, or does not.
+    /// The result of this member's own health check of the target.
     Checked {
-        /// Whether it does.
+        /// Whether the check passed.
         serves: bool,
     },
 }
 
-/// How a target is, by its own account.
+/// A target's own health report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TargetReport {
     /// Whether all of its services accept connections.
     pub healthy: bool,
-    /// How busy it is; 100 is full.
+    /// The load in percent; 100 is fully loaded.
     pub load_percent: u32,
-    /// Connections it has established.
+    /// The number of established connections.
     pub connections: u64,
-    /// Marked packets it refused: forged, stale, of an unknown epoch.
+    /// The number of marked packets rejected as forged, stale or from an unknown epoch.
     pub marks_refused: u64,
-    /// Packets it dropped because they should have come marked.
+    /// The number of packets dropped because they should have been marked.
     pub clear_dropped: u64,
-    /// Notices it refused because it knew a later epoch.
+    /// The number of announcements refused because the target knew a later epoch.
     pub notices_refused: u64,
 }
 
-/// Where the notice of the present epoch stands with one target.
+/// The state of the current epoch's owner announcement to one target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoticeState {
-    /// It never joined: it runs no `holdfast-target`, or cannot reach this member.
+    /// The target is not connected: it does not run `holdfast-target`, or cannot reach this member.
     Absent,
-    /// It is joined, and there is nothing to tell: this member is not the owner.
+    /// The target is connected, but this member is not the owner and has nothing to announce.
     Standby,
-    /// It was told and has not acknowledged yet.
+    /// The target has not acknowledged the announcement yet.
     Pending {
-        /// How often it was told.
+        /// The number of times that the announcement was sent.
         attempts: u32,
-        /// For how long it has not acknowledged.
+        /// The time spent waiting for the acknowledgement.
         waiting_ms: u64,
     },
-    /// It follows this owner.
+    /// The target has accepted this owner.
     Acknowledged {
-        /// Of this epoch.
+        /// The acknowledged epoch.
         epoch: Epoch,
     },
-    /// It knows a later owner.
+    /// The target knows of a newer owner.
     Refused {
-        /// Of this epoch.
+        /// The newer owner's epoch.
         known: Epoch,
     },
 }
@@ -135,25 +137,27 @@ struct Entry {
     notice: Notice,
     refused: u64,
     report: Option<(Nanos, TargetReport)>,
-    /// Whether this member found that it serves, where it asks.
+    /// The result of this member's health check, if there is one.
     serves: Option<bool>,
-    /// What the tables were told last.
+    /// The standing last passed to the tables.
     standing: Standing,
 }
 
-/// What a target's own account means for new connections.
+/// A target's eligibility and weight for new flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Standing {
-    /// Whether it passes its health check, and `holdfast-target` does not say that its service is down.
+    /// Whether it passes its health check, and `holdfast-target` does not say that its service is
+    /// down.
     pub(crate) healthy: bool,
-    /// Whether it can take this owner's packets, which a target with marked delivery must acknowledge.
+    /// Whether it can take this owner's packets, which a target with marked delivery must
+    /// acknowledge.
     pub(crate) follows: bool,
     /// Its weight in quarters of the configured one.
     pub(crate) quarters: u32,
 }
 
 impl Standing {
-    /// Of a target that says nothing.
+    /// The standing of a target that sends no reports.
     const PLAIN: Self = Self { healthy: true, follows: true, quarters: QUARTERS };
 
     /// Returns whether the target may get new connections.
@@ -162,30 +166,30 @@ impl Standing {
     }
 }
 
-/// Quarters of a weight that counts whole.
+/// A target's full weight, in quarters.
 pub(crate) const QUARTERS: u32 = 4;
 
-/// What [`Notices::review`] found changed.
+/// A change of standing found by [`Notices::review`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Change {
     pub(crate) target: TargetId,
     pub(crate) standing: Standing,
 }
 
-/// One row for the operator.
+/// A target's status for the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TargetNews {
     pub(crate) state: NoticeState,
     pub(crate) report: Option<TargetReport>,
     pub(crate) refused: u64,
-    /// The notice is pending for longer than patience lasts, although it could have been heard or
-    /// the target cannot do without.
+    /// Whether the announcement has timed out, for a target that is connected or uses marked
+    /// delivery.
     pub(crate) overdue: bool,
-    /// Whether this member found that it serves, where it asks.
+    /// The result of this member's health check, if there is one.
     pub(crate) serves: Option<bool>,
 }
 
-/// The targets and what each has been told.
+/// The announcement state of all targets.
 #[derive(Debug)]
 pub(crate) struct Notices {
     epoch: Option<Epoch>,
@@ -193,13 +197,14 @@ pub(crate) struct Notices {
 }
 
 impl Notices {
-    /// Nobody joined yet.
+    /// Creates the state with no target connected.
     pub(crate) fn new(targets: &[TargetConfig]) -> Self {
         let entries = targets.iter().map(|target| (target.id, Entry::new(target))).collect();
         Self { epoch: None, entries }
     }
 
-    /// Other targets are configured. Those that stay keep what was heard of them, new ones are to be told.
+    /// Replaces the configured targets. Existing targets keep their state, and new targets get an
+    /// announcement if this member is the owner.
     pub(crate) fn set_targets(&mut self, now: Nanos, targets: &[TargetConfig]) {
         let mut before = std::mem::take(&mut self.entries);
         for target in targets {
@@ -215,7 +220,7 @@ impl Notices {
         }
     }
 
-    /// This member owns the address from now on: everybody is to be told.
+    /// Starts announcing `epoch` to all targets.
     pub(crate) fn begin(&mut self, now: Nanos, epoch: Epoch) {
         self.epoch = Some(epoch);
         for entry in self.entries.values_mut() {
@@ -223,7 +228,7 @@ impl Notices {
         }
     }
 
-    /// This member owns the address no more: nobody is told anything.
+    /// Drops all announcements when this member loses ownership.
     pub(crate) fn end(&mut self) {
         self.epoch = None;
         for entry in self.entries.values_mut() {
@@ -231,7 +236,7 @@ impl Notices {
         }
     }
 
-    /// Takes what a target says; false when there is no such target.
+    /// Records an event from a target. Returns false if there is no such target.
     pub(crate) fn hear(&mut self, now: Nanos, target: TargetId, event: TargetEvent) -> bool {
         let owning = self.epoch;
         let Some(entry) = self.entries.get_mut(&target) else { return false };
@@ -239,7 +244,7 @@ impl Notices {
         match event {
             TargetEvent::Joined => {
                 entry.joined = true;
-                // It may have been started anew and know nothing, whatever it acknowledged before.
+                // The agent may have restarted and forgotten what it acknowledged.
                 if owning.is_some() {
                     let next = Pending { attempts: 0, since: now, next: now };
                     entry.notice = Notice::Pending(next);
@@ -262,7 +267,7 @@ impl Notices {
                     entry.notice = Notice::Refused { known };
                 }
             }
-            // Of an ownership that has ended.
+            // This acknowledges an ownership that has ended.
             TargetEvent::Acknowledged { .. } => {}
             TargetEvent::Report(report) => entry.report = Some((now, report)),
             TargetEvent::Checked { serves } => entry.serves = Some(serves),
@@ -270,7 +275,7 @@ impl Notices {
         true
     }
 
-    /// The targets to be told now.
+    /// Returns the targets to send an announcement to now, and schedules their retries.
     pub(crate) fn due_notices(&mut self, now: Nanos) -> Vec<TargetId> {
         let mut due = Vec::new();
         for (id, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.joined) {
@@ -285,7 +290,7 @@ impl Notices {
         due
     }
 
-    /// When [`Self::due_notices`] or [`Self::review`] has something to do.
+    /// Returns the time at which [`Self::due_notices`] or [`Self::review`] next has work to do.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let moments = self.entries.values().flat_map(|entry| {
             let pending = match entry.notice {
@@ -304,7 +309,7 @@ impl Notices {
         moments.flatten().min()
     }
 
-    /// Forgets reports that are too old and tells whose standing changed.
+    /// Drops expired reports, and returns the targets whose standing changed.
     pub(crate) fn review(&mut self, now: Nanos) -> Vec<Change> {
         let mut changes = Vec::new();
         for (target, entry) in &mut self.entries {
@@ -319,17 +324,17 @@ impl Notices {
         changes
     }
 
-    /// What the last review found of a target.
+    /// Returns a target's standing as of the last review.
     pub(crate) fn standing(&self, target: TargetId) -> Standing {
         self.entries.get(&target).map_or(Standing::PLAIN, |entry| entry.standing)
     }
 
-    /// Whether its program is connected to this member.
+    /// Returns whether the target's agent is connected to this member.
     pub(crate) fn has_joined(&self, target: TargetId) -> bool {
         self.entries.get(&target).is_some_and(|entry| entry.joined)
     }
 
-    /// Everything about a target that the operator may want to know.
+    /// Returns a target's status for the operator.
     pub(crate) fn news(&self, now: Nanos, target: TargetId) -> Option<TargetNews> {
         let entry = self.entries.get(&target)?;
         let state = match (entry.notice, self.epoch) {
@@ -350,7 +355,7 @@ impl Notices {
 }
 
 impl Entry {
-    /// Of a target that has not joined yet.
+    /// Creates the entry of a target that has not connected yet.
     fn new(target: &TargetConfig) -> Self {
         Self {
             marked: target.delivery == Delivery::Marked,
@@ -368,8 +373,9 @@ impl Entry {
         self.serves != Some(false) && self.report.is_none_or(|(_, report)| report.healthy)
     }
 
-    /// A takeover alone must not change the answer at once, or the new owner would place
-    /// connections differently from the old one while the notices are on their way.
+    /// Returns the target's current standing. A failover alone must not change it immediately, or
+    /// the new owner would place flows differently from the old owner while its announcements are
+    /// in flight.
     fn judge(&self, now: Nanos) -> Standing {
         let report = self.report.map(|(_, report)| report);
         let told = match self.notice {
@@ -387,14 +393,14 @@ impl Entry {
     }
 }
 
-/// Pause before a notice is repeated, after it was sent `attempts` times.
+/// Returns the delay before repeating an announcement that was sent `attempts` times.
 fn pause_ms(attempts: u32) -> u64 {
     let doublings = attempts.saturating_sub(1).min(16);
     (limits::NOTICE_RETRY_MS.0 << doublings).min(limits::NOTICE_RETRY_MS.1)
 }
 
-/// Coarse, and slow to give back, so that a load that wavers around a step moves nothing: each
-/// change of a weight moves connections' places in the Maglev table.
+/// Returns the weight in quarters for a reported load. The steps are coarse and have hysteresis,
+/// because every weight change remaps flows in the Maglev table.
 fn load_quarters(load_percent: u32, present: u32) -> u32 {
     let quarters = |load: u32| match load {
         0..60 => 4,
@@ -409,30 +415,33 @@ fn load_quarters(load_percent: u32, present: u32) -> u32 {
     if now < present { now } else { with_margin.max(present) }
 }
 
-/// The key that the owner of `epoch` shares with `target`: `prf+` (RFC 7296 section 2.13) of the
-/// cluster's secret, so that every member derives it alike and a target learns of no other.
+/// Derives the key that the owner of `epoch` shares with `target`, as `prf+` (RFC 7296 section
+/// 2.13) of the cluster's secret. Every member derives the same key, and a target learns nothing
+/// about other keys.
 pub(crate) fn mark_key(secret: &SecretBytes, epoch: Epoch, target: TargetId) -> Option<MarkKey> {
     let seed: [&[u8]; 3] = [b"holdfast mark", &epoch.0.to_be_bytes(), &target.0.to_be_bytes()];
     let key = PrfAlgorithm::HmacSha256.prf_plus(secret.as_bytes(), &seed, MARK_KEY_LEN).ok()?;
     MarkKey::new(key.as_bytes())
 }
 
-/// The secret this member would have the cluster agree upon, should it own first.
+/// This member's candidate for the cluster's marking secret, which it proposes if it is the first
+/// owner.
 #[derive(Debug)]
 pub(crate) struct MarkSecret {
     drawn: SecretBytes,
-    /// When it may be proposed.
+    /// The earliest time of the next proposal.
     next: Nanos,
 }
 
 impl MarkSecret {
-    /// Drawn from the seed of this start, which nothing else derives in this way.
+    /// Derives the candidate from the startup seed, with a label that nothing else uses.
     pub(crate) fn draw(seed: &[u8; 32]) -> Self {
         let drawn = PrfAlgorithm::HmacSha256.prf(seed, &[b"holdfast mark secret"]);
         Self { drawn, next: Nanos::ZERO }
     }
 
-    /// Whatever was proposed in an earlier ownership may be lost.
+    /// Allows an immediate proposal, because a proposal from an earlier ownership may have been
+    /// lost.
     pub(crate) fn forget_proposal(&mut self) {
         self.next = Nanos::ZERO;
     }
@@ -452,14 +461,14 @@ impl Member {
                 let name = self.config.target_name(target);
                 self.event(MemberEvent::TargetRefused { target, name, epoch, known });
             }
-            // All that is known of one behind a router.
+            // The agent's connection is the only sign of life from a target behind a router.
             TargetEvent::Joined | TargetEvent::Left => self.tables.touch(),
             TargetEvent::Report(_) | TargetEvent::Checked { .. } => {}
         }
         self.review_targets(now);
     }
 
-    /// Tells the targets whose turn it is, and draws the consequences of what time has changed.
+    /// Sends the announcements that are due, and applies timeouts.
     pub(crate) fn tell_targets(&mut self, now: Nanos) {
         if self.targets.notices.due().is_none_or(|due| now < due) {
             return;
@@ -467,7 +476,8 @@ impl Member {
         let speaks = self.speaks(now);
         if let Some(owner) = self.ownership.owner() {
             for target in self.targets.notices.due_notices(now) {
-                // Without the lease the moment passes and the next one comes.
+                // Without the lease this attempt is skipped, and the next retry is already
+                // scheduled.
                 if speaks {
                     let notice = Box::new(self.notice(owner, target));
                     self.output(Output::NotifyTarget { target, notice });
@@ -504,7 +514,8 @@ impl Member {
         }
     }
 
-    /// Keys can be derived now; targets that were told without one are told again.
+    /// Repeats the announcements once the marking secret is set, because the earlier ones carried
+    /// no key.
     pub(crate) fn on_mark_secret(&mut self, now: Nanos) {
         self.tables.touch();
         if let Some(owner) = self.ownership.owner() {
@@ -515,7 +526,8 @@ impl Member {
     fn wants_mark_secret(&self) -> bool {
         let marked = |target: &TargetConfig| target.delivery == Delivery::Marked;
         let state = self.replica.state();
-        // The digests that stand for keys in the shared configuration are keyed with this secret too.
+        // The digests that stand for keys in the shared configuration are keyed with this secret
+        // too.
         let has_settings =
             state.settings().generation() > 0 || !self.config.file_settings.is_empty();
         state.mark_secret().is_none() && (has_settings || self.config.targets().iter().any(marked))
@@ -530,7 +542,7 @@ impl Member {
             return;
         }
         let secret = self.targets.mark_secret.drawn.clone();
-        // Whether it was taken or not, the next look is after the pause.
+        // Wait before retrying, whether or not the proposal was accepted.
         let _proposed = self.replica.propose(now, &Command::SetMarkSecret { owner, secret });
         self.targets.mark_secret.next = now.plus_ms(limits::MARK_SECRET_RETRY_MS);
     }

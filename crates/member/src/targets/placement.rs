@@ -1,19 +1,21 @@
-//! Which connections are not where the targets' table has them, told to whoever may take over.
+//! Replicates to the standbys the flows whose target differs from the one in the Maglev table.
 //!
-//! A connection keeps its target when the set of targets changes. Its worker knows that, and a successor has other
-//! workers: without a word it would place the connection by the table, at a target that ends it.
+//! A flow keeps its target when the set of targets changes, but only its worker knows that. Without
+//! this list, a successor would send the flow to the table's target, which would reset the
+//! connection.
 //!
 //! ```text
-//!   owner      the table changes ---> looks through its workers' connections, a piece at a time
+//!   owner      the table changes ---> scans its workers' flow tables, in batches
 //!                                          |
-//!              bulletin: number of the list <--- those that differ, and the table
-//!   standby        '---> another one than mine? asks for it, part after part ---> Placement
-//!                                                                                    |
-//!              takes over: the tables of its workers have it <-----------------------'
+//!              bulletin: ID of the list <--'  (list = deviating flows + table weights)
+//!   standby        '---> new ID? fetches the list part by part ---> Placement
+//!                                                                       |
+//!              takes over: publishes the list to its workers <----------'
 //! ```
 //!
-//! A list is true for as long as its connections live, whatever the table becomes; so who takes over before it has
-//! the newest one goes by the one before. The owner keeps no account of who has which: who lacks one asks.
+//! A list stays correct for as long as its flows live, however the table changes, so a standby that
+//! takes over before it has the newest list uses the previous list. The owner does not track which
+//! standby has which list; standbys ask for what they lack.
 
 mod wire;
 
@@ -32,38 +34,39 @@ use holdfast_packet::{Flow, Nanos};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Marks the questions to workers that are not an operator's, whose numbers are small.
+/// The bit that distinguishes a scan's worker queries from operators' queries, whose IDs are small.
 const LOOKING: u64 = 1 << 63;
 
-/// Where connections are, as the others are told or were told.
+/// A flow placement list, as exchanged between members.
 #[derive(Debug, Clone)]
 struct List {
-    /// Names it among all of all owners; 0 before there was any.
+    /// The list's ID, unique across all owners; 0 before the first list.
     number: u64,
-    /// Id and weight of the targets in its table.
+    /// The ID and weight of each target in the list's Maglev table.
     weights: Vec<(u64, u32)>,
     placement: Arc<Placement>,
 }
 
-/// A look through the connections of all workers.
+/// A scan of all workers' flow tables.
 #[derive(Debug)]
 struct Look {
-    /// Names the questions of this look.
+    /// The ID of this scan's worker queries.
     question: u64,
-    /// Who was asked for a piece of its connections.
+    /// The worker that is being queried.
     worker: u32,
-    /// When it is given up.
+    /// The deadline for the worker's answer.
     until: Nanos,
     elsewhere: Vec<(Flow, u64)>,
-    /// Closed and half-open connections and single datagrams. They get the room that the others leave.
+    /// Closed and half-open connections and single datagrams, which are listed only if room is
+    /// left.
     brief: Vec<(Flow, u64)>,
-    /// How many more there are.
+    /// The number of flows that did not fit into the list.
     left_out: u64,
-    /// Connections of an earlier owner that no worker has met yet.
+    /// The flows inherited from an earlier owner that no worker has seen yet.
     unmet: BTreeMap<Flow, u64>,
 }
 
-/// A list on its way from the owner.
+/// A list that is being fetched from the owner.
 #[derive(Debug)]
 struct Coming {
     number: u64,
@@ -74,22 +77,22 @@ struct Coming {
     elsewhere: Vec<(Flow, u64)>,
 }
 
-/// What a member knows of where connections are.
+/// This member's flow placement list, and any scan or fetch in progress.
 #[derive(Debug)]
 pub(crate) struct Placements {
     list: List,
-    /// The table of the last look, or that which was there when this member became the owner.
+    /// The Maglev table at the last scan, or at the time when this member became the owner.
     table: Arc<Table>,
-    /// The version of the retention rules' outcome at the last look.
+    /// The version of the retention rules' outcome at the last scan.
     retention: u64,
     look: Option<Look>,
-    /// When this owner looks next.
+    /// The time of the next scan.
     next_look: Nanos,
-    /// When it may look first.
+    /// The earliest time of the first scan.
     first_look: Nanos,
-    /// After this moment connections that no worker of it has met are over.
+    /// The time after which inherited flows that no worker has seen count as ended.
     unmet_until: Nanos,
-    /// Looks so far.
+    /// The number of scans so far.
     looks: u32,
     coming: Option<Coming>,
 }
@@ -113,12 +116,13 @@ impl Default for Placements {
 }
 
 impl Placements {
-    /// The list that this member has; 0 for none.
+    /// Returns the ID of this member's list; 0 for none.
     pub(crate) const fn number(&self) -> u64 {
         self.list.number
     }
 
-    /// Where the connections are that this member takes over, and the weights of the targets in that table.
+    /// Returns the target weights and flow placements for a member that becomes the owner, and
+    /// schedules its first scan.
     pub(crate) fn inherit(&mut self, now: Nanos) -> (&[(u64, u32)], Arc<Placement>) {
         (self.look, self.coming) = (None, None);
         self.first_look = now.plus_ms(limits::FIRST_LOOK_MS);
@@ -127,16 +131,16 @@ impl Placements {
         (&self.list.weights, Arc::clone(&self.list.placement))
     }
 
-    /// When [`Member::look_at_placements`] has something to do.
+    /// Returns the time at which [`Member::look_at_placements`] next has work to do.
     pub(crate) fn due(&self) -> Nanos {
         self.look.as_ref().map_or(self.next_look, |look| look.until)
     }
 
-    /// One part of the list, if it is still the one that is meant.
+    /// Returns the requested part, unless the list has been replaced.
     fn part(&self, request: &ListRequest) -> Option<Part> {
         let List { number, weights, placement } = &self.list;
         let mut parts = placement.elsewhere().chunks(limits::PLACEMENTS_PER_PART);
-        // An empty list has one part, too: its table.
+        // An empty list still has one part, which carries the weights.
         let last = u32::try_from(parts.len().saturating_sub(1)).ok()?;
         let wanted = request.number == *number && request.part <= last;
         let elsewhere = parts.nth(request.part as usize).map(<[_]>::to_vec);
@@ -160,8 +164,8 @@ impl Look {
     }
 }
 
-/// Returns whether a flow stays with a target that the table does not name for it. A flow that must leave its target is
-/// not listed, or a successor would send it back there.
+/// Returns whether a flow stays with a target that the table does not name for it. A flow that must
+/// leave its target is not listed, or a successor would send it back there.
 fn stays_elsewhere(
     (tables, config): (&TablesKeeper, &MemberConfig),
     flow: &Flow,
@@ -172,8 +176,8 @@ fn stays_elsewhere(
 }
 
 impl Member {
-    /// Looks which connections of this owner are not where its table has them: soon after the table changed, and now
-    /// and then, because connections end.
+    /// Scans for flows that deviate from the Maglev table. A scan runs soon after the table
+    /// changes, and periodically because flows end.
     pub(crate) fn look_at_placements(&mut self, now: Nanos) {
         let Some(owner) = self.ownership.owner() else { return };
         let placements = &mut self.targets.placements;
@@ -187,7 +191,8 @@ impl Member {
             let soon = now.plus_ms(limits::LOOK_PAUSE_MS).max(placements.first_look);
             placements.next_look = placements.next_look.min(soon);
         }
-        // An SA that changes workers leaves its flow entries behind, so its flows would be placed by the table again.
+        // An SA that changes workers leaves its flow entries behind, so its flows would be placed
+        // by the table again.
         let list = &placements.list;
         let is_outdated = list.weights != self.tables.weights();
         self.ike.pin_children(is_outdated || !list.placement.elsewhere().is_empty());
@@ -227,7 +232,8 @@ impl Member {
         self.command(worker, WorkerCommand::list_flows(question, place));
     }
 
-    /// A worker has listed a piece of its connections. False when it was an operator who asked.
+    /// Handles part of a worker's flow table. Returns false if it answers an operator's query
+    /// rather than a scan.
     pub(crate) fn on_looked(
         &mut self,
         now: Nanos,
@@ -238,7 +244,7 @@ impl Member {
         let placements = &mut self.targets.placements;
         let asked = |look: &&mut Look| (look.worker, look.question) == (worker, question);
         let Some(look) = placements.look.as_mut().filter(asked) else {
-            // Of a look that was given up.
+            // This may answer a scan that was abandoned.
             return question & LOOKING != 0;
         };
         for flow in flows {
@@ -282,14 +288,15 @@ impl Member {
         }
         let number = look.question & !LOOKING;
         *list = List { number, weights: weights.to_vec(), placement: Arc::new(placement) };
-        // The others hear of it at once.
+        // Announce the new list to the other members immediately.
         self.succession.tell_now(now);
         if look.left_out > 0 {
             self.event(MemberEvent::PlacementsLeftOut { connections: look.left_out });
         }
     }
 
-    /// The owner has this list of connections.
+    /// Starts or continues fetching the owner's list if this member does not have the list
+    /// `number`.
     pub(crate) fn on_list_number(&mut self, now: Nanos, from: MemberId, number: u64) {
         let is_wanted = number != 0 && number != self.targets.placements.number();
         let from_owner = self.replica.leader() == Some(from) && self.ownership.claim().is_none();
@@ -312,14 +319,14 @@ impl Member {
         self.tell(owner, &MemberMessage::AskPlacements(request));
     }
 
-    /// Another member lacks a part of the list.
+    /// Answers another member's request for a part of the list.
     pub(crate) fn on_ask_placements(&mut self, from: MemberId, request: &ListRequest) {
         if let Some(part) = self.targets.placements.part(request) {
             self.tell(from, &MemberMessage::Placements(part));
         }
     }
 
-    /// A part of the owner's list came.
+    /// Handles a received part of the owner's list.
     pub(crate) fn on_placements(&mut self, now: Nanos, from: MemberId, part: Part) {
         let expected = |coming: &Coming| {
             (coming.number, coming.part) == (part.number, part.part)

@@ -1,4 +1,5 @@
-//! The rules for which flows stay with a target that is silent, unhealthy or draining, and for failing open.
+//! The rules for which flows stay with a target that is silent, unhealthy or draining, and for
+//! failing open.
 //!
 //! | target | flows that stay |
 //! |---|---|
@@ -7,7 +8,8 @@
 //! | unhealthy for longer than its grace period, while another target serves | TCP connections |
 //! | otherwise | all |
 //!
-//! A flow that has moved stays with its new target, so nothing moves back when the old target recovers.
+//! A flow that has moved stays with its new target, so nothing moves back when the old target
+//! recovers.
 
 use crate::config::TargetConfig;
 use crate::event::{MemberEvent, VacateCause};
@@ -49,7 +51,8 @@ struct Grace {
     unhealthy_until: Option<Nanos>,
 }
 
-/// The outcome of the last review. Standbys review too, so that a successor knows how long a service has been down.
+/// The outcome of the last review. Standbys review too, so that a successor knows how long a
+/// service has been down.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
     grace: BTreeMap<TargetId, Grace>,
@@ -65,12 +68,14 @@ pub(crate) struct Retention {
 }
 
 impl Retention {
-    /// Restarts the grace periods of silent targets: as a standby this member did not ask them itself.
+    /// Restarts the grace periods of silent targets, because this member did not query them while
+    /// it was a standby.
     pub(crate) fn begin_ownership(&mut self) {
         self.grace.values_mut().for_each(|grace| grace.silent_until = None);
     }
 
-    /// Applies the rules to all targets. No grace period that begins now ends before `trusted_until`.
+    /// Applies the rules to all targets. No grace period that begins now ends before
+    /// `trusted_until`.
     pub(crate) fn review(
         &mut self,
         (now, trusted_until): (Nanos, Nanos),
@@ -94,7 +99,8 @@ impl Retention {
             let mut unhealthy_until =
                 (!standing.healthy).then(|| running.unhealthy_until.unwrap_or(until));
             if resumes {
-                // Targets that failed together recover together. The first one must not get the flows of all others.
+                // Targets that failed together recover together. The first one must not get the
+                // flows of all others.
                 let recovered = now.plus_ms(target.patience_ms.min(limits::RECOVERY_GRACE_MS));
                 unhealthy_until = unhealthy_until.map(|end| end.max(recovered));
             }

@@ -5,9 +5,10 @@
 //!                                 <--events, multiplied by N--
 //! ```
 //!
-//! Frame `k` stands for the packets `(k - 1) * N + 1 ..= k * N`, and it may pass only if packet `k * N` may. The numbers
-//! are converted at the rings, so the member and the worker both run unchanged. The conversion is monotonic: ranges that
-//! touch still touch, disjoint ranges stay disjoint, and ranges that share a frame show as a repeated nonce.
+//! Frame `k` stands for the packets `(k - 1) * N + 1 ..= k * N`, and it may pass only if packet
+//! `k * N` may. The numbers are converted at the rings, so the member and the worker both run
+//! unchanged. The conversion is monotonic: ranges that touch still touch, disjoint ranges stay
+//! disjoint, and ranges that share a frame show as a repeated nonce.
 
 use holdfast_cluster::State;
 use holdfast_datapath::{WorkerCommand, WorkerEvent};
@@ -87,7 +88,8 @@ impl Aggregation {
             WorkerEvent::Stopped { sas, .. } => {
                 for sa in sas {
                     let Some(child) = state.child(sa.id) else { continue };
-                    // A worker that used nothing stopped where it began, which may be in the middle of a frame.
+                    // A worker that used nothing stopped where it began, which may be in the middle
+                    // of a frame.
                     let next = |next| self.first(next).max(child.outbound_start);
                     sa.outbound_next = sa.outbound_next.map(next);
                     if let Some(ReplayEdge { right_edge, unseen }) = &mut sa.edge {

@@ -1,4 +1,4 @@
-//! The laws, checked after every event.
+//! The invariant checker, which runs after every simulation event.
 
 use super::peer::MARKER;
 use super::versions::v4_of;
@@ -9,124 +9,126 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 
-/// Violations kept: the first ones tell.
+/// The maximum number of violations recorded. The first violations are the most informative.
 const VIOLATIONS_MAX: usize = 16;
 
-/// A law was broken.
+/// A violation of an invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
     /// Two members hold a lease at the same time.
     TwoLeases {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
-        /// Who.
+        /// The members that hold a lease.
         members: Vec<MemberId>,
     },
-    /// A term has a second leader, or its leader a second time: a vote was forgotten.
+    /// A term has two leaders, or the same leader again after a restart. This means that a vote was
+    /// lost.
     TwoLeaders {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
-        /// The term.
+        /// The Raft term.
         term: u64,
-        /// Who led in it, with how many starts behind it.
+        /// The two leaders, each with its boot count.
         leaders: [(MemberId, u64); 2],
     },
     /// A member sent from the common or inside address without a lease.
     SpokeWithoutLease {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
-        /// Who.
+        /// The sending member.
         member: MemberId,
     },
     /// A sequence number, and so a nonce, was used twice under one SPI.
     NumberTwice {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
-        /// Who used it the second time.
+        /// The member that reused the number.
         member: MemberId,
         /// The outbound SPI.
         spi: u32,
-        /// The IV, which is the number.
+        /// The IV, which equals the sequence number.
         iv: u64,
     },
-    /// An IKE message was repeated with other contents: its first form was sent before it was
-    /// committed, so a successor did not know it (law 3; RFC 7296 section 2.1).
+    /// An IKE message was retransmitted with different contents (RFC 7296 section 2.1). The
+    /// original was sent before it was committed, so the next owner did not know it. This violates
+    /// invariant 3 ("commit before send").
     RepeatedDifferently {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
-        /// Who sent the second form.
+        /// The member that sent the second version.
         member: MemberId,
         /// The Message ID.
         message_id: u32,
     },
     /// Two IKE messages have the same IV under one key.
     IvTwice {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
-        /// Who sent the second one.
+        /// The member that sent the second message.
         member: MemberId,
-        /// The Message ID of that.
+        /// The Message ID of the second message.
         message_id: u32,
     },
-    /// One packet of a peer was passed on to the targets twice.
+    /// A peer's packet was forwarded to the targets twice.
     DeliveredTwice {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
-        /// Who did it the second time.
+        /// The member that forwarded the duplicate.
         member: MemberId,
-        /// The client that called.
+        /// The client that sent the request.
         client: Ipv4Addr,
-        /// The number of its request.
+        /// The number of the request.
         request: u64,
     },
-    /// Something else than ESP, IKE and ARP of a member, or clear text, on the outside network.
+    /// A member sent cleartext, or a protocol other than ESP, IKE and ARP, on the outside network.
     ClearOutside {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
-        /// Who sent it.
+        /// The sending member.
         member: MemberId,
     },
     /// A packet came out of a tunnel whose selectors do not allow it.
     ForeignPacket {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
-        /// Who passed it on.
+        /// The member that forwarded the packet.
         member: MemberId,
-        /// The source it shows.
+        /// The packet's source address.
         source: Ipv4Addr,
     },
-    /// The owner does not know a Child SA of which the cluster told the peer that it stands.
+    /// The owner does not know a Child SA that the cluster has confirmed to the peer.
     ForgottenSa {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
         /// The owner.
         member: MemberId,
         /// The cluster's inbound SPI.
         spi: Spi,
     },
-    /// A queue of a member is longer than its bound.
+    /// A member's queue exceeds its limit.
     QueueTooLong {
-        /// When.
+        /// The time of the violation.
         at: Nanos,
-        /// Whose.
+        /// The member that has the queue.
         member: MemberId,
-        /// Which one.
+        /// The name of the queue.
         queue: &'static str,
-        /// How long it is.
+        /// The length of the queue.
         length: usize,
     },
-    /// Members applied the same entries and disagree.
+    /// Two members applied the same log entries but have different states.
     StatesDiffer {
-        /// The index.
+        /// The applied log index.
         applied: u64,
         /// Two members, with the digests of their states.
         hashes: [(MemberId, u64); 2],
     },
-    /// A member cannot go on.
+    /// A member halted unexpectedly.
     Halted {
-        /// Who.
+        /// The member that halted.
         member: MemberId,
-        /// Why.
+        /// The reason that the member gave.
         reason: String,
     },
 }
@@ -137,64 +139,68 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What was seen so far.
+/// The invariant checker and its record of everything observed so far.
 #[derive(Debug, Clone, Default)]
 pub struct Checks {
     addresses: BTreeSet<Ipv4Addr>,
-    /// Every (pair of SAs, SPI, IV) on the outside network. A peer that answers an old request again names an SPI
-    /// that it has had, for another pair with other keys.
+    /// Every (SA pair, SPI, IV) seen on the outside network. The pair is included because a peer
+    /// that answers an old request again reuses an earlier SPI for another pair with different
+    /// keys.
     sealed: HashSet<(Option<Spi>, u32, u64)>,
-    /// The pair that each member sends with under an SPI.
+    /// The SA pair that each member uses for an outbound SPI.
     pairs: HashMap<(MemberId, u32), Spi>,
     /// Every protected IKE message the cluster sent.
     ike: HashMap<IkeKey, Vec<u8>>,
-    /// The IVs of all of them, by the SPIs of their IKE SA.
+    /// The protected IKE messages, indexed by the SPIs of their IKE SA and their IV.
     ike_ivs: HashMap<(u64, u64, [u8; 8]), Vec<u8>>,
-    /// Every request that was passed on to the targets.
+    /// Every request that was forwarded to the targets.
     delivered: HashSet<(Ipv4Addr, u64)>,
-    /// Who led in each term, with its starts until then.
+    /// The leader of each term, with its boot count.
     leaders: HashMap<u64, (MemberId, u64)>,
-    /// The digest of the state after each entry, as the first member had it.
+    /// The state hash at each applied index, from the first member seen at that index.
     states: HashMap<u64, (MemberId, u64)>,
-    /// Child SAs somebody deleted or asked the log to delete.
+    /// The Child SAs that were deleted or whose deletion was proposed.
     removed: HashSet<Spi>,
-    /// Who had each address last, by the frames sent from it.
+    /// The member that last sent a frame from one of the cluster's addresses.
     speaker: Option<MemberId>,
-    /// Every change of the speaker.
+    /// Every change of `speaker`, with its time.
     speakers: Vec<(Nanos, MemberId)>,
-    /// Disks went back.
+    /// Whether disks were rolled back.
     forked: bool,
-    /// Whose lease may have run out without its knowing, and until when that can last.
+    /// The members that resumed after a VM pause, with the time until which each may still believe
+    /// in an expired lease.
     woken: BTreeMap<MemberId, Nanos>,
     violations: Vec<Violation>,
     synchronisation: bool,
 }
 
 impl Checks {
-    /// Checks for a cluster that speaks for `addresses`.
+    /// Creates a checker for a cluster that owns `addresses`.
     pub(crate) fn new(addresses: impl IntoIterator<Item = Ipv4Addr>) -> Self {
         Self { addresses: addresses.into_iter().collect(), ..Self::default() }
     }
 
-    /// Requests with Message ID zero may be synchronisations, which are never repeated but made anew
-    /// (RFC 6311 section 5.1): leave those out.
+    /// Exempts INFORMATIONAL requests with Message ID zero from the retransmission check. They may
+    /// be synchronization requests, which are regenerated instead of retransmitted (RFC 6311
+    /// section 5.1).
     pub(crate) fn allow_synchronisation(&mut self) {
         self.synchronisation = true;
     }
 
-    /// Laws broken so far.
+    /// Returns the violations found so far.
     #[must_use]
     pub fn violations(&self) -> &[Violation] {
         &self.violations
     }
 
-    /// Who spoke for the addresses, from when on.
+    /// Returns each member that began to send from the cluster's addresses, with the time when it
+    /// began.
     #[must_use]
     pub fn speakers(&self) -> &[(Nanos, MemberId)] {
         &self.speakers
     }
 
-    /// How many ESP packets the cluster sent.
+    /// Returns the number of ESP packets that the cluster sent.
     #[must_use]
     pub fn sealed(&self) -> usize {
         self.sealed.len()
@@ -206,38 +212,43 @@ impl Checks {
         }
     }
 
-    /// A Child SA was deleted, or is about to be.
+    /// Records that a Child SA was deleted or is about to be deleted.
     pub(crate) fn removed(&mut self, spi: Spi) {
         self.removed.insert(spi);
     }
 
-    /// Nothing acknowledged is lost: the owner knows a Child SA its peer was told of.
+    /// Checks that the owner knows a Child SA that was confirmed to its peer, unless the SA was
+    /// deleted.
     pub(crate) fn acknowledged(&mut self, at: Nanos, member: MemberId, spi: Spi, known: bool) {
         if !known && !self.removed.contains(&spi) {
             self.report(Violation::ForgottenSa { at, member, spi });
         }
     }
 
-    /// A forced quorum begins a history of its own: it drops every SA, and what the members left
-    /// behind have applied is no measure for it. A peer may still be told of an SA from before, by an
-    /// answer under way: so those that members send with are dropped like those `acknowledged`.
+    /// Records a forced quorum, which starts a new history and drops every SA.
+    ///
+    /// States from the old history are no longer compared. A response in flight may still confirm
+    /// an old SA to a peer, so the SAs that members have sent with count as deleted, like the SAs
+    /// in `acknowledged`.
     pub(crate) fn quorum_forced(&mut self, acknowledged: impl IntoIterator<Item = Spi>) {
         self.removed.extend(acknowledged);
         self.removed.extend(self.pairs.values().copied());
         self.states.clear();
     }
 
-    /// Disks went back: what follows is a history of its own. What has left for the networks has left all the same.
+    /// Records a disk rollback, which starts a new history. Packets sent earlier still count for
+    /// the nonce and replay checks.
     pub(crate) fn history_forked(&mut self, acknowledged: impl IntoIterator<Item = Spi>) {
         self.quorum_forced(acknowledged);
-        // Its peers may be asked again what a lost part of the history has asked them.
+        // The cluster may send requests whose Message IDs the lost history has already used.
         self.ike.clear();
         self.forked = true;
     }
 
-    /// A member's state after an entry: equal entries make equal states.
+    /// Checks that members have the same state at the same applied index.
     ///
-    /// After disks went back members may hold on to what was lost until they hear of it: then it counts at the end.
+    /// After a disk rollback, members may keep the lost history until they learn of the rollback,
+    /// so only their final states are compared.
     pub(crate) fn state(&mut self, member: MemberId, applied: u64, hash: u64) {
         if self.forked {
             return;
@@ -249,7 +260,7 @@ impl Checks {
         }
     }
 
-    /// The states of all members at the end.
+    /// Compares the final states of all members if disks were rolled back.
     pub(crate) fn last_states(&mut self, states: Vec<(MemberId, u64, u64)>) {
         if std::mem::take(&mut self.forked) {
             self.states.clear();
@@ -259,7 +270,7 @@ impl Checks {
         }
     }
 
-    /// A queue of a member has this many things in it and may have `bound`.
+    /// Checks that a member's queue, given as name and length, does not exceed `bound`.
     pub(crate) fn queue(
         &mut self,
         at: Nanos,
@@ -273,18 +284,19 @@ impl Checks {
         }
     }
 
-    /// The machine of a member was paused, and its clock with it: it cannot know that its lease is over, and may
-    /// believe in it until then. What it does meanwhile breaks no other law.
+    /// Records that a member resumed after its machine and clock were paused. The member cannot
+    /// know that its lease has expired and may rely on it until `until`. All other invariants still
+    /// apply.
     pub(crate) fn woken(&mut self, member: MemberId, until: Nanos) {
         self.woken.insert(member, until);
     }
 
-    /// Whether a member may believe in a lease that is over.
+    /// Returns whether a member may still believe in an expired lease after a VM pause.
     pub(crate) fn is_mistaken(&self, at: Nanos, member: MemberId) -> bool {
         self.woken.get(&member).is_some_and(|until| at < *until)
     }
 
-    /// Law 1, first half: at most one lease at any moment.
+    /// Checks the first part of invariant 1: at most one member holds a lease at any time.
     pub(crate) fn leases(&mut self, at: Nanos, mut holders: Vec<MemberId>) {
         holders.retain(|member| !self.is_mistaken(at, *member));
         if holders.len() > 1 {
@@ -292,7 +304,8 @@ impl Checks {
         }
     }
 
-    /// A term has one leader, whatever disks have forgotten: its entries could not be told apart.
+    /// Checks that a term has only one leader, even after a disk rollback. Entries of two leaders
+    /// in one term would be indistinguishable.
     pub(crate) fn leads(&mut self, at: Nanos, term: u64, leader: (MemberId, u64)) {
         let first = *self.leaders.entry(term).or_insert(leader);
         if first != leader {
@@ -300,12 +313,13 @@ impl Checks {
         }
     }
 
-    /// A member sends with this pair of SAs under an outbound SPI from now on.
+    /// Records which SA pair a member now uses for an outbound SPI.
     pub(crate) fn named(&mut self, member: MemberId, outbound: Spi, pair: Spi) {
         self.pairs.insert((member, outbound.get()), pair);
     }
 
-    /// Law 1, second half, law 2, and nothing in clear: on every frame a member sends.
+    /// Checks a frame that a member sent: only the lease holder sends (invariant 1), no number is
+    /// used twice (invariant 2), and no cleartext leaves on the outside network.
     pub(crate) fn sent(
         &mut self,
         at: Nanos,
@@ -313,13 +327,14 @@ impl Checks {
         (side, has_lease): (Side, bool),
         frame: &[u8],
     ) {
-        // A frame passed on to another member is its sender's, not this member's word.
+        // A frame relayed to another member does not originate from this member.
         if passed_on(frame) {
             return;
         }
         let Some(sent) = Sent::parse(frame) else { return };
         let speaks = self.addresses.contains(&sent.source);
-        // What the targets receive shows the peers' addresses; it is no less the owner's to send.
+        // Packets to the targets carry the peers' source addresses, but only the owner may send
+        // them.
         let owners = speaks || (side == Side::Inside && sent.kind != Kind::Arp);
         if owners && !has_lease {
             self.report(Violation::SpokeWithoutLease { at, member });
@@ -362,8 +377,8 @@ impl Checks {
         }
     }
 
-    /// Whether another message had its IV, which stands behind the header of the Encrypted payload, or that of the
-    /// fragment.
+    /// Returns whether a different message used the same IV. The IV follows the header of the
+    /// Encrypted or Encrypted Fragment payload.
     fn repeats_iv(&mut self, key: IkeKey, message: &[u8]) -> bool {
         let offset = if key.fragment == 0 { 32 } else { 36 };
         let iv = message.get(offset..).and_then(|rest| rest.first_chunk::<8>());
@@ -372,7 +387,8 @@ impl Checks {
         first.or_insert_with(|| message.to_vec()) != message
     }
 
-    /// Whatever the network repeats, each request leaves for one target once.
+    /// Checks that each request has its client's source address and is forwarded only once, even if
+    /// the network duplicates it.
     fn inside(&mut self, at: Nanos, member: MemberId, sent: Sent) {
         let Kind::Request { client, request } = sent.kind else { return };
         if sent.source != client {
@@ -384,7 +400,7 @@ impl Checks {
     }
 }
 
-/// What matters of a frame a member sent.
+/// The checked properties of a frame that a member sent.
 struct Sent {
     source: Ipv4Addr,
     kind: Kind,
@@ -402,7 +418,7 @@ enum Kind {
         key: IkeKey,
         message: Vec<u8>,
     },
-    /// IKE that is not protected, and keepalives.
+    /// Unprotected IKE messages and NAT keepalives.
     IkeInit,
     /// A client's request, or the answer to one.
     Request {
@@ -412,7 +428,7 @@ enum Kind {
     Other,
 }
 
-/// What makes two IKE messages repetitions of each other.
+/// The fields that an IKE message shares with its retransmissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct IkeKey {
     spi_i: u64,
@@ -429,8 +445,9 @@ impl IkeKey {
         self.exchange == INFORMATIONAL && self.id == 0 && !self.response
     }
 
-    /// RFC 7296 section 3.1; the fragment number of RFC 7383 section 2.5 stands behind the generic
-    /// header of the first payload. IKE_SA_INIT is not protected and may be answered anew.
+    /// Parses the IKE header (RFC 7296 section 3.1) and the fragment number (RFC 7383 section 2.5),
+    /// which follows the first payload's generic header. Returns `None` for IKE_SA_INIT, which is
+    /// unprotected and may get a different response each time.
     fn parse(message: &[u8]) -> Option<Self> {
         const IKE_SA_INIT: u8 = 34;
         const ENCRYPTED_FRAGMENT: u8 = 53;
@@ -505,7 +522,7 @@ fn read_udp(datagram: &[u8]) -> Option<Kind> {
     )
 }
 
-/// A peer's client says in its request who it is and which request this is.
+/// Parses a simulated client's request, which contains its number and the client's address.
 fn request(payload: &[u8]) -> Option<Kind> {
     let (request, rest) = payload.split_first_chunk::<8>()?;
     let (client, rest) = rest.split_first_chunk::<4>()?;
@@ -515,20 +532,20 @@ fn request(payload: &[u8]) -> Option<Kind> {
     })
 }
 
-/// The explicit IV of RFC 4106 stands behind SPI and sequence number.
+/// Parses an ESP packet's SPI and its explicit IV (RFC 4106), which follows the sequence number.
 fn esp(packet: &[u8]) -> Option<Kind> {
     let spi = u32::from_be_bytes(*packet.first_chunk()?);
     let iv = u64::from_be_bytes(*packet.get(8..)?.first_chunk()?);
     Some(Kind::Esp { spi, iv })
 }
 
-/// Whether a frame goes from a member's port to another member's.
+/// Returns whether a frame is addressed to a member's port, which means that it is being relayed.
 pub(super) fn passed_on(frame: &[u8]) -> bool {
     let is_members = |mac: MacAddr| matches!(mac.0, [2, 0, 0, _, 0, _]);
     ethernet::View::parse(frame).is_ok_and(|view| is_members(view.destination()))
 }
 
-/// The station address of a member's port, which tells members apart in captures.
+/// Returns the MAC address of a member's port, which identifies the member in captures.
 pub(crate) fn member_mac(member: MemberId, side: u8) -> MacAddr {
     let [.., low] = member.0.to_be_bytes();
     MacAddr([2, 0, 0, side, 0, low])
@@ -540,7 +557,8 @@ mod tests {
 
     const OWNER: MemberId = MemberId(1);
 
-    /// The owner sends with this pair, and does not know it any more when its peer has heard of it.
+    /// Simulates an owner that uses an SA pair and has lost it by the time the peer learns of it.
+    /// Returns the number of violations.
     fn forget(checks: &mut Checks, pair: u32, meanwhile: impl FnOnce(&mut Checks)) -> usize {
         let pair = Spi::new(pair).expect("an SPI");
         checks.named(OWNER, pair, pair);
@@ -550,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn only_disks_that_went_back_excuse_a_forgotten_pair() {
+    fn lost_child_sa_is_a_violation_unless_disks_were_rolled_back() {
         let mut checks = Checks::default();
         assert_eq!(forget(&mut checks, 0x1001, |checks| checks.history_forked([])), 0);
         assert_eq!(forget(&mut checks, 0x1002, |_| {}), 1, "one of the new history");

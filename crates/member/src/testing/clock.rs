@@ -1,27 +1,27 @@
-//! A clock of its own for each member: nobody may depend on what another one's shows.
+//! A separate clock for each member, so that no code can rely on synchronized clocks.
 
 use super::random::Random;
 use holdfast_packet::Nanos;
 
-/// The furthest a clock is ahead of the world's: eleven days.
+/// The maximum offset of a clock from the simulation time: eleven days.
 const OFFSET_NS_MAX: u64 = 1_000_000_000_000_000;
 
-/// The fastest and slowest clock run this much apart from the world's, in millionths. Ten times
-/// what quartz does; a third of what the lease allows for.
+/// The maximum drift of a clock, in parts per million. This is ten times the drift of a quartz
+/// oscillator and a third of what the lease tolerates.
 const DRIFT_PPM_MAX: u64 = 1_500;
 
 const MILLION: u64 = 1_000_000;
 
-/// A clock that started at another moment and does not run equally fast.
+/// A clock with an offset and a drift relative to the simulation time.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     offset_ns: i128,
-    /// Ticks in a million nanoseconds of the world.
+    /// The clock's nanoseconds per million nanoseconds of simulation time.
     rate: u64,
 }
 
 impl Clock {
-    /// Some clock.
+    /// Returns a clock with a random offset and drift.
     #[must_use]
     pub fn any(random: &mut Random) -> Self {
         let rate = MILLION + random.below(2 * DRIFT_PPM_MAX + 1);
@@ -29,29 +29,30 @@ impl Clock {
         Self { offset_ns, rate: rate - DRIFT_PPM_MAX }
     }
 
-    /// Jumps forward.
+    /// Moves the clock forward by `ms` milliseconds.
     pub(crate) fn jump(&mut self, ms: u64) {
         self.offset_ns += i128::from(Nanos::ZERO.plus_ms(ms).0);
     }
 
-    /// Stood still since a moment of the world, as that of a paused virtual machine does.
+    /// Removes the simulation time between `since` and `now` from the clock, as a VM pause does.
     pub(crate) fn stood_still(&mut self, since: Nanos, now: Nanos) {
         self.offset_ns -= self.run(now) - self.run(since);
     }
 
     fn run(&self, world: Nanos) -> i128 {
-        // In two parts, as a division of 128 bits takes longer than the rest of a step of the world.
+        // Computed in two parts, because a 128-bit division takes longer than the rest of a
+        // simulation step.
         let (millions, rest) = (world.0 / MILLION, world.0 % MILLION);
         i128::from(millions) * i128::from(self.rate) + i128::from(rest * self.rate / MILLION)
     }
 
-    /// What it shows at a moment of the world.
+    /// Returns the clock's reading at the simulation time `world`.
     #[must_use]
     pub fn read(&self, world: Nanos) -> Nanos {
         Nanos(u64::try_from((self.run(world) + self.offset_ns).max(0)).unwrap_or(u64::MAX))
     }
 
-    /// The first moment of the world at which it shows `local` or later.
+    /// Returns the earliest simulation time at which the clock reads `local` or later.
     #[must_use]
     pub fn when(&self, local: Nanos) -> Nanos {
         let run = (i128::from(local.0) - self.offset_ns).max(0);
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_has_come_when_the_world_reaches_it_and_not_before() {
+    fn local_deadline_converts_to_the_earliest_matching_simulation_time() {
         let mut random = Random::new(5);
         for _ in 0..1_000 {
             let clock = Clock::any(&mut random);
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_stood_still_goes_on_where_it_was() {
+    fn paused_clock_resumes_at_the_same_reading() {
         let mut clock = Clock::any(&mut Random::new(6));
         let [paused, woken] = [5, 9].map(Nanos::from_secs);
         let shown = clock.read(paused);

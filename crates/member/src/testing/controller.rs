@@ -39,7 +39,8 @@ impl ControllerTime {
         self.install_ns > 0 || self.grant_ns > 0 || self.meters_events()
     }
 
-    /// Returns whether worker events take time, and therefore wait in their rings until the controller is free.
+    /// Returns whether worker events take time, and therefore wait in their rings until the
+    /// controller is free.
     pub(super) const fn meters_events(&self) -> bool {
         self.event_ns > 0
     }

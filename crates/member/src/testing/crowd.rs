@@ -1,8 +1,10 @@
-//! A crowd: very many Child SAs with steady traffic in both directions, at a small cost for each frame.
+//! A bulk traffic generator, called a crowd: very many Child SAs with steady traffic in both
+//! directions, at a small cost per frame.
 //!
-//! The SAs are committed through the log and the frames pass through the real workers, but no IKE negotiated the SAs,
-//! the cipher is skipped, and each frame arrives directly at the worker of its SA. The crowd checks its own frames for
-//! a missing lease, a repeated nonce and a repeated delivery.
+//! The SAs are committed through the log and the frames pass through the real workers. However, IKE
+//! does not negotiate the SAs, encryption is skipped, and each frame arrives directly at the worker
+//! of its SA. The crowd checks its own frames for a missing lease, a repeated nonce and a repeated
+//! delivery.
 
 use super::checks::{Violation, passed_on};
 use holdfast_cluster::MemberId;
@@ -16,7 +18,8 @@ use std::net::Ipv4Addr;
 /// The salt of every key of a crowd, by which [`CrowdCipher`] recognizes its packets.
 const SALT: [u8; 4] = *b"many";
 
-/// The start of the payload of a crowd's packets. The number of the SA and that of the frame follow.
+/// The start of the payload of a crowd's packets. The number of the SA and that of the frame
+/// follow.
 const MARKER: &[u8; 12] = b"of the crowd";
 
 /// The SPI of the first SA, in both directions. It is a multiple of every number of workers.
@@ -66,7 +69,7 @@ impl AeadBurst for CrowdCipher {
     }
 }
 
-/// The frames of a crowd so far.
+/// The frame counters of a crowd.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CrowdCounts {
     /// The frames that were sent in each direction.
@@ -83,7 +86,8 @@ struct Tunnel {
     last_iv: u64,
 }
 
-/// The traffic of a crowd. The SAs take turns, so each sends one frame in each direction per `interval_ns`.
+/// The traffic of a crowd. The SAs take turns, so each sends one frame in each direction per
+/// `interval_ns`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Schedule {
     pub(super) start: Nanos,
@@ -159,7 +163,8 @@ impl Crowd {
         })
     }
 
-    /// Passes the frames that are due to `deliver`, with their SAs. `to` has the destinations outside and inside.
+    /// Passes the frames that are due to `deliver`, with their SAs. `to` has the destinations
+    /// outside and inside.
     pub(super) fn send(
         &mut self,
         now: Nanos,
@@ -212,8 +217,8 @@ impl Crowd {
         }
     }
 
-    /// Returns the SA and the number of a frame of the crowd. Outside, only ESP counts, so that a clear frame there is
-    /// left to the world's checks.
+    /// Returns the SA and the number of a frame of the crowd. Outside, only ESP counts, so that a
+    /// clear frame there is left to the world's checks.
     pub(super) fn recognize(side: Side, frame: &[u8]) -> Option<(u32, u32)> {
         let offset = if side == Side::Outside { ESP_PAYLOAD } else { CLEAR_PAYLOAD };
         let (sa, number) = frame.get(offset..)?.strip_prefix(MARKER)?.split_first_chunk()?;
@@ -235,7 +240,7 @@ impl Crowd {
             return Some(Violation::SpokeWithoutLease { at, member });
         }
         if side == Side::Outside {
-            // The numbers of an SA only rise, so the last one stands for all that were used.
+            // The IVs of an SA only increase, so comparing with the last IV detects any reuse.
             let iv = u64::from_be_bytes(*frame.get(ESP_IV..)?.first_chunk()?);
             let last = std::mem::replace(&mut self.tunnels.get_mut(sa as usize)?.last_iv, iv);
             self.counts.sealed += 1;

@@ -1,4 +1,5 @@
-//! A RADIUS server that every member reaches, and that lets in whoever knows the password of all users.
+//! A simulated RADIUS server that every member can reach. It accepts any user who has the shared
+//! test password.
 
 use super::world::PASSWORD;
 use holdfast_eap::radius::{Answer, Conversation, Question, Terms};
@@ -6,10 +7,10 @@ use holdfast_eap::{Authenticator, Offer, PasswordHash, Reply, User};
 use holdfast_ike::IkeSpi;
 use std::collections::BTreeMap;
 
-/// Seconds between the interim messages that it wants.
+/// The interval of interim accounting updates that the server requests, in seconds.
 pub const INTERIM_S: u32 = 20;
 
-/// The conversations of one member with it.
+/// The server's EAP conversations with one member.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     conversations: BTreeMap<IkeSpi, Authenticator>,
@@ -17,7 +18,7 @@ pub(crate) struct Directory {
 
 impl Directory {
     pub(crate) fn answer(&mut self, ike: IkeSpi, question: &Question) -> Answer {
-        // The identifier of the response that it begins with.
+        // The EAP identifier of the response that starts the conversation.
         let identifier = question.eap.get(1).copied().unwrap_or_default();
         let begin = || Authenticator::begin(Offer::Passwords, "", identifier).0;
         let talk = self.conversations.entry(ike).or_insert_with(begin);

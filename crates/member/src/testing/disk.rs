@@ -1,4 +1,4 @@
-//! A disk that forgets what was not synced when its machine loses power.
+//! A simulated disk that loses unsynced writes on a power failure.
 
 use holdfast_cluster::Incarnation;
 use holdfast_replica::{LogEntry, Recovered, WriteBatch};
@@ -13,37 +13,37 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// A disk with a log.
+    /// Creates a disk that already holds a log.
     #[must_use]
     pub fn holding(stored: Recovered) -> Self {
         Self { synced: stored, ..Self::default() }
     }
 
-    /// Counts a boot, as the daemon does before anything else.
+    /// Increments and returns the boot counter, as the daemon does first at startup.
     pub fn boot(&mut self) -> Incarnation {
         self.incarnation = self.incarnation.saturating_add(1);
         Incarnation(self.incarnation)
     }
 
-    /// Takes a batch in; it is not safe yet.
+    /// Buffers a batch, which is not durable until it is synced.
     pub fn write(&mut self, batch: WriteBatch) {
         self.written.push_back(batch);
     }
 
-    /// Makes every batch up to `number` safe.
+    /// Makes every batch up to `number` durable.
     pub fn sync(&mut self, number: u64) {
         while let Some(batch) = self.written.pop_front_if(|batch| batch.number <= number) {
             apply(&mut self.synced, batch);
         }
     }
 
-    /// What a restart after a loss of power finds.
+    /// Discards unsynced writes and returns the data that a restart after a power failure finds.
     pub fn power_loss(&mut self) -> Recovered {
         self.written.clear();
         self.synced.clone()
     }
 
-    /// What a restart after a crash of the process finds: the kernel still had everything.
+    /// Returns the data that a restart after a process crash finds. The kernel kept all writes.
     pub fn crash(&mut self) -> Recovered {
         self.sync(u64::MAX);
         self.synced.clone()
@@ -52,9 +52,9 @@ impl Disk {
 
 fn apply(stored: &mut Recovered, batch: WriteBatch) {
     if let Some(checkpoint) = batch.checkpoint {
-        // A disk holds bytes: from now on the snapshot is encoded, or read if it was received.
+        // A disk stores bytes, so force the snapshot to be encoded, or decoded if it was received.
         let _bytes: &[u8] = &checkpoint.snapshot.data;
-        // Whether it can be read is found out by who is told that it is stored.
+        // A decoding error surfaces later, in the code that is notified of the completed write.
         let _read = checkpoint.snapshot.data.restore();
         stored.snapshot = Some(checkpoint.snapshot);
         stored.hard_state = checkpoint.hard_state;
@@ -68,7 +68,7 @@ fn apply(stored: &mut Recovered, batch: WriteBatch) {
     }
 }
 
-/// An entry replaces the one of its index and everything behind it.
+/// Appends an entry, replacing any entries at or after its index.
 fn append(entries: &mut Vec<LogEntry>, entry: LogEntry) {
     entries.truncate(entries.partition_point(|kept| kept.index < entry.index));
     entries.push(entry);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn power_loss_forgets_what_was_not_synced() {
+    fn power_loss_discards_unsynced_writes() {
         let mut disk = Disk::default();
         disk.write(batch(1, 1..4, 2));
         disk.sync(1);

@@ -1,23 +1,24 @@
-//! Guardians: who tells the others that a process is dead, mostly at once, and sometimes late, twice or never.
+//! Simulated crash monitors, which report a dead process to the other members. Reports are usually
+//! immediate, but may be late, duplicated or lost.
 
 use super::node::Life;
 use super::world::{Event, World};
 use holdfast_cluster::MemberId;
 
-/// What the proof takes: the last thread lets its lock go.
+/// The time to confirm a death, which is until the last thread releases its lock.
 const PROOF_US: u64 = 150;
 
-/// The longest time a guardian is late: long enough that another process runs in place of the dead one.
+/// The maximum delay of a report. It is long enough for a new process to replace the dead process.
 const LATE_US_MAX: u64 = 400_000;
 
 impl World {
-    /// Has all others hear now that this process of a member is dead.
+    /// Notifies all other members immediately that the given process of member `dead` has died.
     pub fn tell_of_death(&mut self, dead: MemberId, process: u64) {
         let others: Vec<MemberId> = self.nodes.keys().copied().filter(|id| *id != dead).collect();
         others.into_iter().for_each(|to| self.schedule(0, Event::Died { dead, process, to }));
     }
 
-    /// The process of a member ends now, and its guardian tells the others.
+    /// Schedules the crash monitor's reports for a member whose process is exiting now.
     pub(super) fn mourn(&mut self, dead: MemberId) {
         let Some(node) = self.nodes.get(&dead) else { return };
         if !self.setup.guardians || node.life() == Life::Dead {

@@ -1,4 +1,5 @@
-//! What else can go wrong in a world: networks, disks, clocks, and an attacker on the outside wire.
+//! Fault injection for networks, disks and clocks, and a simulated replay attacker on the outside
+//! network.
 
 use super::impairment::Impairment;
 use super::lan::Attachment;
@@ -9,25 +10,25 @@ use crate::{Input, Resources};
 use holdfast_cluster::MemberId;
 use holdfast_packet::{MacAddr, Side, ethernet};
 
-/// The station address of the attacker.
+/// The attacker's MAC address.
 const ATTACKER: MacAddr = MacAddr([2, 0, 0, 0, 9, 9]);
 
-/// Frames the attacker keeps: everything of a run of some seconds.
+/// The maximum number of recorded frames, which is enough for a run of several seconds.
 const RECORDED_MAX: usize = 1 << 16;
 
-/// What a disk does.
+/// The condition of a simulated disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskHealth {
-    /// It syncs in the time of the [`Setup`](super::Setup).
+    /// The disk syncs in the time given by the [`Setup`](super::Setup).
     Good,
-    /// Each sync takes this much longer.
+    /// Each sync takes this many microseconds longer.
     Slow(u64),
-    /// It is full or fails: no sync comes to its end until it is good again.
+    /// The disk is full or failing. No sync completes until it is healthy again.
     Stuck,
 }
 
 impl World {
-    /// Changes how badly a network carries.
+    /// Sets a network's loss, duplication, corruption and jitter.
     pub fn set_weather(&mut self, network: Network, weather: Weather) {
         self.weather.insert(network, weather);
     }
@@ -40,23 +41,23 @@ impl World {
         };
     }
 
-    /// Has a member's shell report the resources that only it can see.
+    /// Reports to a member the resource state that the daemon would measure.
     pub fn set_resources(&mut self, id: MemberId, resources: Resources) {
         self.input(id, Input::Resources(resources));
     }
 
-    /// One direction of the management network takes this much longer.
+    /// Adds a delay to one direction of the management network.
     pub fn set_slow(&mut self, from: MemberId, to: MemberId, extra_us: u64) {
         self.slow.insert((from, to), extra_us);
     }
 
-    /// Mends one direction of the management network.
+    /// Removes the partition and the delay from one direction of the management network.
     pub fn mend(&mut self, from: MemberId, to: MemberId) {
         self.cut.remove(&(from, to));
         self.slow.remove(&(from, to));
     }
 
-    /// Has a member's disk be slow, stuck or good.
+    /// Makes a member's disk slow, stuck or healthy.
     pub fn set_disk(&mut self, id: MemberId, health: DiskHealth) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let waiting = node.set_disk_health(health);
@@ -66,9 +67,12 @@ impl World {
         }
     }
 
-    /// Has a member's clock jump forward, when that is within what law 1 assumes of clocks: on a
-    /// member that leads (it owes its vote to nobody) or is not running (its promise counts from
-    /// its start). Everywhere else `CLOCK_BOOTTIME` does not jump. Returns whether it did.
+    /// Moves a member's clock forward if the assumptions of invariant 1 (one lease holder) allow
+    /// it. Returns whether the clock jumped.
+    ///
+    /// A jump is allowed on the owner, which has not promised its vote to another member, and on a
+    /// dead member, whose promise counts from its next start. Elsewhere, `CLOCK_BOOTTIME` is
+    /// assumed not to jump.
     pub fn jump_clock(&mut self, id: MemberId, ms: u64) -> bool {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
         let harmless = node.life() == Life::Dead || node.member().is_owner();
@@ -78,13 +82,13 @@ impl World {
         harmless
     }
 
-    /// Tells a member that its transport to another one broke.
+    /// Notifies two members that the connection between them broke.
     pub fn break_connection(&mut self, one: MemberId, other: MemberId) {
         self.input(one, Input::MemberDown(other));
         self.input(other, Input::MemberDown(one));
     }
 
-    /// Keeps every frame on the outside wire from now on, for [`Self::replay_recorded`].
+    /// Starts recording every frame on the outside network, for [`Self::replay_recorded`].
     pub fn record_outside(&mut self) {
         self.recording = true;
     }
@@ -95,8 +99,8 @@ impl World {
         }
     }
 
-    /// An attacker sends every IP packet ever seen on the outside wire once more, ESP and IKE, in
-    /// both directions: those to the cluster to whoever has the common address now.
+    /// Replays every recorded IPv4 packet, ESP and IKE, in both directions. Packets for the cluster
+    /// go to the current holder of the common address.
     pub fn replay_recorded(&mut self) {
         let station = self.peers.iter().find_map(super::Peer::common_mac);
         let Some(station) = station else { return };
@@ -112,7 +116,7 @@ impl World {
             let to = if members.contains(&to) { station } else { to };
             let mut bytes = frame.clone();
             ethernet::set_addresses(&mut bytes, to, ATTACKER);
-            // A port of its own, behind the peers'.
+            // The attacker has its own switch port, numbered after the peers' ports.
             self.transmit(Side::Outside, Attachment::Host(usize::MAX), bytes);
         }
         self.recorded = recorded;

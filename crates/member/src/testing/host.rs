@@ -1,19 +1,20 @@
-//! A target: a host that answers ARP and echoes UDP.
+//! A simulated target: a host that answers ARP and echoes UDP.
 
 use super::versions::{v4_of, v6_of};
 use holdfast_packet::{MacAddr, arp, ethernet, frame, ipv4, ipv6, ndp, udp};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// The addresses a target knows of its world.
+/// The addresses configured on a target.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TargetAddresses {
-    /// The target's own.
+    /// The target's own address.
     pub(crate) own: Ipv4Addr,
-    /// What its clients call: bound to it, not announced by it. Its own, for a host that is no target; for a gateway
-    /// that of a host beyond it.
+    /// The addresses that clients send to, which the target accepts but does not announce. A host
+    /// that is not a target has its own address here, and a gateway also has the address of a host
+    /// behind it.
     pub(crate) services: [Ipv4Addr; 2],
-    /// Its way to the clients: the cluster's inside address.
+    /// The next hop to the clients, which is the cluster's inside address.
     pub(crate) gateway: Ipv4Addr,
 }
 
@@ -23,17 +24,18 @@ pub struct Target {
     mac: MacAddr,
     addresses: TargetAddresses,
     gateway_mac: Option<MacAddr>,
-    /// The same for IPv6.
+    /// The gateway's MAC address as learned through IPv6 neighbor discovery.
     gateway_mac_v6: Option<MacAddr>,
-    /// Requests received, by the address of their client.
+    /// The number of requests received from each client address.
     received: BTreeMap<Ipv4Addr, u64>,
-    /// A target that is off answers nothing.
+    /// Whether the target is powered on. A target that is off answers nothing.
     pub on: bool,
-    /// It has just started and finds out whether its address is free: until then it answers nothing, and
-    /// counts what says that the address is not (RFC 5227 section 2.1.1).
+    /// Whether the target has just started and is probing for address conflicts (RFC 5227 section
+    /// 2.1.1). While probing, it answers no ARP requests and counts the conflicts that it sees.
     pub is_probing: bool,
     conflicts: u64,
-    /// The MAC address of a second host that answers ARP for this target, before the target does and also while it is off.
+    /// The MAC address of a second host that answers ARP for this target, before the target does
+    /// and also while it is off.
     pub proxy: Option<MacAddr>,
 }
 
@@ -52,30 +54,31 @@ impl Target {
         }
     }
 
-    /// How often it had to believe that its address is somebody else's.
+    /// Returns the number of address conflicts that the target has seen.
     #[must_use]
     pub fn conflicts(&self) -> u64 {
         self.conflicts
     }
 
-    /// The question whether anybody has its address.
+    /// Returns an ARP probe for the target's own address.
     pub(crate) fn probe(&self) -> Vec<u8> {
         arp::Repr::probe(self.mac, self.addresses.own).frame(MacAddr::BROADCAST).to_vec()
     }
 
-    /// A packet with which it begins to talk to a client itself, once it knows its way there.
+    /// Returns an unsolicited packet to a client, or `None` if the gateway's MAC address is
+    /// unknown.
     pub(crate) fn call(&self, client: Ipv4Addr) -> Option<Vec<u8>> {
         let [service, _] = self.addresses.services;
         let call = frame::udp_packet(service, 7, client, 7, b"call");
         self.gateway_mac.map(|mac| frame::ethernet_frame(mac, self.mac, &call))
     }
 
-    /// Returns the MAC address that it sends its answers to.
+    /// Returns the MAC address to which the target sends its replies.
     pub(crate) const fn gateway_mac(&self) -> Option<MacAddr> {
         self.gateway_mac
     }
 
-    /// Requests received so far.
+    /// Returns the number of requests received so far.
     #[must_use]
     pub fn received(&self) -> u64 {
         self.received.values().sum()
@@ -101,7 +104,7 @@ impl Target {
         asked.then(|| packet.reply(proxy).frame(packet.source_mac).to_vec())
     }
 
-    /// Takes a frame in; returns the frame it answers with.
+    /// Processes a frame and returns the reply, if any.
     pub(crate) fn receive(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let view = ethernet::View::parse(bytes).ok()?;
         if !self.on || (view.destination() != self.mac && !view.destination().is_group()) {
@@ -115,8 +118,8 @@ impl Target {
         }
     }
 
-    /// Like Linux: an announcement updates what is known, a request for the own address is
-    /// answered, also when its sender claims no address.
+    /// Handles ARP like Linux: announcements update the cache, and requests for the target's
+    /// address are answered even if the sender address is unspecified.
     fn on_arp(&mut self, packet: &[u8]) -> Option<Vec<u8>> {
         let packet = arp::Repr::parse(packet).ok()?;
         if self.is_probing {
@@ -150,8 +153,8 @@ impl Target {
         self.gateway_mac.map(|mac| frame::ethernet_frame(mac, self.mac, &answer))
     }
 
-    /// As RFC 4861 wants it: asks who the gateway is before it first needs it, and from then on believes
-    /// whoever says so (section 7.2.5).
+    /// Handles an IPv6 packet. Following RFC 4861, the target resolves the gateway on first use and
+    /// then accepts any advertisement for it (section 7.2.5).
     fn on_packet_v6(&mut self, packet: &[u8]) -> Option<Vec<u8>> {
         let ip = ipv6::View::parse(packet).ok()?;
         let gateway = v6_of(self.addresses.gateway);

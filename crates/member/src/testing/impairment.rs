@@ -1,4 +1,5 @@
-//! Partial failures of one member's port or replication link: it stays up and passes frames badly.
+//! Partial failures of a member's port or replication link, in which the link stays up but loses or
+//! delays frames.
 
 use super::random::Random;
 
@@ -18,25 +19,25 @@ pub enum Damage {
 /// The directions in which a port or link is damaged, as its member sees them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Directions {
-    /// Only what the member sends.
+    /// Only the frames that the member sends.
     Sending,
-    /// Only what the member receives.
+    /// Only the frames that the member receives.
     Receiving,
-    /// Both.
+    /// Both directions.
     Both,
 }
 
 /// A partial failure of one port or link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Impairment {
-    /// What is wrong.
+    /// The kind of damage.
     pub damage: Damage,
-    /// Where.
+    /// The affected directions.
     pub directions: Directions,
 }
 
 impl Impairment {
-    /// Passes nothing at all.
+    /// An impairment that drops every frame in both directions.
     pub const DEAD: Self = Self { damage: Damage::Loss(1_000), directions: Directions::Both };
 
     /// Returns the delay of a frame in microseconds, or `None` if the frame is lost.

@@ -1,37 +1,39 @@
-//! A network of one switch that learns where stations are, and which members listen to groups of IPv6.
+//! A simulated LAN: one switch with MAC learning and MLD snooping.
 
 use holdfast_cluster::MemberId;
 use holdfast_packet::{MacAddr, ethernet, ipv6, mld, ndp};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who is plugged into a switch port.
+/// The device attached to a switch port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Attachment {
     /// A member's port.
     Member(MemberId),
-    /// A host, by its number in the world.
+    /// A host, identified by its index in the simulation.
     Host(usize),
 }
 
-/// One switch: forwards to the learnt port, floods what it has not learnt. Questions of neighbour discovery it brings to
-/// members that said that they listen (MLD snooping), and to all hosts.
+/// A learning switch that floods frames for unknown destinations.
+///
+/// Neighbor solicitations go to all hosts, but only to the members that have joined the multicast
+/// group (MLD snooping).
 #[derive(Debug, Clone, Default)]
 pub struct Lan {
     attached: Vec<Attachment>,
     learnt: BTreeMap<MacAddr, Attachment>,
     listening: BTreeSet<(Attachment, MacAddr)>,
     unplugged: Vec<Attachment>,
-    /// Members do not reach each other.
+    /// Whether port isolation keeps members from reaching each other.
     pub(super) is_isolating: bool,
 }
 
 impl Lan {
-    /// Plugs somebody in.
+    /// Attaches a device to the switch.
     pub fn attach(&mut self, attachment: Attachment) {
         self.attached.push(attachment);
     }
 
-    /// Pulls somebody's cable, or puts it back.
+    /// Plugs in or unplugs a device's cable.
     pub fn set_plugged(&mut self, attachment: Attachment, plugged: bool) {
         self.unplugged.retain(|pulled| *pulled != attachment);
         if !plugged {
@@ -39,7 +41,7 @@ impl Lan {
         }
     }
 
-    /// Who receives `frame` of `from`.
+    /// Learns the source address of `frame` and returns the devices that receive the frame.
     pub fn forward(&mut self, from: Attachment, frame: &[u8]) -> Vec<Attachment> {
         let Ok(view) = ethernet::View::parse(frame) else { return Vec::new() };
         if self.unplugged.contains(&from) {
@@ -79,7 +81,7 @@ mod tests {
     use holdfast_packet::frame;
 
     #[test]
-    fn a_switch_floods_until_it_has_learnt() {
+    fn switch_floods_until_it_has_learned_the_mac_address() {
         let [a, b, c] = [0, 1, 2].map(Attachment::Host);
         let mut lan = Lan::default();
         [a, b, c].into_iter().for_each(|host| lan.attach(host));

@@ -1,4 +1,4 @@
-//! How peers prove who they are, and what the cluster must know for that.
+//! The peers' authentication methods, and the matching cluster configuration.
 
 use holdfast_eap::testing::Peer as User;
 use holdfast_eap::{Offer, PasswordHash};
@@ -9,21 +9,23 @@ use std::net::Ipv4Addr;
 
 const PASSWORD: &str = "wonderland";
 
-/// How a peer proves who it is. The cluster shows a certificate to those without a key.
+/// A peer's authentication method. The cluster authenticates with a certificate to peers without a
+/// pre-shared key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Login {
-    /// With the pre-shared key.
+    /// The pre-shared key.
     #[default]
     Key,
-    /// With a certificate, of which there is one: for one peer of a world.
+    /// A certificate. There is only one client certificate, so only one peer per simulation can use
+    /// this method.
     Certificate,
-    /// By name and password (EAP-MSCHAPv2).
+    /// A user name and password (EAP-MSCHAPv2).
     Password,
 }
 
 impl Login {
-    /// The name of the connection for these peers, and the second octet of their clients' addresses: each has a network
-    /// of its own.
+    /// Returns the connection name for this method and the second byte of its clients' addresses.
+    /// Each method has its own client network.
     pub(super) const fn connection(self) -> (&'static str, u8) {
         match self {
             Self::Key => ("peers", 77),
@@ -32,7 +34,7 @@ impl Login {
         }
     }
 
-    /// Has a peer at this address prove itself so.
+    /// Configures the peer at `address` to authenticate with this method.
     pub(super) fn equip(self, client: &mut ClientConfig, address: Ipv4Addr) {
         if self == Self::Key {
             return;
@@ -51,7 +53,8 @@ fn user_at(address: Ipv4Addr) -> String {
     format!("user{}", address.octets()[3])
 }
 
-/// Lets peers in that prove themselves so, each kind with a connection like `all` for clients in `networks`.
+/// Adds the credentials and connections that `peers` need. Each method gets a copy of the
+/// connection `all`, for clients in `networks`.
 pub(super) fn admit(
     ike: &mut IkeConfig,
     (all, networks): (&Connection, impl Fn(u8) -> Vec<TrafficSelector>),

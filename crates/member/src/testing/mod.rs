@@ -1,9 +1,9 @@
-//! A whole cluster in virtual time: members, workers, disks, networks, a peer, targets.
+//! A simulated cluster in virtual time: members, workers, disks, networks, peers and targets.
 //!
-//! What it is: the ground of the tests of this crate and of the simulator. It runs the very
-//! [`Member`](crate::Member) and [`Worker`](holdfast_datapath::Worker) the daemon runs; around them
-//! everything is made up, and everything that can go wrong is a verb of [`World`].
-//! What it is not: fast, or a model of any real network's timing.
+//! This crate's tests and the simulator are built on this module. It runs the same
+//! [`Member`](crate::Member) and [`Worker`](holdfast_datapath::Worker) as the daemon and simulates
+//! everything around them. Faults are injected through the methods of [`World`]. The simulation is
+//! not fast, and it does not model the timing of any real network.
 //!
 //! ```text
 //!                          management network (delay, loss, partitions)
@@ -14,11 +14,12 @@
 //!   outside Lan ==+====|==========+=====|===========+=====|====== Peer (IKE, ESP)
 //!   inside Lan  =======+================+=================+====== Targets
 //!
-//!   World::step(): the next event (message, frame, write, deadline) -> the nodes it touches
-//!                  -> Checks: laws 1 and 2, replays
+//!   World::step(): the next event (message, frame, write, deadline) -> the nodes it affects
+//!                  -> Checks: one owner, no nonce reuse, no replays
 //! ```
 //!
-//! Deterministic: a [`World`] is a function of its [`Setup`], whose seed every test prints.
+//! A [`World`] is deterministic: its behavior depends only on its [`Setup`], whose seed every test
+//! prints.
 
 mod aggregation;
 mod checks;

@@ -1,4 +1,5 @@
-//! A NIC in memory that chooses receive queues as real ones do, within the limits of a DPDK driver.
+//! An in-memory NIC that selects receive queues like a real NIC, within the limits of a DPDK
+//! driver.
 
 use crate::steering::{RssLimits, SteeredNic, steer};
 use holdfast_ike::{EspKinds, RSS_KEY};
@@ -11,7 +12,7 @@ const ESP_UDP_PORT: u16 = 4500;
 /// The flow rules on the low bits of an SPI that a driver accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpiRules {
-    /// None.
+    /// No rules.
     Refused,
     /// Rules for plain ESP.
     PlainOnly,
@@ -57,7 +58,8 @@ pub(crate) struct Nic {
 }
 
 impl Nic {
-    /// Starts a NIC and programs it as the daemon does. Also returns the kinds of ESP that IKE is to place by hash.
+    /// Starts a NIC and programs it as the daemon does. Also returns the kinds of ESP that IKE is
+    /// to place by hash.
     pub(crate) fn start(driver: Driver, workers: u32) -> (Self, EspKinds) {
         let queues = u16::try_from(workers.max(1)).unwrap_or(1);
         // The initial key and table differ from ours, so that a test notices if either is not set.
@@ -71,7 +73,8 @@ impl Nic {
         (nic, hashed)
     }
 
-    /// Returns the queue that receives a frame. Whatever is neither hashed nor matched goes to the first queue.
+    /// Returns the queue that receives a frame. Frames that are neither hashed nor matched go to
+    /// the first queue.
     pub(crate) fn queue_of(&self, frame: &[u8]) -> usize {
         self.classify(frame).unwrap_or(0).into()
     }
@@ -146,7 +149,8 @@ impl SteeredNic for Nic {
     }
 }
 
-/// Returns the Toeplitz hash, computed bit by bit. It shares no code with the prediction in IKE that it checks.
+/// Returns the Toeplitz hash, computed bit by bit. It shares no code with the prediction in IKE
+/// that it checks.
 pub(crate) fn toeplitz(key: &[u8], input: &[u8]) -> u32 {
     let bit = |bytes: &[u8], at: usize| {
         bytes.get(at / 8).map_or(0, |byte| u32::from(byte >> (7 - at % 8) & 1))

@@ -1,4 +1,4 @@
-//! One appliance: a member, its workers, and what the shell does between them.
+//! A simulated machine: a member, its workers, and the daemon's plumbing between them.
 
 use super::aggregation::Aggregation;
 use super::checks::member_mac;
@@ -30,42 +30,45 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// Small tables, so that hundreds of worlds fit into memory.
+/// Small table sizes, so that hundreds of simulations fit into memory.
 const LIMITS: WorkerLimits = WorkerLimits { sas: 256, flows: 1 << 10, held: HELD_PACKETS_MIN };
 
-/// The IP packet size of both networks.
+/// The MTU of both data networks.
 const MTU: u16 = 1_500;
 
-/// Rounds without time passing after which a controller and its workers keep each other busy for nothing.
+/// The number of rounds at one instant after which a controller and its workers count as
+/// livelocked.
 const ROUNDS_AT_ONE_MOMENT_MAX: u32 = 100_000;
 
-/// The time for which a controller takes worker events before it looks at its messages and timers again.
+/// The time for which a controller takes worker events before it looks at its messages and timers
+/// again.
 const EVENT_TURN_US: u64 = 200;
 
-/// The longest pause of an idle worker in a node with many workers, whose empty polls would take most of a run's time.
+/// The longest pause of an idle worker in a node with many workers, whose empty polls would take
+/// most of a run's time.
 const REST_US: u64 = 500;
 
 /// The number of workers from which idle ones pause.
 const RESTING_WORKERS_MIN: usize = 16;
 
-/// What runs of a node.
+/// The run state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Life {
-    /// Everything.
+    /// The controller and the workers run.
     Running,
-    /// The workers only: the controller gets no processor time.
+    /// Only the workers run. The controller gets no CPU time.
     ControllerStalled,
-    /// Nothing: the process is stopped and may go on later, as after SIGSTOP.
+    /// The process is suspended and may resume later, as after SIGSTOP.
     Frozen,
-    /// Nothing: the process is gone.
+    /// The process has exited.
     Dead,
 }
 
 struct WorkerSlot {
-    /// It does not poll.
+    /// Whether the worker has stopped polling.
     stalled: bool,
     watch: WorkerWatch,
-    /// What the member was told of that.
+    /// The stall state that was last reported to the member.
     told_stuck: bool,
     polled: Nanos,
     worker: Worker<MemoryPort>,
@@ -82,30 +85,31 @@ impl WorkerSlot {
     }
 }
 
-/// What a node wants of the world.
+/// The outputs of a node, for the simulation to process.
 #[derive(Debug, Default)]
 pub(crate) struct Wishes {
     pub(crate) messages: Vec<(MemberId, Lane, Vec<u8>)>,
     /// Numbers of batches to be synced.
     pub(crate) writes: Vec<u64>,
-    /// With whether there was a lease when they left: it may be withdrawn later at the same moment.
+    /// The frames sent, each with whether the node held a lease at the time. The lease may be
+    /// withdrawn later in the same instant.
     pub(crate) frames: Vec<(Side, bool, Vec<u8>)>,
-    /// Outbound SPIs from now on, each with the name of its pair of SAs.
+    /// The newly installed outbound SPIs, each with the ID of its SA pair.
     pub(crate) named: Vec<(Spi, Spi)>,
     /// Child SAs that were deleted or are about to be.
     pub(crate) removed: Vec<Spi>,
     pub(crate) halted: Option<String>,
 }
 
-/// One appliance.
+/// A simulated machine that runs one member and its workers.
 pub struct Node {
     clock: Clock,
     life: Life,
     boots: u64,
     config: MemberConfig,
     member: Member,
-    /// When the member wants to run next by its own clock: asked after each call, as every step of the world looks
-    /// at it and only a call changes it.
+    /// The member's next deadline by its own clock. It is cached after each call into the member,
+    /// because every simulation step reads it and only such a call changes it.
     member_due: Option<Nanos>,
     lease: LeaseCell,
     publisher: TablesPublisher,
@@ -114,24 +118,24 @@ pub struct Node {
     nic: Option<Nic>,
     disk: Disk,
     limits: WorkerLimits,
-    /// Its disk takes nothing any more.
+    /// Whether the disk rejects all writes.
     disk_failed: bool,
     disk_health: DiskHealth,
-    /// The last batch whose sync a stuck disk holds up.
+    /// The last batch whose sync is blocked by a stuck disk.
     unsynced: Option<u64>,
     controller: ControllerTime,
     /// The worker whose ring the controller looks at next, while events may wait in the rings.
     next_ring: Option<usize>,
     aggregation: Aggregation,
-    /// Since when its whole machine is paused, its clock too.
+    /// The time at which the machine and its clock were paused.
     paused: Option<Nanos>,
-    /// Inputs that arrived while nothing read them.
+    /// The inputs that the member has not processed yet.
     inbox: VecDeque<Input>,
     events: Vec<(Nanos, MemberEvent)>,
     notices: Vec<(Nanos, TargetId, OwnerNotice)>,
     replies: BTreeMap<u64, OperatorReply>,
     directory: Directory,
-    /// What the directory was told of sessions.
+    /// The accounting messages sent to the RADIUS server.
     accounting: Vec<Accounting>,
 }
 
@@ -145,7 +149,7 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// Boots a node for the first time, from a disk that holds so many Child SAs.
+    /// Boots a node for the first time, from a disk that holds `children` Child SAs.
     pub(crate) fn boot(
         config: &MemberConfig,
         (mut disk, children): (Disk, usize),
@@ -168,22 +172,22 @@ impl Node {
         Ok(node)
     }
 
-    /// What it told the RADIUS server of sessions.
+    /// Returns the accounting messages that the node sent to the RADIUS server.
     pub fn accounting(&self) -> impl Iterator<Item = &Accounting> {
         self.accounting.iter()
     }
 
-    /// What is on its disk.
+    /// Returns a copy of the node's disk.
     pub(crate) fn disk(&self) -> Disk {
         self.disk.clone()
     }
 
-    /// Puts something else on its disk.
+    /// Replaces the node's disk.
     pub(crate) fn set_disk(&mut self, disk: Disk) {
         self.disk = disk;
     }
 
-    /// Boots a node again; with `power_loss` the disk lost what was not synced.
+    /// Reboots a node. With `power_loss`, the disk loses all unsynced writes.
     pub(crate) fn reboot(
         self,
         config: &MemberConfig,
@@ -258,7 +262,7 @@ impl Node {
         })
     }
 
-    /// What runs of it.
+    /// Returns the node's run state.
     #[must_use]
     pub fn life(&self) -> Life {
         self.life
@@ -271,7 +275,8 @@ impl Node {
         }
     }
 
-    /// Pauses the machine, as a hypervisor does, or has it go on: it does not know that time has passed.
+    /// Pauses or resumes the machine, as a hypervisor does. The node's clock does not advance
+    /// during the pause.
     pub(crate) fn pause(&mut self, now: Nanos, paused: bool) {
         if let Some(since) = self.paused.take() {
             self.clock.stood_still(since, now);
@@ -280,69 +285,70 @@ impl Node {
         self.set_life(if paused { Life::Frozen } else { Life::Running });
     }
 
-    /// Whether its whole machine is paused.
+    /// Returns whether the whole machine is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.paused.is_some()
     }
 
-    /// How often it was booted; outputs of an earlier boot mean nothing to a later one.
+    /// Returns the boot count, which is used to discard events from an earlier boot.
     pub(crate) fn boots(&self) -> u64 {
         self.boots
     }
 
-    /// The member inside.
+    /// Returns the node's member.
     #[must_use]
     pub fn member(&self) -> &Member {
         &self.member
     }
 
-    /// What it wanted in the log, over all boots.
+    /// Returns the events that the member has logged, across all boots.
     #[must_use]
     pub fn events(&self) -> &[(Nanos, MemberEvent)] {
         &self.events
     }
 
-    /// What it wanted told to targets since its last boot.
+    /// Returns the owner announcements that the member has sent to targets since its last boot.
     #[must_use]
     pub fn notices(&self) -> &[(Nanos, TargetId, OwnerNotice)] {
         &self.notices
     }
 
-    /// The answer to an operator's question.
+    /// Takes the reply to an operator request, if there is a reply.
     pub fn take_reply(&mut self, id: u64) -> Option<OperatorReply> {
         self.replies.remove(&id)
     }
 
-    /// The counters of its workers.
+    /// Returns the counters of the node's workers.
     pub fn counters(&self) -> impl Iterator<Item = &Arc<Counters>> {
         self.workers.iter().map(|slot| slot.worker.counters())
     }
 
-    /// Whether its workers may speak.
+    /// Returns whether the workers hold a valid lease and may therefore send.
     #[must_use]
     pub fn has_lease(&self, now: Nanos) -> bool {
         self.life != Life::Dead && self.lease.valid(self.clock.read(now))
     }
 
-    /// Whether its replica holds the lease that its workers have when it owns.
+    /// Returns whether the Raft replica holds the leader lease, from which an owner's workers get
+    /// their lease.
     pub(crate) fn leads(&self, now: Nanos) -> bool {
         let lease = self.member.replica.lease_until(self.clock.read(now));
         self.life != Life::Dead && lease.is_some()
     }
 
-    /// Whether it has heard of late how another member is.
+    /// Returns whether the member has a recent health report from `other`.
     pub(crate) fn hears(&self, now: Nanos, other: MemberId) -> bool {
         self.member.succession.fitness_of(self.clock.read(now), other).is_some()
     }
 
-    /// When it wants to run next.
+    /// Returns the simulation time at which the node must run next.
     pub(crate) fn next_deadline(&self) -> Option<Nanos> {
         if self.life != Life::Running {
             return None;
         }
         let due = self.member_due.map(|local| self.clock.when(local));
-        // What arrived while it was busy is looked at as soon as it is not.
+        // Input that arrived while the controller was busy is processed as soon as it is free.
         let busy_until = self.controller.busy_until;
         let has_input = !self.inbox.is_empty() || self.next_ring.is_some();
         let read = (self.controller.has_costs() && has_input).then_some(busy_until);
@@ -355,7 +361,8 @@ impl Node {
         self.controller.work
     }
 
-    /// Proposes changes to the records as the owner's IKE would. Returns `None` if the log does not take them.
+    /// Proposes changes to the records as the owner's IKE would. Returns `None` if the log does not
+    /// take them.
     pub(crate) fn propose(&mut self, now: Nanos, changes: Vec<StateChange>) -> Option<()> {
         let (local, owner) = (self.clock.read(now), self.member.ownership.owner()?);
         self.member.replica.propose(local, &Command::Ike { owner, changes }).ok()?;
@@ -368,7 +375,7 @@ impl Node {
         self.nic = driver.map(|driver| Nic::start(driver, self.config.workers()).0);
     }
 
-    /// Whether the controller gets to anything at `now`.
+    /// Returns whether the controller can take on work at `now`.
     fn is_free(&self, now: Nanos) -> bool {
         self.life == Life::Running && self.controller.busy_until <= now
     }
@@ -385,7 +392,7 @@ impl Node {
         }
     }
 
-    /// Tells the member how much its workers did, as the shell does now and then.
+    /// Reports the workers' packet count to the member, as the daemon does periodically.
     pub(crate) fn tell_traffic(&mut self) {
         let done = |counters: &Arc<Counters>| {
             counters.metric(Metric::Opened).wrapping_add(counters.metric(Metric::Sealed))
@@ -394,7 +401,7 @@ impl Node {
         self.input(Input::Traffic { packets });
     }
 
-    /// Makes this node, which is dead, the whole cluster.
+    /// Makes this dead node the only member of the cluster.
     pub(crate) fn force_quorum(&mut self, config: &MemberConfig) -> Result<(), MemberError> {
         let members = config.members.clone();
         let replica = Config::new(config.id, members, config.timing, config.incarnation);
@@ -410,13 +417,13 @@ impl Node {
         Ok(())
     }
 
-    /// The disk takes nothing from now on, and the member is told.
+    /// Makes the disk reject all further writes, and notifies the member.
     pub(crate) fn fail_disk(&mut self) {
         self.disk_failed = true;
         self.input(Input::StorageFailed("no space left on device".to_owned()));
     }
 
-    /// A sync came to its end, unless the disk is stuck or failed. Returns whether it did.
+    /// Completes a sync unless the disk is stuck or has failed. Returns whether the sync completed.
     pub(crate) fn synced(&mut self, number: u64) -> bool {
         if self.disk_failed {
             return false;
@@ -430,7 +437,7 @@ impl Node {
         true
     }
 
-    /// Changes what the disk does; returns the batch that can be synced now.
+    /// Sets the disk's health. Returns the blocked batch that can now be synced, if any.
     pub(crate) fn set_disk_health(&mut self, health: DiskHealth) -> Option<u64> {
         self.disk_health = health;
         if health == DiskHealth::Stuck { None } else { self.unsynced.take() }
@@ -447,7 +454,7 @@ impl Node {
         self.clock.jump(ms);
     }
 
-    /// A frame arrives at one of its ports.
+    /// Delivers a frame to one of the node's ports.
     pub(crate) fn deliver(&mut self, side: Side, frame: &[u8]) {
         // Without receive-side scaling everything arrives at the first worker.
         let nic = self.nic.as_ref().filter(|_| side == Side::Outside);
@@ -501,7 +508,8 @@ impl Node {
         }
     }
 
-    /// Takes events from the workers' rings in rotation, until the rings are empty or the turn is over.
+    /// Takes events from the workers' rings in rotation, until the rings are empty or the turn is
+    /// over.
     fn take_events(&mut self, now: Nanos, wishes: &mut Wishes) {
         let mut empty_rings = 0;
         while let Some(ring) = self.next_ring
@@ -546,7 +554,7 @@ impl Node {
                     }
                 }
                 Output::PublishTables(tables) => {
-                    // What was ordered before is in the rings before.
+                    // Earlier commands must reach the rings before the new tables are published.
                     self.fill_rings();
                     self.publisher.publish(tables);
                 }
@@ -572,7 +580,7 @@ impl Node {
                     }
                     self.events.push((now, event));
                 }
-                // A process that ends by itself, as it should.
+                // Exiting after a disk failure is the expected behavior.
                 Output::Halt { .. } if self.disk_failed => self.set_life(Life::Dead),
                 Output::Halt { reason } => wishes.halted = Some(reason),
             }
@@ -580,7 +588,8 @@ impl Node {
         self.fill_rings();
     }
 
-    /// What is in the log may be applied by anybody, at a start even without a word.
+    /// Records the Child SA deletions in a batch. Any member may apply a logged entry, and at
+    /// startup it does so without an event.
     fn note_deletions(&self, batch: &WriteBatch, wishes: &mut Wishes) {
         for entry in &batch.entries {
             let Ok(Command::Ike { changes, .. }) = Command::decode(&entry.data) else { continue };
@@ -604,13 +613,13 @@ impl Node {
                 && slot.commands.room() > 0
                 && let Some(command) = slot.backlog.pop_front()
             {
-                // There was room, and nobody else pushes.
+                // Cannot fail: the ring has room and only one producer.
                 let _ = slot.commands.push(command);
             }
         }
     }
 
-    /// Polls each worker once; true when there is more to do.
+    /// Polls each worker once and returns whether there is more work.
     fn poll_workers(&mut self, now: Nanos, wishes: &mut Wishes) -> bool {
         let mut busy = false;
         let has_lease = self.has_lease(now);
@@ -644,11 +653,13 @@ impl Node {
         busy
     }
 
-    /// Looks whether each worker has polled since the last look.
+    /// Checks whether each worker has polled since the last check, and reports stalls to the
+    /// member.
     fn watch_workers(&mut self, local: Nanos) {
         for (worker, slot) in (0..).zip(&mut self.workers) {
             let polls = slot.worker.counters().metric(Metric::Polls);
-            // Nothing but a stop keeps a worker from polling here.
+            // In the simulation, a worker that does not poll is always stopped, never starved of
+            // CPU.
             let stopped = || Some(ThreadSight { runnable: false, cpu_ns: 0 });
             let stalled = slot.watch.is_stuck(local, polls, stopped);
             if std::mem::replace(&mut slot.told_stuck, stalled) != stalled {
@@ -674,7 +685,7 @@ fn start_workers(
             commands: worker_commands,
             events: worker_events,
             lease: lease.clone(),
-            // Nothing stops a node in the middle of a poll.
+            // A simulated node is never suspended in the middle of a poll.
             clock: || Nanos::ZERO,
             tables: publisher.reader(),
             counters: Arc::new(Counters::new()),

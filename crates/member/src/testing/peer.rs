@@ -1,4 +1,5 @@
-//! A peer: an unmodified IKEv2 initiator with ESP, and a client behind it that calls the service.
+//! A simulated peer: a standard IKEv2 initiator with ESP, and a client behind it that sends
+//! requests to the service.
 
 mod observed;
 mod receiving;
@@ -17,63 +18,63 @@ use holdfast_packet::{HeapBuf, MacAddr, Nanos, PacketBuf, arp, ethernet, frame, 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// Requests remembered; older answers no longer count.
+/// The maximum number of requests remembered. Replies to other requests are not matched.
 const REQUESTS_MAX: usize = 1 << 20;
 
-/// Ports the client calls from: so many connections at a time.
+/// The number of source ports that the client uses, and thus its number of concurrent flows.
 const PORTS: u16 = 64;
 
-/// Stands in every request and answer, so that clear text is known where it must not be.
+/// A marker in every request and reply, by which the checks detect leaked cleartext.
 pub(crate) const MARKER: &[u8; 16] = b"in clear, alas!!";
 
-/// The bit of the IKE header's flags that tells a response (RFC 7296 section 3.1), and where the
-/// flags are.
+/// The Response bit in the IKE header's flags (RFC 7296 section 3.1).
 const RESPONSE_FLAG: u8 = 0x20;
 const FLAGS_OFFSET: usize = 19;
 
-/// After this long a persistent peer begins a handshake anew.
+/// The timeout after which a persistent peer restarts its handshake.
 const HANDSHAKE_PATIENCE_MS: u64 = 2_000;
 
-/// How long to wait for an answer to an ARP question.
+/// The time to wait for an ARP reply before asking again.
 const ASK_AGAIN_MS: u64 = 100;
 
-/// What a peer is made of.
+/// The parameters of a simulated peer.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerSetup {
     pub(crate) mac: MacAddr,
     pub(crate) address: Ipv4Addr,
     pub(crate) login: Login,
-    /// The address of the client behind it; its own in transport mode.
+    /// The address of the client behind the peer, or the peer's own address in transport mode.
     pub(crate) client: Ipv4Addr,
     pub(crate) common: Ipv4Addr,
     pub(crate) psk: Vec<u8>,
     pub(crate) seed: [u8; 32],
     pub(crate) esn: bool,
     pub(crate) sync: SyncSupport,
-    /// The client calls over IPv6.
+    /// Whether the client uses IPv6.
     pub(crate) ipv6: bool,
-    /// The tunnel goes over IPv6.
+    /// Whether the tunnel runs over IPv6.
     pub(crate) outside_v6: bool,
-    /// It wants an SA for each of its processors.
+    /// Whether the peer requests one Child SA per CPU.
     pub(crate) per_worker: bool,
     pub(crate) ike_proposal: &'static str,
-    /// It is behind a NAT.
+    /// Whether the peer is behind a NAT.
     pub(crate) nat: bool,
-    /// What is behind it beside the client, a Child SA for each.
+    /// The subnets behind the peer, each with its own Child SA.
     pub(crate) subnets: Vec<TrafficSelector>,
-    /// It sends everything through the tunnel, but for the cluster's own address, and calls this one.
+    /// If set, the peer tunnels everything except traffic to the cluster's address, and its client
+    /// sends to this address.
     pub(crate) calls: Option<Ipv4Addr>,
-    /// It logs in under this name.
+    /// The user name for an EAP login.
     pub(crate) user: Option<String>,
 }
 
-/// The header that a packet of the cluster came behind.
+/// The outer IP header of a packet from the cluster.
 enum Outer {
     V4(ipv4::Repr),
     V6(ipv6::Repr),
 }
 
-/// A pair of SAs as the peer runs it.
+/// The peer's inbound and outbound SA of one Child SA.
 struct Pair {
     order: u64,
     parameters: ChildSaParameters,
@@ -81,72 +82,73 @@ struct Pair {
     outbound: OutboundSa,
 }
 
-/// The peer.
+/// A simulated IKEv2 peer with a client behind it.
 pub struct Peer {
     mac: MacAddr,
     address: Ipv4Addr,
     client: Ipv4Addr,
     common: Ipv4Addr,
-    /// Whom the client calls.
+    /// The destination of the client's requests.
     called: Ipv4Addr,
     common_mac: Option<MacAddr>,
     asked: Option<Nanos>,
     answers_to_arp: Vec<Vec<u8>>,
     ike: Client,
-    /// Datagrams of IKE that left or came.
+    /// The number of IKE datagrams sent and received.
     ike_messages: u64,
     pairs: BTreeMap<Spi, Pair>,
-    /// The pair packets are sent with.
+    /// The SA pair used for sending.
     sending: Option<Spi>,
-    /// Whether a rekey at the peer's own wish is under way.
+    /// Whether a rekey that the peer initiated is in progress.
     rekeying: bool,
     installed: u64,
     out: VecDeque<Vec<u8>>,
     /// Every ESP frame sent, for an attacker to replay.
     sent_esp: Vec<Vec<u8>>,
     interval_us: Option<u64>,
-    /// Octets of the UDP payload of each request, at least.
+    /// The minimum UDP payload size of a request, in bytes.
     payload_len: usize,
     next_request: Nanos,
     requests: u64,
     first_port: u16,
-    /// When each request was sent.
+    /// The send time of each request.
     sent: BTreeMap<u64, Nanos>,
-    /// When each answer came.
+    /// The arrival time of each reply.
     answers: BTreeMap<u64, Nanos>,
-    /// When the latest of the requests that were answered was sent.
+    /// The send time of the latest request that was answered.
     answered: Nanos,
-    /// Packets of targets that began to talk themselves.
+    /// The number of unsolicited packets received from targets.
     calls: u64,
-    /// Which targets' answers were refused, and why.
+    /// The number of ESP packets dropped, by reason.
     refused: BTreeMap<&'static str, u64>,
-    /// Octets of the inner packets received with the pair that brought most.
+    /// The most inner bytes received on any one SA pair.
     most_received: u64,
     rekeys: u64,
     window: Option<Window>,
-    /// The pairs the cluster told this peer it has, by the cluster's SPI.
+    /// The SA pairs that the cluster has confirmed to this peer, by the cluster's SPI.
     acknowledged: BTreeSet<Spi>,
-    /// Pairs there were when it last began to connect, until that has led to a new one.
+    /// The value of `installed` when the peer last began to connect. Cleared when the attempt
+    /// yields a new SA pair.
     connecting: Option<u64>,
-    /// When it last began to connect.
+    /// The time when the peer last began to connect.
     connected: Nanos,
-    /// Pairs it had.
+    /// The SA pairs that were deleted.
     gone: BTreeSet<Spi>,
-    /// Connects again whenever it has no pair.
+    /// Whether the peer reconnects whenever it has no SA pair.
     persistent: bool,
-    /// Something was done to its IKE since that was last asked what follows.
+    /// Whether the IKE engine was touched since its output was last polled.
     ike_stirred: bool,
-    /// Neither sends nor hears.
+    /// Whether the peer neither sends nor receives.
     silent: bool,
-    /// Sends, and nothing of the cluster reaches it.
+    /// Whether the peer sends but drops all IP packets from the cluster.
     deaf: bool,
-    /// Whether it drops the cluster's IKE requests, and nothing else.
+    /// Whether the peer drops the cluster's IKE requests, and nothing else.
     ignores_requests: bool,
-    /// Without an answer for so long it begins anew, handshakes too.
+    /// The time without a reply after which the peer reconnects, also during a handshake.
     patience_ms: Option<u64>,
     ipv6: bool,
     outside_v6: bool,
-    /// What the NAT in front of it adds to its ports.
+    /// The offset that the peer's NAT adds to its ports.
     port_shift: u16,
 }
 
@@ -156,13 +158,14 @@ struct Window {
     requests_max: usize,
     pause_us: u64,
     under_way: BTreeSet<u64>,
-    /// After a timeout one request at a time, until an answer comes.
+    /// Whether the sender is limited to one outstanding request, from a timeout until the next
+    /// reply.
     recovering: bool,
     timeout_ms: u64,
     timeout_at: Nanos,
 }
 
-/// The retransmission timeout of Linux in a local network, and the first of a doubling row.
+/// The initial retransmission timeout, as Linux uses on a LAN. It doubles after each timeout.
 const TIMEOUT_MS: u64 = 200;
 
 impl std::fmt::Debug for Peer {
@@ -182,7 +185,7 @@ impl std::fmt::Debug for Peer {
 }
 
 impl Window {
-    /// Whether nothing may be sent before an answer or the timeout.
+    /// Returns whether the sender must wait for a reply or a timeout.
     fn is_shut(&self) -> bool {
         let most = if self.recovering { 1 } else { self.requests_max };
         self.under_way.len() >= most
@@ -206,7 +209,8 @@ impl Peer {
             config.local_ts.push(select_v6(setup.client, 32));
             config.remote_ts.push(select_v6(setup.common, 32));
         }
-        // An identity of its own: INITIAL_CONTACT ends all other IKE SAs of the same.
+        // Each peer needs its own identity, because INITIAL_CONTACT deletes all other IKE SAs of
+        // the same identity.
         config.identity = Identity::Ipv4(setup.address);
         config.eap = setup.user.as_deref().map(|name| User::new(name, &[PASSWORD]));
         config.esn = setup.esn;
@@ -264,71 +268,71 @@ impl Peer {
         }
     }
 
-    /// Its IKE, to do something to it.
+    /// Returns the IKE engine and marks it for polling.
     fn ike(&mut self) -> &mut Client {
         self.ike_stirred = true;
         &mut self.ike
     }
 
-    /// The NAT in front of it forgets its ports: from now on it has others, and what is sent to the old ones
-    /// is lost.
+    /// Makes the peer's NAT assign new ports. Packets to the old ports are lost.
     pub fn remap(&mut self) {
         self.port_shift = self.port_shift.saturating_add(1_111);
     }
 
-    /// Begins to connect.
+    /// Initiates a connection to the cluster.
     pub fn connect(&mut self, now: Nanos) {
         self.connecting = Some(self.installed);
         self.connected = now;
         self.ike().connect(now);
     }
 
-    /// Begins to connect as a gateway that also answers when it is called, which [`Self::connect`] does not.
+    /// Initiates a connection as a gateway that also responds to the cluster's attempts, unlike
+    /// [`Self::connect`].
     pub fn dial(&mut self, now: Nanos) {
         let common = self.ends().1;
-        // Where its connection names no traffic there is nothing to begin.
+        // A connection without traffic selectors has nothing to initiate.
         let _ = self.ike().ike().dial(now, "gateway", common);
     }
 
-    /// Whether traffic can flow.
+    /// Returns whether the tunnel can carry traffic.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.ike.established() && self.sending.is_some()
     }
 
-    /// From now on calls the service once per `interval_us`; `None` ends it.
+    /// Sends one request every `interval_us` from now on. `None` stops the traffic.
     pub fn set_traffic(&mut self, now: Nanos, interval_us: Option<u64>) {
         self.interval_us = interval_us;
         self.next_request = now;
     }
 
-    /// From now on calls this address.
+    /// Sets the destination address of the client's requests.
     pub fn call(&mut self, address: Ipv4Addr) {
         self.called = address;
     }
 
-    /// From now on its requests, and so the answers, have a payload of `len` octets.
+    /// Sets the payload size of requests, and thus of replies, to `len` bytes.
     pub fn set_payload_len(&mut self, len: usize) {
         self.payload_len = len;
     }
 
-    /// From now on insists on this when its Child SAs are rekeyed; see [`Client::insist_on`].
+    /// Requires this proposal when Child SAs are rekeyed. See [`Client::insist_on`].
     pub fn insist_on(&mut self, proposal: &str) {
         self.ike().insist_on(proposal);
     }
 
-    /// From now on lets nobody else rekey its SAs.
+    /// Makes the peer refuse rekeys that the other side initiates.
     pub fn be_stubborn(&mut self, stubborn: Stubborn) {
         self.ike().be_stubborn(stubborn);
     }
 
-    /// From now on refuses to make any Child SA, also in place of another.
+    /// Makes the peer refuse all new Child SAs, including rekeys.
     pub fn refuse_children(&mut self) {
         self.ike().ike().set_connections(Vec::new());
     }
 
-    /// From now on has at most `requests_max` requests unanswered, `pause_us` apart. When none is
-    /// answered for a fifth of a second it repeats one, then waits twice as long, and so on.
+    /// Limits the peer to `requests_max` outstanding requests, sent `pause_us` apart. After 200 ms
+    /// without a reply, the peer retries one request, with exponential backoff.
     pub fn set_window(&mut self, now: Nanos, requests_max: usize, pause_us: u64) {
         self.set_traffic(now, Some(pause_us));
         self.window = Some(Window {
@@ -341,97 +345,100 @@ impl Peer {
         });
     }
 
-    /// From now on calls from other ports: new connections.
+    /// Switches to new source ports, which starts new flows.
     pub fn hang_up(&mut self) {
         self.first_port = self.first_port.wrapping_add(PORTS);
     }
 
-    /// Asks for one more pair of SAs for the same traffic, as for another processor.
+    /// Requests another Child SA for the same traffic, as for another CPU.
     pub fn add_pair(&mut self, now: Nanos) {
         self.ike().add_child(now);
     }
 
-    /// Rekeys the pair packets are sent with, at the peer's own wish.
+    /// Initiates a rekey of the Child SA that is used for sending.
     pub fn rekey(&mut self, now: Nanos) {
         if let Some(spi) = self.sending {
-            // Busy with the same already: then it happens anyway.
+            // Fails only if the same operation is already in progress.
             let _ = self.ike().ike().rekey_child(now, spi);
             self.rekeying = true;
         }
     }
 
-    /// Rekeys the IKE SA, at the peer's own wish.
+    /// Initiates a rekey of the IKE SA.
     pub fn rekey_ike(&mut self, now: Nanos) {
         let spi = self.ike().ike().sas().find(|sa| sa.state == "established").map(|sa| sa.spi);
         if let Some(spi) = spi {
-            // Busy with the same already: then it happens anyway.
+            // Fails only if the same operation is already in progress.
             let _ = self.ike().ike().rekey_ike(now, spi);
         }
     }
 
-    /// Deletes the pair packets are sent with.
+    /// Deletes the Child SA that is used for sending.
     pub fn delete_child(&mut self, now: Nanos) {
         if let Some(spi) = self.sending {
-            // Busy with the same already: then it happens anyway.
+            // Fails only if the same operation is already in progress.
             let _ = self.ike().ike().delete_child(now, spi);
         }
     }
 
-    /// Deletes the IKE SA and everything under it.
+    /// Deletes the IKE SA and its Child SAs.
     pub fn delete_ike(&mut self, now: Nanos) {
         let spi = self.ike().ike().sas().find(|sa| sa.state == "established").map(|sa| sa.spi);
         if let Some(spi) = spi {
-            // Busy with the same already: then it happens anyway.
+            // Fails only if the same operation is already in progress.
             let _ = self.ike().ike().delete_ike(now, spi);
         }
     }
 
-    /// From now on connects again whenever it has no pair left.
+    /// Makes the peer reconnect whenever it has no Child SA left.
     pub fn persist(&mut self) {
         self.persistent = true;
     }
 
-    /// Is restarted, and knows nothing of what it had.
+    /// Discards all SAs, as if the peer had restarted.
     pub fn forget(&mut self) {
         drop(self.ike().ike().clear());
         self.run_ike();
     }
 
-    /// Goes silent, its power cord pulled from the network card, or comes back.
+    /// Sets whether the peer neither sends nor receives, as if it were unplugged.
     pub fn set_silent(&mut self, silent: bool) {
         self.silent = silent;
     }
 
-    /// Has nothing but ARP reach it, though it sends, or again all.
+    /// Sets whether the peer drops all received frames except ARP. The peer still sends.
     pub fn set_deaf(&mut self, deaf: bool) {
         self.deaf = deaf;
     }
 
-    /// Makes it drop every IKE request of the cluster, so that it goes on using SAs that it is asked to delete.
+    /// Sets whether the peer drops the cluster's IKE requests, so that it keeps using SAs that it
+    /// is asked to delete.
     pub fn set_ignoring_requests(&mut self, ignores: bool) {
         self.ignores_requests = ignores;
     }
 
-    /// From now on connects anew when nothing is answered for so long; `None` for as patient as most.
+    /// Makes the peer reconnect after `patience_ms` without a reply. `None` restores the default
+    /// behavior.
     pub fn set_patience(&mut self, patience_ms: Option<u64>) {
         self.patience_ms = patience_ms;
     }
 
-    /// Sends a packet that is authentic but pretends to come from another client, which this
-    /// peer's selectors do not allow.
+    /// Sends an authentic ESP packet whose inner source address is outside the peer's traffic
+    /// selectors.
     pub fn spoof(&mut self, now: Nanos) {
         let [a, b, c, _] = self.client.octets();
         self.request_as(now, Ipv4Addr::new(a, b, c, 250));
         self.run_ike();
     }
 
-    /// Sends a packet that pretends to come from this client, whoever has it.
+    /// Sends a packet with `client` as its inner source address, even if that address belongs to
+    /// another peer.
     pub fn pretend(&mut self, now: Nanos, client: Ipv4Addr) {
         self.request_as(now, client);
         self.run_ike();
     }
 
-    /// From now on asks for all traffic of these clients.
+    /// Sets the local traffic selector that the peer proposes from now on.
     pub fn ask_for(&mut self, clients: TrafficSelector) {
         self.ike().ask_for(vec![clients]);
     }
@@ -440,7 +447,7 @@ impl Peer {
         self.mac
     }
 
-    /// Has it believe that the common address is at this station.
+    /// Overwrites the MAC address that the peer has cached for the common address.
     pub(crate) fn mislead(&mut self, station: MacAddr) {
         self.common_mac = Some(station);
     }
@@ -457,7 +464,7 @@ impl Peer {
         self.ike.poll_timeout().into_iter().chain(traffic).min()
     }
 
-    /// Does what is due; returns the frames to send.
+    /// Handles due timers and returns the frames to send.
     pub(crate) fn run(&mut self, now: Nanos) -> Vec<Vec<u8>> {
         if self.ike.poll_timeout().is_some_and(|due| due <= now) {
             self.ike().handle_timeout(now);
@@ -490,7 +497,7 @@ impl Peer {
         self.answers_to_arp.drain(..).chain(self.out.drain(..).map(addressed)).collect()
     }
 
-    /// Repeats one request when none was answered for too long.
+    /// Retries one request if the retransmission timer has expired.
     fn run_window(&mut self, now: Nanos) {
         let Some(window) = &mut self.window else { return };
         if now < window.timeout_at {
@@ -503,9 +510,11 @@ impl Peer {
         self.next_request = now;
     }
 
-    /// What is left of the old IKE SA closes by itself: RFC 7296 section 1.4.1 lets its end wait
-    /// for an answer, which a new connection need not. A handshake that was half done when its
-    /// owner died is begun anew: its successor knows nothing of it.
+    /// Reconnects a persistent peer that has lost its tunnel.
+    ///
+    /// The old IKE SA closes in the background: its deletion may wait for a response (RFC 7296
+    /// section 1.4.1), but the new connection need not. A handshake that was interrupted by the
+    /// owner's death is restarted, because the next owner does not know it.
     fn reconnect(&mut self, now: Nanos) {
         let closed = self.ike.established() && self.pairs.is_empty();
         let patience_ms = self.patience_ms.unwrap_or(HANDSHAKE_PATIENCE_MS);
@@ -516,13 +525,15 @@ impl Peer {
             && tried_ms.min(now.ms_since(self.answered)) >= patience_ms;
         if self.persistent && (closed || hangs || gives_up || self.ike.failure().is_some()) {
             let left: Vec<_> = self.ike().ike().sas().map(|sa| sa.spi).collect();
-            // An IKE SA without a pair is of no use; busy with closing it is as good.
+            // An IKE SA without a Child SA is useless. If it is already closing, the error does not
+            // matter.
             left.into_iter().for_each(|spi| drop(self.ike().ike().delete_ike(now, spi)));
             self.connect(now);
         }
     }
 
-    /// Nothing can be sent before the common address has a station.
+    /// Resolves the common address by ARP or neighbor discovery, which must succeed before anything
+    /// else is sent.
     fn ask(&mut self, now: Nanos) -> Vec<Vec<u8>> {
         let mut frames: Vec<Vec<u8>> = self.answers_to_arp.drain(..).collect();
         let due = self.asked.is_none_or(|asked| now.ms_since(asked) >= ASK_AGAIN_MS);
@@ -541,7 +552,7 @@ impl Peer {
         frames
     }
 
-    /// Its own address and the common one, of the version of IP that the tunnel goes over.
+    /// Returns the peer's address and the common address, in the tunnel's IP version.
     fn ends(&self) -> (IpAddr, IpAddr) {
         ends(self.outside_v6, self.address, self.common)
     }
@@ -570,7 +581,8 @@ impl Peer {
         }
     }
 
-    /// Skips outbound numbers, as a cluster asks after a failover (RFC 6311 section 5.2).
+    /// Skips outbound sequence numbers, as a cluster requests after a failover (RFC 6311 section
+    /// 5.2).
     fn count_on(&mut self, spi: Spi, packets: u64) {
         if let Some(pair) = self.pairs.get_mut(&spi) {
             let next = pair.outbound.range().next().saturating_add(packets);
@@ -579,7 +591,8 @@ impl Peer {
         }
     }
 
-    /// Runs the Child SAs IKE has, no others; those of an IKE SA this peer closes are over for it.
+    /// Synchronizes the ESP SAs with the IKE engine's Child SAs. Child SAs of a closing IKE SA
+    /// count as deleted.
     fn follow_children(&mut self) {
         let open = self.ike.ike().sas().filter(|sa| sa.state != "closing");
         let open: BTreeSet<Spi> = open.flat_map(|sa| sa.children).collect();
@@ -590,7 +603,8 @@ impl Peer {
         self.gone.extend(gone);
         self.pairs.retain(|spi, _| children.contains_key(spi));
         for (spi, parameters) in children {
-            // A pair never comes back: its numbers would begin anew under the same keys.
+            // Never reinstall a deleted pair, because its sequence numbers would restart under the
+            // same keys.
             if self.pairs.contains_key(&spi) || self.gone.contains(&spi) {
                 continue;
             }
@@ -603,12 +617,12 @@ impl Peer {
                 parameters,
             };
             self.pairs.insert(spi, pair);
-            // RFC 7296 section 2.8: the side that began a rekey sends with the new pair at once.
+            // RFC 7296 section 2.8: the initiator of a rekey sends with the new pair at once.
             if std::mem::take(&mut self.rekeying) {
                 self.switch_to(Some(spi));
             }
         }
-        // A connection just made takes over at once.
+        // A new connection is used at once.
         let newest = self.pairs.iter().max_by_key(|(_, pair)| pair.order);
         if let Some(first) = self.connecting
             && let Some((spi, pair)) = newest
@@ -618,7 +632,8 @@ impl Peer {
             self.connecting = None;
             self.switch_to(Some(*spi));
         }
-        // The other side goes on with the old pair until it is deleted or the new one was used.
+        // The responder keeps using the old pair until it is deleted or traffic arrives on the new
+        // pair.
         if self.sending.is_none_or(|spi| !self.pairs.contains_key(&spi)) {
             let newest = self.pairs.iter().max_by_key(|(_, pair)| pair.order);
             self.switch_to(newest.map(|(spi, _)| *spi));
@@ -694,7 +709,7 @@ impl Peer {
     }
 }
 
-/// A peer's address and the common one, of one version of IP.
+/// Returns a peer's address and the common address, as IPv6 addresses if `v6` is set.
 const fn ends(v6: bool, address: Ipv4Addr, common: Ipv4Addr) -> (IpAddr, IpAddr) {
     if v6 {
         (IpAddr::V6(v6_of(address)), IpAddr::V6(v6_of(common)))

@@ -1,8 +1,8 @@
-//! The one source of chance of a world.
+//! The simulation's only source of randomness.
 
 use crate::sas::renewals::mix;
 
-/// SplitMix64: small, even, and the same everywhere. Not for keys.
+/// A SplitMix64 generator, which is small, uniform and portable. Not suitable for keys.
 #[derive(Debug, Clone)]
 pub struct Random {
     seed: u64,
@@ -10,29 +10,29 @@ pub struct Random {
 }
 
 impl Random {
-    /// The sequence of `seed`.
+    /// Creates a generator from a seed.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self { seed, drawn: 0 }
     }
 
-    /// The next number.
+    /// Returns the next number.
     pub fn draw(&mut self) -> u64 {
         self.drawn = self.drawn.wrapping_add(1);
         mix(self.seed, self.drawn)
     }
 
-    /// A number below `bound`; 0 for a bound of 0.
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.draw().checked_rem(bound).unwrap_or(0)
     }
 
-    /// True in `per_mille` of thousand cases.
+    /// Returns true with a probability of `per_mille` / 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1_000) < per_mille
     }
 
-    /// A seed for somebody else.
+    /// Returns a seed for another generator.
     pub fn seed(&mut self) -> [u8; 32] {
         let mut seed = [0; 32];
         for chunk in seed.chunks_mut(8) {
@@ -42,7 +42,7 @@ impl Random {
     }
 }
 
-/// A digest of what happened, in order. Not for anything hostile.
+/// A non-cryptographic hash of all events in order.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Trace(u64);
 

@@ -1,16 +1,18 @@
-//! The shared configuration of a made-up cluster: what stands for the files of real members.
+//! A simplified cluster-wide configuration that replaces the configuration files of real members.
 //!
 //! ```text
-//!   connection.NAME   the peers' addresses, "10.77.0.0/16", and if not as before when it is begun, "10.77.0.0/16 now"
-//!   renamed.NAME      how a connection is called from now on
+//!   connection.NAME   the peers' network, "10.77.0.0/16", and optionally a start mode,
+//!                     "10.77.0.0/16 now"
+//!   renamed.NAME      the new name of a connection
 //!   identity.NAME     the `remote_id` of a connection: an IPv4 address or a name
 //!   key.NAME          the pre-shared key of a connection
-//!   ca.NAME           the CAs of a connection: "other" for one that issued no peer's certificate, or "both"
-//!   reversed          the connections are in reverse order, whatever it says
-//!   target.NAME       its weight, "1"
-//!   user.NAME         its password, "as started" for the one that it had then
-//!   spread            connections are spread by identity, whatever it says
-//!   refused.ID        member ID cannot use a configuration with this
+//!   ca.NAME           the CAs of a connection: "other" for a CA that issued no peer's
+//!                     certificate, or "both"
+//!   reversed          if present, the connections are in reverse order
+//!   target.NAME       the target's weight, "1"
+//!   user.NAME         the user's password, or "as started" for the initial password
+//!   spread            if present, flows are load-balanced by identity
+//!   refused.ID        if present, member ID rejects the configuration
 //! ```
 
 use super::{Life, World};
@@ -23,10 +25,10 @@ use holdfast_ike::{Identity, RemoteAuth, Start};
 use holdfast_ipsec::TrafficSelector;
 use std::net::Ipv4Addr;
 
-/// The password of a user whom nobody has given another one.
+/// The placeholder for a user's initial password.
 const AS_STARTED: &str = "as started";
 
-/// The settings that say what `config` has.
+/// Returns the settings that describe `config`.
 #[must_use]
 pub fn settings_of(config: &MemberConfig) -> SettingMap {
     let connections = config.connections().iter().map(|it| format!("connection.{}", it.name));
@@ -39,10 +41,10 @@ pub fn settings_of(config: &MemberConfig) -> SettingMap {
     (1..).zip(all).map(|(rank, (name, text))| (name, setting(rank, &text))).collect()
 }
 
-/// What a member that is no witness was started with.
+/// Returns the traffic configuration of a member.
 ///
 /// # Panics
-/// For a witness.
+/// Panics if the member is a witness.
 #[allow(
     clippy::expect_used,
     reason = "a test that edits what a witness does not have is wrong itself"
@@ -51,13 +53,13 @@ pub fn traffic_of(config: &mut MemberConfig) -> &mut Traffic {
     config.traffic.as_mut().expect("no witness")
 }
 
-/// One setting.
+/// Creates a setting from its rank and text.
 #[must_use]
 pub fn setting(rank: u64, text: &str) -> Setting {
     Setting::new(rank, text.as_bytes().into())
 }
 
-/// What the settings say to a member that was started with `config`.
+/// Parses the settings for a member that was started with `config`.
 pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<SharedConfig, String> {
     if settings.contains_key(&format!("refused.{}", config.id)) {
         return Err("it is told to refuse".to_owned());
@@ -131,7 +133,8 @@ fn text<'a>(settings: &'a SettingMap, kind: &str, name: &str) -> Option<&'a str>
 }
 
 impl World {
-    /// The members that run and have a configuration, as the owner knows them; none without an owner.
+    /// Returns the running members that are not witnesses, according to the owner's membership
+    /// list. The result is empty if there is no owner.
     #[must_use]
     pub fn configured(&self) -> Vec<MemberId> {
         let owner = self.owner().and_then(|owner| self.node(owner));
@@ -144,8 +147,11 @@ impl World {
         members.into_iter().collect()
     }
 
-    /// The revision of the shared configuration that all of them use, when the log has the same, nothing of it is about
-    /// to change, and the owner hears all of them, as it must to ask them about the next change.
+    /// Returns the revision of the cluster-wide configuration once it is stable.
+    ///
+    /// It is stable when all [configured](Self::configured) members use the revision in the log, no
+    /// change is proposed or on trial, and the owner hears from all of these members, which it
+    /// needs to validate the next change.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         let owner = self.owner()?;

@@ -1,33 +1,33 @@
-//! How badly a network carries.
+//! Random packet loss, duplication, corruption and jitter on a simulated network.
 
 use super::random::Random;
 
-/// The three networks of a world.
+/// The three simulated networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Network {
-    /// Between the members.
+    /// The network between the members.
     Management,
-    /// To the peers.
+    /// The network to the peers.
     Outside,
-    /// To the targets.
+    /// The network to the targets.
     Inside,
 }
 
-/// What chance does to each packet.
+/// The random impairments that a network applies to each packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Weather {
-    /// Packets lost of thousand.
+    /// The number of packets lost per thousand.
     pub loss_per_mille: u64,
-    /// Packets that arrive twice of thousand.
+    /// The number of packets duplicated per thousand.
     pub duplicate_per_mille: u64,
-    /// Packets that arrive with one bit flipped of thousand. The management network is TLS over
-    /// TCP, which refuses such a record and ends the connection: there both ends lose each other.
+    /// The number of packets per thousand that arrive with one bit flipped. On the management
+    /// network, TLS rejects such a record, so the connection breaks at both ends.
     pub corrupt_per_mille: u64,
-    /// What chance adds to the way at most; packets overtake each other within it.
+    /// The maximum random extra delay, which can reorder packets.
     pub jitter_us: u64,
 }
 
-/// What becomes of one packet.
+/// The outcome for one packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     Lost,

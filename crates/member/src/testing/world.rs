@@ -1,4 +1,4 @@
-//! The event heap, and everything that can happen.
+//! The simulation's event queue and main loop.
 
 mod crowding;
 mod setup;
@@ -27,13 +27,13 @@ use setup::{COMMON, INSIDE, address_of, break_rules, member_config, peer_setup, 
 use spin::Spin;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is dear to check is checked once per so many steps.
+/// The number of steps between two runs of the expensive checks.
 const INSPECT_STEPS: u64 = 512;
 
-/// Workers are polled at least this often, for what they do by the clock.
+/// The longest interval between two polls of a worker, so that its timers run.
 const HOUSEKEEPING_US: u64 = 1_000;
 
-/// How often a member is told how much its workers did, as by the shell.
+/// The interval at which a member receives its workers' packet counts, as it does in the daemon.
 const FIGURES_MS: u64 = 100;
 
 #[derive(Debug)]
@@ -41,7 +41,8 @@ pub(super) enum Event {
     Message {
         from: MemberId,
         to: MemberId,
-        /// Of which start: a connection does not outlive the process it leads to.
+        /// The receiver's boot count at the time of sending. A restarted receiver does not get the
+        /// message.
         boots: u64,
         lane: Lane,
         bytes: Vec<u8>,
@@ -56,7 +57,7 @@ pub(super) enum Event {
         to: Attachment,
         bytes: Vec<u8>,
     },
-    /// The guardian of a member says that a process of it is dead.
+    /// A member's crash monitor reports that the member's process has died.
     Died {
         dead: MemberId,
         process: u64,
@@ -68,41 +69,42 @@ pub(super) enum Event {
         to: MemberId,
     },
     Housekeeping,
-    /// The next frames of the crowd are due.
+    /// The next frames of the bulk traffic generator (`Crowd`) are due.
     Crowd,
 }
 
-/// A cluster, a peer, targets, and the networks between them.
+/// A simulated cluster with its peers, its targets and the networks between them.
 #[derive(Debug)]
 pub struct World {
     pub(super) setup: Setup,
     now: Nanos,
     random: Random,
-    /// What chance does to guardians, so that everything else is the same with and without.
+    /// A separate random generator for crash monitors, so that enabling them does not change other
+    /// random choices.
     pub(super) guardians: Random,
     queue: BTreeMap<(Nanos, u64), Event>,
     queued: u64,
     config: MemberConfig,
-    /// What is written otherwise in the files of single members.
+    /// Changes to the configuration files of individual members.
     pub(super) edits: BTreeMap<MemberId, fn(&mut MemberConfig)>,
     pub(super) nodes: BTreeMap<MemberId, Node>,
-    /// Members that were not there at the beginning.
+    /// The members that joined after the simulation began.
     joined: BTreeSet<MemberId>,
-    /// Members that may find out that they are none any more, or that they cannot go on, and end.
+    /// The members that are allowed to exit, because they were removed or cannot continue.
     leaving: BTreeSet<MemberId>,
     pub(super) peers: Vec<Peer>,
     targets: Vec<Target>,
     crowd: Option<Crowd>,
     outside: Lan,
     inside: Lan,
-    /// Directions of the management network that carry nothing.
+    /// The directions of the management network that drop all messages.
     pub(super) cut: BTreeSet<(MemberId, MemberId)>,
-    /// Directions of the management network that take longer, and by how much.
+    /// The extra delay of each slow direction of the management network, in microseconds.
     pub(super) slow: BTreeMap<(MemberId, MemberId), u64>,
     pub(super) weather: BTreeMap<Network, Weather>,
-    /// Ports and replication links that have failed in part.
+    /// The partial failures of ports and replication links.
     pub(super) impaired: BTreeMap<(MemberId, Network), Impairment>,
-    /// Whether an attacker listens on the outside wire, and what it heard.
+    /// Whether frames on the outside network are recorded in `recorded` for a later replay.
     pub(super) recording: bool,
     pub(super) recorded: Vec<Vec<u8>>,
     checks: Checks,
@@ -110,25 +112,26 @@ pub struct World {
     spin: Spin,
     trace: Trace,
     questions: u64,
-    /// Snapshots that arrived.
+    /// The number of snapshots delivered.
     snapshots: u64,
-    /// How many entries each member had applied when it was inspected last.
+    /// Each member's applied index at its last inspection.
     inspected: BTreeMap<MemberId, u64>,
 }
 
 impl World {
-    /// A world in which everything has just been switched on.
+    /// Creates a simulation in which all machines have just booted.
     ///
     /// # Errors
-    /// [`MemberError`] when the setup makes no valid configuration.
+    /// Returns a [`MemberError`] if the setup does not produce a valid configuration.
     pub fn new(setup: Setup) -> Result<Self, MemberError> {
         Self::storing(setup, &Recovered::default(), 0)
     }
 
-    /// As [`World::new`], but every disk holds the same log already, with so many Child SAs in it.
+    /// Creates a simulation like [`World::new`], but every disk already holds the log `stored`,
+    /// which contains `children` Child SAs.
     ///
     /// # Errors
-    /// [`MemberError`] when the setup makes no valid configuration.
+    /// Returns a [`MemberError`] if the setup does not produce a valid configuration.
     pub fn storing(setup: Setup, stored: &Recovered, children: usize) -> Result<Self, MemberError> {
         break_rules(&setup);
         let config = member_config(&setup);
@@ -191,7 +194,8 @@ impl World {
             let file_settings = SettingMap::new();
             return MemberConfig { id, traffic: None, succession, file_settings, ..config.clone() };
         }
-        // Terms follow each other faster than a daemon's, which takes the seconds.
+        // Uses milliseconds where the daemon uses seconds, because terms change faster in a
+        // simulation.
         let mut own = MemberConfig { id, epoch_floor: self.now.ms(), ..config.clone() };
         if self.joined.contains(&id) {
             own.join = true;
@@ -204,70 +208,70 @@ impl World {
         own
     }
 
-    /// The present moment.
+    /// Returns the current virtual time.
     #[must_use]
     pub fn now(&self) -> Nanos {
         self.now
     }
 
-    /// A node, if there is one of this id.
+    /// Returns the node with the given ID, if it exists.
     #[must_use]
     pub fn node(&self, id: MemberId) -> Option<&Node> {
         self.nodes.get(&id)
     }
 
-    /// All nodes.
+    /// Returns all nodes with their IDs.
     pub fn nodes(&self) -> impl Iterator<Item = (MemberId, &Node)> {
         self.nodes.iter().map(|(id, node)| (*id, node))
     }
 
-    /// The peers.
+    /// Returns the simulated IKE peers.
     #[must_use]
     pub fn peers(&self) -> &[Peer] {
         &self.peers
     }
 
-    /// The peers, to have them do something.
+    /// Returns the simulated IKE peers mutably, so that a test can drive them.
     pub fn peers_mut(&mut self) -> &mut [Peer] {
         &mut self.peers
     }
 
-    /// The targets.
+    /// Returns the simulated targets.
     #[must_use]
     pub fn targets(&self) -> &[Target] {
         &self.targets
     }
 
-    /// One target, to switch it off.
+    /// Returns a target mutably, for example to switch it off.
     pub fn target_mut(&mut self, number: usize) -> Option<&mut Target> {
         self.targets.get_mut(number)
     }
 
-    /// How many things happened.
+    /// Returns the number of simulation steps so far.
     #[must_use]
     pub fn steps(&self) -> u64 {
         self.steps
     }
 
-    /// A digest of everything that happened, in order: equal setups and verbs give equal ones.
+    /// Returns a hash of all events in order. The same setup and the same calls give the same hash.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.trace.hash()
     }
 
-    /// How many snapshots went from one member to another.
+    /// Returns the number of snapshots delivered from one member to another.
     #[must_use]
     pub fn snapshots(&self) -> u64 {
         self.snapshots
     }
 
-    /// What the laws say.
+    /// Returns the invariant checker.
     #[must_use]
     pub fn checks(&self) -> &Checks {
         &self.checks
     }
 
-    /// The member that may speak for the common address now.
+    /// Returns the member that currently holds the lease for the common address.
     #[must_use]
     pub fn owner(&self) -> Option<MemberId> {
         let holders = self.holders();
@@ -279,12 +283,12 @@ impl World {
         self.nodes().filter(|(_, node)| node.has_lease(self.now)).map(|(id, _)| id).collect()
     }
 
-    /// Lets time pass.
+    /// Advances the simulation by `ms` milliseconds.
     pub fn run_for_ms(&mut self, ms: u64) {
         self.run_for_us(ms.saturating_mul(1_000));
     }
 
-    /// Lets time pass.
+    /// Advances the simulation by `us` microseconds.
     pub fn run_for_us(&mut self, us: u64) {
         let end = self.now.plus_us(us);
         loop {
@@ -297,7 +301,8 @@ impl World {
         self.now = end;
     }
 
-    /// Lets time pass until `wanted` is true, for `limit_ms` at most; returns the time it took.
+    /// Advances the simulation until `wanted` is true, for at most `limit_ms`. Returns the elapsed
+    /// time in nanoseconds, or `None` on a timeout.
     #[must_use = "`None` means that the time ran out"]
     pub fn run_until(
         &mut self,
@@ -324,7 +329,7 @@ impl World {
         next.unwrap_or(Nanos::MAX).max(self.now)
     }
 
-    /// The next thing that happens.
+    /// Processes the next event or deadline.
     pub fn step(&mut self) {
         self.step_at(self.next_moment());
     }
@@ -493,7 +498,8 @@ impl World {
         self.schedule(delay_us, Event::Message { from, to, boots, lane, bytes });
     }
 
-    /// Returns the delay that impairments at the sender and the receiver add, or `None` if they lose the frame.
+    /// Returns the delay that impairments at the sender and the receiver add, or `None` if they
+    /// lose the frame.
     fn cross(&mut self, network: Network, ends: [Attachment; 2], len: usize) -> Option<u64> {
         let is_between_members = ends.iter().all(|end| matches!(end, Attachment::Member(_)));
         let mut delay_us = 0;
@@ -555,9 +561,12 @@ impl World {
         self.queue.insert((self.now.plus_us(in_us), self.queued), event);
     }
 
-    /// Checks what is too dear to check at every step: members with the same entries applied
-    /// agree, also with what others had at the same point; the owner knows every Child SA its peers
-    /// were told of; queues keep their bounds.
+    /// Runs the checks that are too expensive for every step:
+    ///
+    /// * All members have the same state at the same applied index, even if they reach it at
+    ///   different times.
+    /// * The owner knows every Child SA that the cluster has confirmed to a peer.
+    /// * No queue exceeds its limit.
     pub fn inspect(&mut self) {
         for (id, node) in &self.nodes {
             if node.life() == Life::Dead {
@@ -578,7 +587,8 @@ impl World {
         }
     }
 
-    /// Whether a peer asks something on an IKE SA that the owner has, and has no answer yet.
+    /// Returns whether a peer is waiting for an IKE response on an IKE SA that the owner has. Also
+    /// returns true if there is no owner.
     #[must_use]
     pub fn owes_an_answer(&self) -> bool {
         let Some(owner) = self.owner().and_then(|id| self.nodes.get(&id)) else { return true };
@@ -586,7 +596,7 @@ impl World {
         self.peers.iter().flat_map(Peer::waiting).any(|spi| state.ike_sa(spi).is_some())
     }
 
-    /// Inspects once more, then returns every violation.
+    /// Runs a final inspection and returns all invariant violations.
     pub fn verdict(&mut self) -> Vec<Violation> {
         self.inspect();
         let running = self.nodes.iter().filter(|(_, node)| node.life() == Life::Running);
@@ -599,8 +609,8 @@ impl World {
     }
 }
 
-/// Flips one bit behind the Ethernet header of an IPv4 frame; other frames are left alone, for ARP
-/// has no checksum of its own and rests on that of Ethernet.
+/// Flips one bit after the Ethernet header of an IPv4 frame. Other frames stay unchanged, because
+/// ARP has no checksum of its own and relies on Ethernet's.
 fn flip_a_bit(frame: &mut [u8], chance: u64) {
     let is_ipv4 = ethernet::View::parse(frame).is_ok_and(|v| v.ether_type() == ethernet::TYPE_IPV4);
     let Some(packet) = frame.get_mut(ethernet::HEADER_LEN..).filter(|_| is_ipv4) else { return };

@@ -1,10 +1,10 @@
-//! The sessions of users that a RADIUS server lets in, as it hears of them.
+//! RADIUS accounting for the sessions of users that a RADIUS server authenticates.
 
 use super::*;
 use crate::testing::INTERIM_S;
 use holdfast_eap::radius::{Accounting, Cause, Status};
 
-/// What all members told the server, by user.
+/// Returns the accounting messages that all members sent for `user`, in session order.
 fn books(world: &World, user: &str) -> Vec<Accounting> {
     let told = world.nodes().flat_map(|(_, node)| node.accounting());
     let mut told: Vec<_> = told.filter(|it| it.user_name == user).cloned().collect();
@@ -17,7 +17,7 @@ fn books(world: &World, user: &str) -> Vec<Accounting> {
 }
 
 #[test]
-fn a_session_is_told_of_from_its_beginning_to_its_end_whoever_owns() {
+fn radius_accounting_covers_a_session_from_start_to_stop_across_failover() {
     let setup = Setup { users: true, by_server: true, peers: 2, ..Setup::default() };
     let mut world = connected(setup);
     world.run_for_ms(u64::from(INTERIM_S) * 2_500);
@@ -28,7 +28,7 @@ fn a_session_is_told_of_from_its_beginning_to_its_end_whoever_owns() {
     assert!(carried(&before).packets_in > 35_000 && carried(&before).octets_out > 1_000_000);
 
     succeed_in_time(&mut world);
-    // All of its keys are new ones a while later, and so are the SAs that count.
+    // After the failover the keys are replaced, so new SAs count the traffic.
     world.run_for_ms(u64::from(INTERIM_S) * 2_500);
     let after = books(&world, "user0");
     assert!(after.len() >= before.len() + 2, "{after:?}");

@@ -1,4 +1,5 @@
-//! Whose an inner address is: who asks for more than that gives way, on every owner.
+//! Overlapping inner addresses: the peer with the narrower traffic selector keeps its address, on
+//! every owner.
 
 use super::*;
 use crate::tests::scale::{child, member_with};
@@ -10,14 +11,15 @@ const NETWORK: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 0);
 /// The client behind the first peer.
 const FIRST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 
-/// Packets refused because their source is not the sender's.
+/// Returns the number of packets dropped because their inner source address does not belong to the
+/// sender.
 fn refused_sources(world: &World) -> u64 {
     let counters = world.node(owner(world)).unwrap().counters();
     counters.map(|counters| counters.dropped(DropReason::SelectorMismatch)).sum()
 }
 
 #[test]
-fn a_peer_keeps_its_address_beside_one_that_has_the_whole_network_also_after_a_takeover() {
+fn narrower_selector_wins_over_an_overlapping_subnet_also_after_failover() {
     for wide_is_first in [false, true] {
         let mut world = world(Setup { peers: 2, ..Setup::default() });
         world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
@@ -48,7 +50,8 @@ fn a_peer_keeps_its_address_beside_one_that_has_the_whole_network_also_after_a_t
                 world.run_for_ms(1_000);
                 all_answered(&mut world);
             }
-            // Nor can it speak for the other one, whether that has said the same before or not.
+            // The peer with the wide selector also cannot spoof the other peer's address, even with
+            // repeated packets.
             let (now, before) = (world.now(), refused_sources(&world));
             (0..3).for_each(|_| world.peers_mut()[1].pretend(now, FIRST));
             world.run_for_ms(100);
@@ -59,8 +62,8 @@ fn a_peer_keeps_its_address_beside_one_that_has_the_whole_network_also_after_a_t
 }
 
 #[test]
-fn the_newest_of_equal_sas_is_the_same_for_a_member_that_learnt_of_them_by_snapshot() {
-    // The later one has the lower SPI.
+fn newest_sa_wins_among_equal_selectors_after_restoring_a_snapshot() {
+    // The newer SA has the lower SPI.
     let with_spi = |spi| {
         let mut parameters = child(7);
         parameters.inbound_spi = Spi::new(spi).unwrap();

@@ -1,4 +1,4 @@
-//! Members whose files differ: who would notice at the next takeover is told before it.
+//! Diverged configuration files: differences are reported before a failover would expose them.
 
 use super::*;
 use crate::testing::traffic_of;
@@ -11,10 +11,10 @@ const ONE: MemberId = MemberId(1);
 const TWO: MemberId = MemberId(2);
 const THREE: MemberId = MemberId(3);
 
-/// What somebody changed in the file of one member.
+/// A change to one member's configuration file.
 type Edit = (MemberId, fn(&mut MemberConfig));
 
-/// A world in which member 1 owns and others have come back with something else in their files.
+/// Returns a simulation in which member 1 owns and other members have restarted with edited files.
 fn edited(setup: Setup, edits: &[Edit]) -> World {
     let mut world = connected(setup);
     assert_eq!(owner(&world), ONE);
@@ -28,7 +28,7 @@ fn edited(setup: Setup, edits: &[Edit]) -> World {
     world
 }
 
-/// What a member says of the others' files.
+/// Returns the configuration differences that a member reports.
 fn differences(world: &mut World, member: MemberId) -> Vec<String> {
     let told = problems(world, member).into_iter();
     told.filter(|(_, action)| action.contains("to give all members the same configuration"))
@@ -37,7 +37,7 @@ fn differences(world: &mut World, member: MemberId) -> Vec<String> {
 }
 
 #[test]
-fn status_names_what_a_members_file_lacks_has_or_says_otherwise() {
+fn status_reports_missing_extra_and_diverged_settings_of_other_members() {
     let mut world = edited(
         Setup::default(),
         &[
@@ -63,7 +63,7 @@ fn status_names_what_a_members_file_lacks_has_or_says_otherwise() {
         differences(&mut world, TWO)
             .contains(&"connection peers is configured on member 1 but not on this member".into())
     );
-    // And no more of it once the files are equal.
+    // The problems disappear once the files are equal again.
     for id in [TWO, THREE] {
         world.kill(id);
         world.edit(id, |_| {});
@@ -74,7 +74,7 @@ fn status_names_what_a_members_file_lacks_has_or_says_otherwise() {
     assert_lawful(&mut world);
 }
 
-/// Has a connection known by a second key, of the same length whatever the octet.
+/// Gives the first connection a second pre-shared key that consists of 16 times the byte `octet`.
 fn with_second_key(config: &mut MemberConfig, octet: u8) {
     let psk = SecretBytes::new(vec![octet; 16]);
     traffic_of(config).ike.connections[0].other_keys =
@@ -82,7 +82,7 @@ fn with_second_key(config: &mut MemberConfig, octet: u8) {
 }
 
 #[test]
-fn each_key_of_a_connection_is_compared() {
+fn diverged_second_psk_of_a_connection_is_reported() {
     let mut world = edited(
         Setup::default(),
         &[(TWO, |config| with_second_key(config, 1)), (THREE, |config| with_second_key(config, 2))],
@@ -101,7 +101,7 @@ fn each_key_of_a_connection_is_compared() {
 }
 
 #[test]
-fn a_witness_says_what_its_timing_is_and_another_release_is_not_compared() {
+fn witness_and_members_of_another_release_are_not_reported_as_diverged() {
     let setup = Setup { witnesses: 1, ..Setup::default() };
     let world = &mut edited(setup, &[(TWO, |config| config.release = "another".to_owned())]);
     assert_eq!(differences(world, ONE), Vec::<String>::new());
@@ -120,7 +120,7 @@ fn other_address(config: &mut MemberConfig) {
 }
 
 #[test]
-fn who_would_speak_for_another_address_takes_over_only_when_nobody_else_can() {
+fn member_with_a_diverged_common_address_takes_over_only_as_a_last_resort() {
     for seed in seeds(5) {
         let mut world = edited(Setup { seed, ..Setup::default() }, &[(TWO, other_address)]);
         assert_eq!(
@@ -128,7 +128,7 @@ fn who_would_speak_for_another_address_takes_over_only_when_nobody_else_can() {
             ["[addresses] differs between member 2 and this member"]
         );
         assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(1));
-        // Or addresses could not be changed by restarting one member after the other.
+        // The member must count as started, or a rolling restart could not change the addresses.
         assert!(world.node(TWO).unwrap().member().has_taken_its_place());
         let reply = ask(&mut world, ONE, OperatorRequest::Handover { to: Some(TWO) });
         let OperatorReply::Refused(RefusedReply { message, .. }) = reply else {
@@ -146,7 +146,7 @@ fn who_would_speak_for_another_address_takes_over_only_when_nobody_else_can() {
 }
 
 #[test]
-fn an_owner_hands_over_to_an_unlike_member_when_there_is_no_other() {
+fn handover_goes_to_a_diverged_member_if_there_is_no_other_standby() {
     let setup = Setup { witnesses: 1, ..Setup::default() };
     let mut world = edited(setup, &[(TWO, other_address)]);
     assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(0));

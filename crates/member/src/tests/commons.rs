@@ -1,9 +1,9 @@
-//! Peers that connect to a common address beside the first.
+//! Peers that connect to a second common address.
 
 use super::*;
 
 #[test]
-fn their_connections_go_on_after_a_handover_and_after_the_owner_dies() {
+fn tunnel_to_a_second_common_address_survives_handover_and_failover() {
     let mut world = connected(Setup { further_common: true, ..Setup::default() });
     world.run_for_ms(1_000);
     let from = owner(&world);

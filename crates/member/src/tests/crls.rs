@@ -9,7 +9,8 @@ use holdfast_pki::{CrlProblem, Trust};
 use std::sync::Arc;
 
 const CA: &str = include_str!("crls/ca.pem");
-/// An empty CRL of [`CA`]. Its next update is due five seconds after the time at which a test member boots.
+/// An empty CRL of [`CA`]. Its next update is due five seconds after the time at which a test
+/// member boots.
 const CRL: &str = include_str!("crls/crl.pem");
 const STANDBY: MemberId = MemberId(2);
 
@@ -17,7 +18,8 @@ fn trust(ca: &str) -> Arc<Trust> {
     Arc::new(Trust::new(&[ca.as_bytes()], &[CRL.as_bytes()]).unwrap())
 }
 
-/// Makes the first connection and a second connection trust `ca`, each with its own copy of the CRL.
+/// Makes the first connection and a second connection trust `ca`, each with its own copy of the
+/// CRL.
 fn use_ca(config: &mut MemberConfig, ca: &str) {
     let connections = &mut traffic_of(config).ike.connections;
     connections.push(holdfast_ike::Connection { name: "second".into(), ..connections[0].clone() });

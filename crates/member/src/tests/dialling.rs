@@ -1,17 +1,19 @@
-//! Connections that the cluster begins.
+//! Connections that the cluster initiates.
 
 use super::*;
 use crate::{DialReply, DialState, RefusedKind, SettingsWish, WishedSettings, limits};
 use holdfast_ike::Start;
 
-/// Longer than a peer that is back waits for the next attempt, and than all repetitions of one.
+/// A timeout that covers the longest pause between two attempts and all retransmissions of an
+/// attempt.
 const REDIAL_PATIENCE_MS: u64 = 2 * limits::REDIAL_MS_MAX;
 
 fn dials(start: Start) -> Setup {
     Setup { start: Some(start), ..Setup::default() }
 }
 
-/// Until the first peer has an SA that it did not ask for, other than `before`.
+/// Waits until the first peer has a Child SA other than `before`, and returns the elapsed
+/// milliseconds.
 fn until_up(world: &mut World, limit_ms: u64, before: Option<holdfast_ipsec::Spi>) -> u64 {
     let has_new = |world: &World| {
         let sending = world.peers()[0].sending();
@@ -26,7 +28,7 @@ fn up(setup: Setup) -> World {
     world
 }
 
-/// One IKE SA with one Child SA at both ends, and traffic through them.
+/// Asserts that exactly one IKE SA with one Child SA exists and carries traffic.
 fn assert_one_tunnel(world: &mut World) {
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(1_000));
@@ -46,7 +48,7 @@ fn the_dial(world: &mut World, member: MemberId) -> DialReply {
 }
 
 #[test]
-fn a_connection_comes_up_by_itself_and_again_whenever_the_peer_ends_it() {
+fn cluster_initiates_at_startup_and_again_after_the_peer_deletes_the_sa() {
     let mut world = up(dials(Start::Now));
     assert_one_tunnel(&mut world);
     world.run_for_ms(limits::DIAL_STEADY_MS);
@@ -63,7 +65,7 @@ fn a_connection_comes_up_by_itself_and_again_whenever_the_peer_ends_it() {
 }
 
 #[test]
-fn a_peer_out_of_reach_is_asked_now_and_then_until_it_is_back() {
+fn initiation_to_an_unreachable_peer_is_retried_until_it_returns() {
     let mut world = world(dials(Start::Now));
     world.peers_mut()[0].set_silent(true);
     world.run_for_ms(100_000);
@@ -81,7 +83,7 @@ fn a_peer_out_of_reach_is_asked_now_and_then_until_it_is_back() {
 }
 
 #[test]
-fn a_peer_that_lost_everything_without_a_word_gets_a_new_tunnel() {
+fn cluster_initiates_again_after_the_peer_silently_loses_its_sas() {
     let mut world = up(dials(Start::Now));
     let before = world.peers()[0].sending();
     world.peers_mut()[0].forget();
@@ -91,7 +93,7 @@ fn a_peer_that_lost_everything_without_a_word_gets_a_new_tunnel() {
 }
 
 #[test]
-fn an_owner_that_dies_while_dialling_leaves_one_tunnel_and_not_two() {
+fn failover_during_initiation_leaves_exactly_one_tunnel() {
     for after_us in moments(6_000, 250) {
         let mut world = world(Setup { seed: after_us + 1, ..dials(Start::Now) });
         let begun =
@@ -114,7 +116,7 @@ fn takeover_done(world: &mut World, before: MemberId) {
 }
 
 #[test]
-fn a_takeover_leaves_what_stands_and_dials_what_fell_meanwhile() {
+fn new_owner_keeps_established_tunnels_and_initiates_only_deleted_ones() {
     let mut world = up(Setup { peers: 2, ..dials(Start::Now) });
     world.run_for_ms(1_000);
     let first = owner(&world);
@@ -134,7 +136,7 @@ fn a_takeover_leaves_what_stands_and_dials_what_fell_meanwhile() {
 }
 
 #[test]
-fn both_ends_dial_at_one_time_and_one_tunnel_stays() {
+fn simultaneous_initiation_leaves_exactly_one_tunnel() {
     for before_us in moments(3_000, 200) {
         let mut world = world(Setup { seed: before_us + 1, ..dials(Start::Now) });
         let begun =
@@ -150,7 +152,7 @@ fn both_ends_dial_at_one_time_and_one_tunnel_stays() {
 }
 
 #[test]
-fn an_operator_starts_what_nobody_else_does_and_hears_what_came_of_it() {
+fn connection_start_initiates_the_tunnel_and_reports_the_result() {
     let mut world = world(dials(Start::Never));
     world.run_for_ms(PATIENCE_MS);
     let member = owner(&world);
@@ -189,7 +191,7 @@ fn an_operator_starts_what_nobody_else_does_and_hears_what_came_of_it() {
 }
 
 #[test]
-fn a_change_of_the_configuration_begins_it_while_all_run() {
+fn changing_the_start_mode_at_runtime_initiates_the_tunnel() {
     let mut world = world(Setup { shared_settings: true, ..dials(Start::Never) });
     let is_configured = |world: &World| world.revision().is_some();
     world.run_until(PATIENCE_MS, is_configured).expect("the first revision");
@@ -206,7 +208,7 @@ fn a_change_of_the_configuration_begins_it_while_all_run() {
 }
 
 #[test]
-fn a_packet_from_a_target_brings_the_tunnel_up_and_nothing_else_does() {
+fn on_traffic_connection_is_initiated_only_by_a_packet_from_a_target() {
     let mut world = world(dials(Start::OnTraffic));
     world.run_for_ms(PATIENCE_MS);
     assert_eq!(world.peers()[0].sending(), None);
@@ -253,7 +255,8 @@ fn a_peer_with_a_child_sa_for_each_of_120_subnets_keeps_them_through_a_takeover(
     assert_lawful(&mut world);
 }
 
-/// Runs with a peer that initiates whenever it has fewer than two IKE SAs. Returns how many IKE SAs were established.
+/// Runs with a peer that initiates whenever it has fewer than two IKE SAs. Returns how many IKE SAs
+/// were established.
 fn run_with_insistent_peer(world: &mut World, seconds: u64) -> u64 {
     let established =
         |world: &World| world.node(owner(world)).unwrap().member().ike_counters().established;

@@ -1,4 +1,5 @@
-//! How far from each other members may be: who could not keep a lease is not called ready.
+//! Round-trip time limits between members: a member that could not keep a lease does not count as
+//! ready.
 
 use super::*;
 use holdfast_replica::Timing;
@@ -7,7 +8,8 @@ const ONE: MemberId = MemberId(1);
 const TWO: MemberId = MemberId(2);
 const WITNESS: MemberId = MemberId(3);
 
-/// Two that own and a witness, which is so far from the second of them, there and back.
+/// Returns a simulation with two members and a witness, with an extra `round_trip_us` between
+/// member 2 and the witness.
 fn with_a_far_witness(timing: Timing, round_trip_us: u64, seed: u64) -> World {
     let mut world = connected(Setup { seed, timing, witnesses: 1, ..Setup::default() });
     assert_eq!(owner(&world), ONE, "seed {seed}");
@@ -23,7 +25,7 @@ fn ready(world: &mut World) -> Option<usize> {
 }
 
 #[test]
-fn a_successor_that_could_not_keep_a_lease_is_not_called_ready_and_status_says_why() {
+fn standby_too_distant_to_keep_a_lease_is_not_ready_and_status_says_why() {
     let mut world = with_a_far_witness(Timing::DEFAULT, 2_000, 1);
     assert_eq!((ready(&mut world), problems(&mut world, ONE)), (Some(1), vec![]));
 
@@ -38,7 +40,7 @@ fn a_successor_that_could_not_keep_a_lease_is_not_called_ready_and_status_says_w
     let far = status(&mut world, TWO).cluster.members[2].round_trip_ns.expect("it answers");
     assert!((30_000_000..31_000_000).contains(&far), "{far}");
 
-    // It takes over all the same, if it can, and says what is in its way.
+    // Member 2 still tries to take over, and reports why it cannot keep the lease.
     world.kill(ONE);
     world.run_for_ms(3_000);
     let told = problems(&mut world, TWO);
@@ -53,7 +55,7 @@ fn a_successor_that_could_not_keep_a_lease_is_not_called_ready_and_status_says_w
 }
 
 #[test]
-fn nothing_is_handed_over_to_who_is_too_far_from_everybody() {
+fn handover_to_a_member_with_excessive_round_trip_time_is_refused() {
     let mut world = connected(Setup::default());
     let (first, far) = (owner(&world), MemberId(3));
     let near = MemberId(3 - first.0);
@@ -77,13 +79,13 @@ fn nothing_is_handed_over_to_who_is_too_far_from_everybody() {
 }
 
 #[test]
-fn the_readme_names_the_longest_round_trip_over_which_a_successor_keeps_its_lease() {
+fn successor_keeps_its_lease_up_to_the_documented_round_trip_time() {
     for (timing, longest_ms) in [(Timing::BRISK, 11), (Timing::DEFAULT, 19), (Timing::RELAXED, 158)]
     {
         assert_eq!(timing.round_trip_ns_max() / 1_000_000, longest_ms);
         for seed in seeds(5) {
             let mut lost = [longest_ms, longest_ms + 2].map(|round_trip_ms| {
-                // The way itself takes up to 0.3 ms.
+                // The network itself adds up to 0.3 ms.
                 let mut world = with_a_far_witness(timing, round_trip_ms * 1_000 - 300, seed);
                 world.kill(ONE);
                 world.run_until(PATIENCE_MS, |world| world.owner() == Some(TWO)).expect("an owner");

@@ -1,12 +1,13 @@
-//! The workers know which IKE SAs are established, and give their messages a rate limit of their own.
+//! The workers know which IKE SAs are established, and give their messages a rate limit of their
+//! own.
 
 use super::*;
 use holdfast_datapath::DropReason;
 use holdfast_packet::{Side, frame};
 use std::net::Ipv4Addr;
 
-/// Floods the owner with messages that name an IKE SA, and returns which rate limits they met: the one for
-/// established SAs, and the one for all other messages.
+/// Floods the owner with messages for the IKE SPI `spi`. Returns whether they hit the rate limit
+/// for established SAs, and whether they hit the limit for all other messages.
 fn limits_met(world: &mut World, spi: u64) -> [bool; 2] {
     let drops = |world: &World| {
         [DropReason::EstablishedIkeLimit, DropReason::NewIkeLimit].map(|reason| {

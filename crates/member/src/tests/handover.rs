@@ -1,4 +1,5 @@
-//! Handing over on purpose: nothing is lost, and whatever goes wrong leaves an owner.
+//! Planned handover (switchover): no packet is lost, and the cluster has an owner after any
+//! failure.
 
 use super::*;
 use crate::testing::{DiskHealth, Violation};
@@ -7,7 +8,7 @@ use holdfast_datapath::{DropReason, Metric};
 use holdfast_packet::Side;
 use holdfast_replica::Timing;
 
-/// Requests without an answer, once nothing is under way.
+/// Pauses the traffic until nothing is in flight, and returns the number of unanswered requests.
 fn unanswered(world: &mut World) -> u64 {
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, None));
@@ -34,7 +35,8 @@ fn hand_over(world: &mut World, to: Option<MemberId>) -> OperatorReply {
     ask(world, before, OperatorRequest::Handover { to })
 }
 
-/// Ten handovers in a row under probes of 1 kHz through every tunnel; what is lost.
+/// Performs ten handovers with 1000 requests per second on every tunnel, and returns the number of
+/// lost requests.
 fn lost_in_ten_handovers(setup: Setup) -> u64 {
     lost_in_ten_handovers_of(connected(setup))
 }
@@ -62,7 +64,7 @@ fn rekeys(world: &World) -> u64 {
 }
 
 #[test]
-fn a_handover_with_thousands_of_sas_loses_no_packet_either() {
+fn handover_with_thousands_of_sas_loses_no_packet() {
     const STORED: u32 = 3_000;
     let setup = Setup { peers: 3, workers: 2, ..Setup::default() };
     println!("seed {}: {setup:?}", setup.seed);
@@ -71,7 +73,7 @@ fn a_handover_with_thousands_of_sas_loses_no_packet_either() {
 }
 
 #[test]
-fn a_fast_flow_that_slow_disks_hold_up_in_a_handover_stays_below_the_horizon() {
+fn fast_flow_stays_within_the_replay_horizon_in_a_handover_with_slow_disks() {
     let mut world = connected(Setup::default());
     for member in [1, 2, 3].map(MemberId) {
         world.set_disk(member, DiskHealth::Slow(6_000));
@@ -79,7 +81,7 @@ fn a_fast_flow_that_slow_disks_hold_up_in_a_handover_stays_below_the_horizon() {
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(80));
     world.run_for_ms(1_000);
-    // It began faster than the first grants were committed.
+    // Ignore drops from the start, when the traffic outran the first grants.
     let lost = |world: &World| {
         let reasons = [DropReason::HorizonExceeded, DropReason::HoldFull, DropReason::HoldExpired];
         reasons.map(|reason| dropped(world, reason))
@@ -88,7 +90,7 @@ fn a_fast_flow_that_slow_disks_hold_up_in_a_handover_stays_below_the_horizon() {
     for _ in 0..5 {
         let reply = hand_over(&mut world, None);
         assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
-        // The new owner has to see how fast the peer counts.
+        // Give the new owner time to measure the peer's packet rate.
         world.run_for_ms(1_000);
         assert_eq!(lost(&world), before);
     }
@@ -96,14 +98,14 @@ fn a_fast_flow_that_slow_disks_hold_up_in_a_handover_stays_below_the_horizon() {
 }
 
 #[test]
-fn a_handover_loses_no_packet_at_1_khz_in_either_direction_and_renews_nothing() {
+fn handover_at_1000_pps_loses_no_packet_and_needs_no_rekey() {
     for seed in seeds(3) {
         assert_eq!(lost_in_ten_handovers(Setup { seed, ..Setup::default() }), 0, "seed {seed}");
     }
 }
 
 #[test]
-fn nor_with_several_workers_peers_members_and_a_slow_disk() {
+fn handover_loses_no_packet_in_a_larger_cluster_or_with_slow_disks() {
     let setup = Setup { seed: 11, members: 5, workers: 4, peers: 8, ..Setup::default() };
     assert_eq!(lost_in_ten_handovers(setup), 0);
     let setup = Setup { seed: 12, sync_us: 6_000, timing: Timing::RELAXED, ..Setup::default() };
@@ -111,13 +113,13 @@ fn nor_with_several_workers_peers_members_and_a_slow_disk() {
 }
 
 #[test]
-fn nor_over_ipv6() {
+fn handover_loses_no_packet_in_an_ipv6_tunnel() {
     let setup = Setup { outside_v6: true, ipv6: true, ..Setup::default() };
     assert_eq!(lost_in_ten_handovers(setup), 0);
 }
 
 #[test]
-fn nothing_replayed_passes_after_a_handover() {
+fn replays_are_dropped_after_a_handover() {
     let mut world = connected(Setup::default());
     world.run_for_ms(1_500);
     for _ in 0..3 {
@@ -130,7 +132,7 @@ fn nothing_replayed_passes_after_a_handover() {
 }
 
 #[test]
-fn an_exchange_under_way_is_finished_first_and_a_new_one_goes_on_at_the_successor() {
+fn rekey_at_any_stage_of_a_handover_completes_without_retransmission_or_loss() {
     for (seed, after_us) in (1..).zip(moments(6_000, 100)) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         world.run_for_ms(1_500);
@@ -151,7 +153,7 @@ fn an_exchange_under_way_is_finished_first_and_a_new_one_goes_on_at_the_successo
     }
 }
 
-/// The successor of the handovers below, which is not the owner.
+/// Returns a member other than `owner`, to be the successor in a handover.
 fn other_than(owner: MemberId) -> MemberId {
     MemberId(if owner == MemberId(3) { 1 } else { 3 })
 }
@@ -163,7 +165,7 @@ fn refusal(reply: &OperatorReply) -> String {
     }
 }
 
-/// Traffic goes on through `wanted`, nothing is ambiguous, and nothing was renewed.
+/// Asserts that `wanted` owns and loses no traffic, with no ambiguous packets and no rekeys.
 fn assert_carried_on_by(world: &mut World, wanted: MemberId, rekeys_before: u64) {
     world.run_for_ms(300);
     assert_eq!(owner(world), wanted);
@@ -176,7 +178,7 @@ fn assert_carried_on_by(world: &mut World, wanted: MemberId, rekeys_before: u64)
 }
 
 #[test]
-fn a_successor_that_dies_at_any_stage_gives_the_address_back_where_it_was() {
+fn traffic_resumes_without_a_rekey_if_the_successor_dies_during_a_handover() {
     let mut taken_back = 0;
     for after_us in moments(5_000, 250) {
         let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });
@@ -205,12 +207,13 @@ fn a_successor_that_dies_at_any_stage_gives_the_address_back_where_it_was() {
     assert!(taken_back >= least, "before the successor was elected the old owner carries on");
 }
 
-/// The ownership in the records of who owns.
+/// Returns the ownership record in the current owner's state.
 fn ownership(world: &World) -> Owner {
     world.node(owner(world)).unwrap().member().state().owner().expect("an ownership")
 }
 
-/// Whether a handover failed because the numbers were settled for a member that does not vote any more.
+/// Returns whether a handover failed because the successor was no longer a member when the final
+/// sequence numbers were committed.
 fn found_no_successor(world: &World, to: MemberId) -> bool {
     let wanted = format!("member {to} is not one of the other members");
     count(
@@ -219,7 +222,7 @@ fn found_no_successor(world: &World, to: MemberId) -> bool {
     ) > 0
 }
 
-/// The member that was removed ends, and nothing else happened.
+/// Asserts that the only violation, if any, is the exit of the removed member.
 fn assert_lawful_but_for_the_removed(world: &mut World, removed: MemberId) {
     let mut violations = world.verdict();
     violations.retain(|violation| {
@@ -230,7 +233,7 @@ fn assert_lawful_but_for_the_removed(world: &mut World, removed: MemberId) {
 }
 
 #[test]
-fn a_successor_removed_while_the_numbers_settle_leaves_no_owner_in_the_same_term() {
+fn owner_resumes_in_a_new_epoch_if_the_successor_is_removed_during_a_handover() {
     let mut found = 0;
     for after_us in moments(4_000, 100) {
         let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });
@@ -266,7 +269,7 @@ fn a_successor_removed_while_the_numbers_settle_leaves_no_owner_in_the_same_term
 }
 
 #[test]
-fn an_owner_that_dies_at_any_stage_is_followed_and_nothing_is_used_twice() {
+fn owner_death_during_a_handover_fails_over_without_nonce_reuse_or_replay() {
     for after_us in moments(6_000, 250) {
         let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });
         world.run_for_ms(1_500);
@@ -286,7 +289,7 @@ fn an_owner_that_dies_at_any_stage_is_followed_and_nothing_is_used_twice() {
 }
 
 #[test]
-fn a_successor_cut_off_at_any_stage_never_makes_two_owners() {
+fn partitioning_the_successor_during_a_handover_never_causes_split_brain() {
     for after_us in moments(5_000, 250) {
         let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });
         world.run_for_ms(1_500);
@@ -306,7 +309,7 @@ fn a_successor_cut_off_at_any_stage_never_makes_two_owners() {
 }
 
 #[test]
-fn a_frozen_owner_in_a_handover_wakes_up_silent() {
+fn owner_suspended_during_a_handover_sends_nothing_without_a_lease() {
     for after_us in moments(5_000, 500) {
         let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });
         world.run_for_ms(1_500);
@@ -325,7 +328,7 @@ fn a_frozen_owner_in_a_handover_wakes_up_silent() {
 }
 
 #[test]
-fn a_handover_to_an_unfit_member_is_refused_with_what_is_in_the_way() {
+fn handover_to_an_unhealthy_member_is_refused_with_the_reason() {
     let mut world = connected(Setup::default());
     world.run_for_ms(1_500);
     let before = owner(&world);
@@ -341,7 +344,7 @@ fn a_handover_to_an_unfit_member_is_refused_with_what_is_in_the_way() {
 }
 
 #[test]
-fn a_member_that_just_started_is_not_handed_to_before_it_is_warm() {
+fn handover_to_a_restarted_member_is_refused_until_it_is_ready() {
     let mut world = connected(Setup::default());
     world.run_for_ms(1_500);
     let before = owner(&world);
@@ -357,7 +360,7 @@ fn a_member_that_just_started_is_not_handed_to_before_it_is_warm() {
 }
 
 #[test]
-fn frames_that_find_the_old_owner_later_are_passed_on_in_clear_of_its_numbers() {
+fn previous_owner_relays_late_frames_for_a_limited_time_without_encrypting() {
     let mut world = connected(Setup::default());
     world.run_for_ms(1_500);
     let before = owner(&world);
@@ -368,7 +371,7 @@ fn frames_that_find_the_old_owner_later_are_passed_on_in_clear_of_its_numbers() 
     let reply = hand_over(&mut world, None);
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     let (lost, done) = (unanswered(&mut world), sealed(&world));
-    // A neighbour that misses every announcement.
+    // Simulate a neighbor that misses every announcement.
     for _ in 0..100 {
         world.mislead_peers(before);
         world.run_for_ms(5);

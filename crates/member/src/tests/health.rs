@@ -1,4 +1,5 @@
-//! An owner that cannot serve gives way, and one that is no worse off than the others stays (invariant 4).
+//! An owner that cannot serve steps down, and an owner that is no worse off than the other members
+//! stays (invariant 4).
 
 use super::*;
 use crate::testing::{Damage, Directions, DiskHealth, Impairment, Network, Weather};
@@ -35,7 +36,8 @@ fn said(world: &mut World, member: MemberId) -> Vec<String> {
     problems(world, member).into_iter().map(|(what, _)| what).collect()
 }
 
-/// Asserts that another member serves within `ms`, and that all members name member 1 and the fault, and no bystander.
+/// Asserts that another member serves within `ms`, that all members report the fault of member 1,
+/// and that no other member or target is blamed.
 fn assert_gives_way(world: &mut World, ms: u64, fault: Fault) {
     let took = takeover_ms(world, ONE);
     assert!(took <= ms, "{fault}: {took} ms");
@@ -105,7 +107,7 @@ fn an_owner_whose_port_is_slow_lossy_or_selective_is_replaced() {
 }
 
 #[test]
-fn a_port_that_delays_frames_in_one_direction_is_not_taken_for_a_lossy_one() {
+fn one_way_port_delay_causes_failover_within_a_second() {
     let mut world = settled();
     let slow = Impairment { damage: Damage::Delay(150_000), directions: Directions::Sending };
     world.impair(ONE, Network::Outside, Some(slow));
@@ -164,7 +166,7 @@ fn a_restart_does_not_hide_a_fault_of_a_port() {
 }
 
 #[test]
-fn ports_that_become_isolated_are_no_fault_even_where_all_lose_some_frames() {
+fn port_isolation_is_not_a_fault_even_if_all_members_lose_some_frames() {
     let mut world = settled();
     world.isolate_ports();
     assert_stays(&mut world, 2_000);
@@ -185,7 +187,7 @@ fn an_idle_owner_steps_down_when_the_test_write_to_its_disk_stalls() {
 }
 
 #[test]
-fn with_two_members_and_a_witness_hosts_decide_whose_port_is_dead() {
+fn host_probes_identify_the_dead_port_with_two_members_and_a_witness() {
     for sick in [ONE, TWO] {
         let mut world = settled_after(Setup { witnesses: 1, ..Setup::default() }, 1_000);
         world.impair(sick, Network::Inside, Some(Impairment::DEAD));
@@ -238,7 +240,7 @@ fn ownership_stays_when_a_network_fails_for_all_members_and_status_says_so() {
 }
 
 #[test]
-fn a_standby_that_was_never_answered_is_fit_but_a_verified_one_is_preferred() {
+fn standby_without_probe_replies_is_eligible_but_a_verified_standby_is_preferred() {
     for is_planned in [false, true] {
         let mut world = world(Setup::default());
         world.impair(TWO, Network::Inside, Some(Impairment::DEAD));
@@ -257,7 +259,7 @@ fn a_standby_that_was_never_answered_is_fit_but_a_verified_one_is_preferred() {
 }
 
 #[test]
-fn a_first_owner_that_nothing_has_ever_answered_hands_over_to_a_verified_member() {
+fn first_owner_without_probe_replies_hands_over_to_a_verified_member() {
     let mut world = world(Setup::default());
     world.impair(ONE, Network::Inside, Some(Impairment::DEAD));
     world.run_until(3_000, |world| world.owner() == Some(TWO)).expect("it moves");
@@ -348,7 +350,7 @@ fn the_owner_stays_when_all_replication_links_are_too_slow() {
 }
 
 #[test]
-fn an_owner_that_alone_lacks_a_resource_is_replaced_and_one_that_shares_the_lack_stays() {
+fn owner_that_lacks_a_resource_is_replaced_unless_all_members_lack_it() {
     let good = Resources { has_bgp: true, ..Resources::default() };
     for (lacking, fault) in [
         (Resources { has_bgp: false, ..good }, Fault::Bgp),
@@ -425,7 +427,8 @@ fn the_check_of_a_drained_target_neither_causes_nor_prevents_a_failover() {
     world.run_until(3_500, |world| world.owner() == Some(TWO)).expect("it moves");
 }
 
-/// Returns a cluster whose member 2 was restarted a second ago and has no result of its health checks yet.
+/// Returns a cluster whose member 2 was restarted a second ago and has no result of its health
+/// checks yet.
 fn with_unchecked_standby(setup: Setup) -> World {
     let mut world = settled_after(setup, 1_000);
     world.edit(TWO, |config| {
@@ -472,7 +475,7 @@ fn a_standby_without_check_results_takes_over_only_if_no_other_can() {
 }
 
 #[test]
-fn a_member_that_keeps_crashing_is_a_problem_and_planned_restarts_are_not() {
+fn status_reports_repeated_crashes_but_not_planned_restarts() {
     for is_planned in [true, false] {
         let mut world = settled();
         for _ in 0..3 {

@@ -1,8 +1,8 @@
-//! IKE asks a peer whether it lives when nothing else of it is heard.
+//! Dead peer detection (DPD) runs only when no other traffic arrives from the peer.
 
 use super::*;
 
-/// The record of the only IKE SA: each exchange changes it.
+/// Returns the record of the only IKE SA, which changes with every exchange.
 fn exchanges(world: &World) -> Vec<u8> {
     let state = world.node(owner(world)).unwrap().member().state();
     let (_, record) = state.ike_sas().next().expect("an IKE SA");
@@ -10,7 +10,7 @@ fn exchanges(world: &World) -> Vec<u8> {
 }
 
 #[test]
-fn a_peer_whose_packets_arrive_is_not_asked_whether_it_lives() {
+fn dpd_is_skipped_while_esp_arrives_from_the_peer() {
     let mut world = connected(Setup::default());
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(2_000_000));
@@ -25,8 +25,8 @@ fn a_peer_whose_packets_arrive_is_not_asked_whether_it_lives() {
     assert_lawful(&mut world);
 }
 
-/// The second peer asks for the inner address of the first one, which has sent packets and then becomes `deaf` or
-/// `silent`. Returns whether the second peer has a Child SA after 3 s.
+/// The second peer asks for the inner address of the first one, which has sent packets and then
+/// becomes `deaf` or `silent`. Returns whether the second peer has a Child SA after 3 s.
 fn gets_the_address(deaf: bool, silent: bool) -> bool {
     let mut world = world(Setup { peers: 2, ..Setup::default() });
     world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
@@ -45,7 +45,7 @@ fn gets_the_address(deaf: bool, silent: bool) -> bool {
 }
 
 #[test]
-fn only_packets_that_arrive_during_a_probe_defend_an_address() {
+fn peer_keeps_a_contested_inner_address_only_if_its_esp_arrives_during_dpd() {
     assert!(gets_the_address(false, true), "old packets are not a sign of life");
     assert!(!gets_the_address(true, false), "a holder that sends ESP need not answer");
 }

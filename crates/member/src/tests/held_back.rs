@@ -1,4 +1,5 @@
-//! Which of several Child SAs for the same traffic carries it, while the peer may not know each of them.
+//! Outbound SA selection among several Child SAs for the same traffic, while the peer may not know
+//! all of them.
 
 use super::*;
 use crate::networks::tables::TablesKeeper;
@@ -7,7 +8,7 @@ use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::{Flow, FlowKey};
 use std::collections::BTreeSet;
 
-/// Policies and records of one peer.
+/// A test fixture with the policies and records of one peer.
 struct Desk {
     tables: TablesKeeper,
     state: State,
@@ -47,7 +48,7 @@ impl Desk {
         self.tables.remove(&BTreeSet::from([inbound_spi]), &self.state, 0);
     }
 
-    /// The SA that the service's answers go through.
+    /// Returns the SA that carries the service's replies.
     fn carries(&self) -> Spi {
         let selectors = &self.child.parameters.selectors;
         let first = |side: &[holdfast_ipsec::TrafficSelector]| match side[0].addresses.first() {
@@ -61,7 +62,7 @@ impl Desk {
 }
 
 #[test]
-fn what_the_peer_made_is_sent_with_once_it_is_known_to_have_it() {
+fn sa_rekeyed_by_the_peer_is_used_for_sending_once_the_old_sa_is_deleted() {
     let mut desk = Desk::new();
     let old = desk.child.parameters.inbound_spi;
     let made = desk.add(0x7000, Some(old));
@@ -70,22 +71,23 @@ fn what_the_peer_made_is_sent_with_once_it_is_known_to_have_it() {
     assert_eq!(desk.carries(), made);
 }
 
-/// Both have rekeyed, the peer has answered and was not answered; then we delete the old one.
+/// Both sides rekey at once. The peer's response arrives, ours does not, and then we delete the old
+/// SA.
 #[test]
-fn of_two_new_ones_the_one_that_the_peer_has_answered_carries_the_traffic() {
+fn after_simultaneous_rekeys_the_sa_confirmed_by_the_peers_response_is_used() {
     let mut desk = Desk::new();
     let old = desk.child.parameters.inbound_spi;
     let made = desk.add(0x7000, Some(old));
     let answered = desk.add(0x8000, None);
     desk.remove(old);
     assert_eq!(desk.carries(), answered);
-    // Until the peer uses the other, or that is the only one left.
+    // The peer's SA is used only when the peer sends on it or it is the last SA left.
     desk.remove(answered);
     assert_eq!(desk.carries(), made);
 }
 
 #[test]
-fn of_two_new_ones_the_one_that_the_peer_uses_carries_the_traffic() {
+fn after_simultaneous_rekeys_the_sa_that_the_peer_sends_on_is_used() {
     let mut desk = Desk::new();
     let old = desk.child.parameters.inbound_spi;
     let made = desk.add(0x7000, Some(old));

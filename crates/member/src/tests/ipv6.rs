@@ -1,14 +1,14 @@
-//! The clients' calls go over IPv6, inside the same tunnels over IPv4.
+//! IPv6 client traffic inside IPv4 tunnels.
 
 use super::*;
 
-/// With a peer whose calls are answered.
+/// Returns a connected simulation whose client uses IPv6.
 fn served() -> World {
     connected(Setup { ipv6: true, ..Setup::default() })
 }
 
 #[test]
-fn calls_over_ipv6_spread_over_the_targets_and_are_answered() {
+fn inner_ipv6_requests_are_load_balanced_and_answered() {
     let mut world = served();
     world.run_for_ms(1_000);
     let (requests, answers) = (world.peers()[0].requests(), world.peers()[0].answers());
@@ -18,21 +18,22 @@ fn calls_over_ipv6_spread_over_the_targets_and_are_answered() {
 }
 
 #[test]
-fn connections_over_ipv6_go_on_at_their_targets_after_the_owner_dies() {
+fn inner_ipv6_traffic_survives_failover() {
     let mut world = served();
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(300));
     world.run_for_ms(1_000);
     let sa = world.peers()[0].sending();
     succeed_in_time(&mut world);
-    // It may just meet the end of the ambiguous zone: that is one rekey, or else it is the same SA.
+    // If the peer's packets hit the end of the ambiguous zone, there is one rekey. Otherwise the SA
+    // stays the same.
     let (rekeys, sending) = (world.peers()[0].rekeys(), world.peers()[0].sending());
     assert!(rekeys <= 1 && (rekeys == 0) == (sending == sa), "{rekeys} rekeys");
     assert_lawful(&mut world);
 }
 
 #[test]
-fn a_handover_loses_no_call_over_ipv6() {
+fn handover_loses_no_inner_ipv6_packet() {
     let mut world = served();
     let lost = |world: &mut World| {
         let now = world.now();

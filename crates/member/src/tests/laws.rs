@@ -1,11 +1,11 @@
-//! The laws under everything that may go wrong.
+//! The safety invariants under partitions, suspensions, restarts and replays.
 
 use super::*;
 use crate::testing::Random;
 use holdfast_packet::Side;
 
 #[test]
-fn an_owner_cut_off_falls_silent_before_another_speaks() {
+fn partitioned_owner_stops_sending_before_its_successor_starts() {
     for seed in seeds(5) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         world.run_for_ms(200 + seed * 7);
@@ -21,7 +21,7 @@ fn an_owner_cut_off_falls_silent_before_another_speaks() {
 }
 
 #[test]
-fn a_frozen_owner_wakes_up_silent() {
+fn suspended_owner_sends_nothing_without_a_lease_after_resuming() {
     for frozen_ms in [30, 45, 60, 500, 20_000] {
         let mut world = connected(Setup { seed: frozen_ms, ..Setup::default() });
         world.run_for_ms(300);
@@ -38,7 +38,7 @@ fn a_frozen_owner_wakes_up_silent() {
 }
 
 #[test]
-fn a_stalled_controller_silences_its_workers() {
+fn workers_stop_sending_when_their_controller_stalls() {
     let mut world = connected(Setup::default());
     world.run_for_ms(300);
     let stalled = owner(&world);
@@ -52,7 +52,7 @@ fn a_stalled_controller_silences_its_workers() {
 }
 
 #[test]
-fn one_way_cuts_never_make_two_owners() {
+fn one_way_partitions_never_cause_split_brain() {
     for seed in seeds(6) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         let mut random = Random::new(seed);
@@ -77,7 +77,7 @@ fn one_way_cuts_never_make_two_owners() {
 }
 
 #[test]
-fn chaos_breaks_no_law() {
+fn random_faults_violate_no_invariant() {
     for seed in seeds(6) {
         let mut world = connected(Setup {
             seed,
@@ -111,7 +111,7 @@ fn chaos_breaks_no_law() {
 }
 
 #[test]
-fn nothing_replayed_passes_not_even_at_a_successor() {
+fn replays_are_dropped_before_and_after_failover() {
     let mut world = connected(Setup { policy: TakeoverPolicy::Strict, ..Setup::default() });
     world.run_for_ms(300);
     world.replay_everything();
@@ -131,7 +131,7 @@ fn nothing_replayed_passes_not_even_at_a_successor() {
 }
 
 #[test]
-fn what_cannot_be_committed_is_not_sent() {
+fn ike_response_is_not_sent_unless_it_is_committed() {
     for seed in seeds(5) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         world.run_for_ms(100 + seed);

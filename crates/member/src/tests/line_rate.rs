@@ -1,4 +1,5 @@
-//! Replication does not cost packets: a fast tunnel loses nothing while it waits for sequence number grants.
+//! Replication does not cost packets: a fast tunnel loses nothing while it waits for sequence
+//! number grants.
 
 use super::*;
 use crate::testing::DiskHealth;
@@ -30,7 +31,8 @@ fn idle_tunnel(setup: Setup, sync_us: u64) -> World {
     world
 }
 
-/// Has the peer send one packet per `interval_us`, or nothing, and lets `ms` pass.
+/// Makes the peer send one packet per `interval_us`, or nothing, and advances the simulation by
+/// `ms`.
 fn send(world: &mut World, interval_us: Option<u64>, ms: u64) {
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, interval_us);
@@ -53,7 +55,8 @@ fn losses(world: &mut World, scenario: impl FnOnce(&mut World)) -> Losses {
     assert!(answered >= 1_000, "only {answered} requests were answered");
     let mut lost = drops(world);
     lost.iter_mut().for_each(|(reason, count)| *count -= before[reason]);
-    // Standbys drop the broadcasts that they hear. A packet of the tunnel would also count as unanswered.
+    // Standbys drop the broadcasts that they hear. A packet of the tunnel would also count as
+    // unanswered.
     lost.remove(DropReason::NotOwner.name());
     lost.insert("unanswered", world.peers()[0].unanswered_since(start));
     lost.retain(|_, count| *count > 0);
@@ -131,7 +134,8 @@ fn a_switchover_under_load_loses_no_packet() {
     });
 }
 
-/// A horizon that lies further ahead would leave a larger ambiguous zone, and so prolong the outage.
+/// A horizon that lies further ahead would leave a larger ambiguous zone, and so prolong the
+/// outage.
 #[test]
 fn the_outage_after_a_crash_under_load_stays_short() {
     let outage_ms = |sync_us, after_ms| {

@@ -1,4 +1,4 @@
-//! Lists of more than one page.
+//! Pagination of SA, store and flow lists.
 
 use super::*;
 use crate::{FlowQuery, Input, Member, Output, SaQuery, limits};
@@ -16,20 +16,20 @@ fn answer(member: &mut Member, request: OperatorRequest) -> OperatorReply {
     replies.last().expect("an answer")
 }
 
-/// Two members of which each lacks a third of the SAs: asked in turns, they are one whose SAs come and go
-/// between two pages.
+/// Returns two members that each lack a different third of the SAs. Querying them alternately
+/// simulates one member whose SAs change between pages.
 fn restless() -> [Member; 2] {
     [0, 1].map(|lacking| scale::member_of((0..SAS).filter(move |number| number % 3 != lacking)))
 }
 
-/// Of the numbers listed those that no member lacks, which must be all of them, each once.
+/// Asserts that each SA that both members have is listed exactly once.
 fn assert_steady_ones_are_there_once(listed: impl Iterator<Item = u32>) {
     let steady: Vec<u32> = listed.filter(|number| number % 3 == 2).collect();
     assert_eq!(steady, (2..SAS).step_by(3).collect::<Vec<_>>());
 }
 
 #[test]
-fn sas_that_stay_are_listed_once_whatever_comes_and_goes_between_two_pages() {
+fn sa_list_shows_stable_sas_once_although_others_change_between_pages() {
     let mut members = restless();
     let (mut ike_sas, mut child_sas, mut next) = (Vec::new(), Vec::new(), Some(SaQuery::ALL));
     for turn in 0.. {
@@ -47,7 +47,7 @@ fn sas_that_stay_are_listed_once_whatever_comes_and_goes_between_two_pages() {
 }
 
 #[test]
-fn so_are_the_records_of_the_store() {
+fn store_list_shows_stable_records_once_although_others_change_between_pages() {
     let mut members = restless();
     let (mut listed, mut next) = (Vec::new(), Some(SaQuery::ALL));
     for turn in 0.. {
@@ -68,7 +68,7 @@ fn so_are_the_records_of_the_store() {
 }
 
 #[test]
-fn a_limit_counts_over_all_pages() {
+fn store_list_limit_applies_across_pages() {
     let mut member = scale::member_of(0..SAS);
     let limit = limits::SA_LIST_MAX + 5;
     let request = |query| OperatorRequest::StoreList { address: None, query };
@@ -79,7 +79,7 @@ fn a_limit_counts_over_all_pages() {
     assert_eq!((page.records.len(), page.truncated, page.next), (10, true, None));
 }
 
-/// Every connection from a place on, page after page.
+/// Returns every flow from the position `from` onward, across all pages.
 fn connections(world: &mut World, from: FlowQuery) -> Vec<(u32, Flow)> {
     let first = owner(world);
     let (mut listed, mut next) = (Vec::new(), Some(from));
@@ -94,7 +94,7 @@ fn connections(world: &mut World, from: FlowQuery) -> Vec<(u32, Flow)> {
 }
 
 #[test]
-fn a_limit_hides_connections_and_not_how_many_there_are() {
+fn flow_list_with_a_limit_still_reports_the_total() {
     let mut world = connected(Setup { workers: 2, peers: 6, ..Setup::default() });
     world.run_for_ms(500);
     let (first, all) = (owner(&world), connections(&mut world, FlowQuery::ALL).len());
@@ -108,7 +108,7 @@ fn a_limit_hides_connections_and_not_how_many_there_are() {
 }
 
 #[test]
-fn connections_of_all_workers_are_listed_each_once_from_any_place_on() {
+fn flow_list_shows_each_flow_once_and_can_start_at_any_worker() {
     let mut world = connected(Setup { workers: 2, peers: 6, ..Setup::default() });
     world.run_for_ms(500);
     let all = connections(&mut world, FlowQuery::ALL);

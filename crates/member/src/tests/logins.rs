@@ -1,10 +1,11 @@
-//! Peers that log in while the owner dies, and clients that rekey their SAs alone.
+//! Logins that are interrupted by a failover, and clients that refuse rekeys by the cluster.
 
 use super::*;
 use crate::testing::Login;
 use holdfast_ike::testing::Stubborn;
 
-/// A peer that is about to log in, calls as soon as it can, and gives a login up after two seconds if it `persists`.
+/// Returns a simulation whose peer has begun to log in and sends traffic as soon as it can. With
+/// `persists`, the peer restarts a stalled login after two seconds.
 fn arriving(login: Login, seed: u64, persists: bool) -> World {
     let mut world = world(Setup { seed, logins: vec![login], ..Setup::default() });
     world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
@@ -18,7 +19,7 @@ fn arriving(login: Login, seed: u64, persists: bool) -> World {
     world
 }
 
-/// How many messages a login takes that nothing disturbs.
+/// Returns the number of IKE messages in an undisturbed login.
 fn messages(login: Login) -> u64 {
     let mut world = arriving(login, 1, false);
     world.run_until(PATIENCE_MS, |world| world.peers()[0].is_connected()).expect("a tunnel");
@@ -26,7 +27,8 @@ fn messages(login: Login) -> u64 {
     world.peers()[0].ike_messages()
 }
 
-/// The owner dies behind message number `after`; the peer is answered within ten seconds.
+/// Kills the owner after IKE message number `after`, and asserts that the peer is served within ten
+/// seconds.
 fn interrupt(login: Login, after: u64, persists: bool) {
     let mut world = arriving(login, 100 + after, persists);
     let is_there = |world: &World| world.peers()[0].ike_messages() >= after;
@@ -49,9 +51,10 @@ fn a_login_that_is_interrupted_at_any_message_succeeds_within_ten_seconds() {
     }
 }
 
-/// Its state is in the log from the first answer to IKE_AUTH on, so that nobody has to begin anew.
+/// The login state is replicated from the first IKE_AUTH response onward, so the peer need not
+/// start again.
 #[test]
-fn a_user_who_only_repeats_a_request_logs_in_all_the_same() {
+fn eap_login_survives_failover_with_only_a_retransmission() {
     let all = messages(Login::Password);
     assert!(all >= 10, "{all} messages");
     for after in 4..=all {
@@ -71,7 +74,7 @@ fn a_client_that_refuses_rekeys_keeps_its_sa_through_a_takeover() {
         takeover_ms(&mut world, first);
         let now = world.now();
         world.peers_mut()[0].set_traffic(now, Some(500_000));
-        // Until nobody repeats a rekey any more.
+        // Wait until all retransmissions of the rekey request have ended.
         world.run_for_ms(400_000);
         let late = world.now();
         world.run_for_ms(2_000);

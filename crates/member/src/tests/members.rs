@@ -1,4 +1,4 @@
-//! Members change and disks fail while a peer's traffic goes on.
+//! Membership changes and disk failures while a peer sends traffic.
 
 use super::{ask, assert_lawful, connected, owner, seeds, takeover_ms};
 use crate::testing::{Life, Setup};
@@ -10,13 +10,13 @@ fn others(owner: MemberId) -> Vec<MemberId> {
 }
 
 #[test]
-fn an_owner_whose_disk_fails_hands_over_and_ends_with_the_reason() {
+fn owner_with_a_failed_disk_hands_over_logs_the_reason_and_exits() {
     for seed in seeds(20) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         let before = owner(&world);
         world.fail_disk(before);
         let took_ms = takeover_ms(&mut world, before);
-        // Faster than any election: it is a handover.
+        // This is a handover, so it is faster than an election.
         assert!(took_ms <= 25, "seed {seed}: {took_ms} ms");
         world.run_for_ms(1_500);
         let node = world.node(before).unwrap();
@@ -30,7 +30,7 @@ fn an_owner_whose_disk_fails_hands_over_and_ends_with_the_reason() {
 }
 
 #[test]
-fn a_follower_whose_disk_fails_acknowledges_nothing_and_ends_and_nobody_notices() {
+fn follower_with_a_failed_disk_exits_without_affecting_traffic() {
     for seed in seeds(20) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         let before = owner(&world);
@@ -46,7 +46,7 @@ fn a_follower_whose_disk_fails_acknowledges_nothing_and_ends_and_nobody_notices(
 }
 
 #[test]
-fn an_owner_whose_disk_fails_with_nobody_left_falls_silent() {
+fn owner_with_a_failed_disk_exits_even_without_a_successor() {
     let mut world = connected(Setup::default());
     let before = owner(&world);
     others(before).into_iter().for_each(|id| world.kill(id));
@@ -66,7 +66,7 @@ fn change(add: Option<u64>, remove: Option<u64>) -> OperatorRequest {
 }
 
 #[test]
-fn the_operator_removes_a_member_and_sees_how_far_it_is() {
+fn removed_member_shows_as_retired_and_its_id_cannot_be_reused() {
     let mut world = connected(Setup::default());
     let before = owner(&world);
     world.run_for_ms(200);
@@ -92,7 +92,7 @@ fn the_operator_removes_a_member_and_sees_how_far_it_is() {
 }
 
 #[test]
-fn an_upgrade_ends_by_the_operators_word_where_that_is_wanted() {
+fn manual_upgrade_raises_the_feature_level_only_on_finalize() {
     let mut world = connected(Setup { level_max: level::CONTINUITY, ..Setup::default() });
     let finalize = OperatorRequest::Finalize;
     let before = owner(&world);
@@ -122,7 +122,7 @@ fn an_upgrade_ends_by_the_operators_word_where_that_is_wanted() {
 }
 
 #[test]
-fn a_member_that_is_waited_for_shows_in_the_status_and_can_be_given_up() {
+fn pending_member_replacement_shows_in_status_and_can_be_cancelled() {
     let mut world = connected(Setup::default());
     let before = owner(&world);
     world.run_for_ms(200);
@@ -148,7 +148,7 @@ fn a_member_that_is_waited_for_shows_in_the_status_and_can_be_given_up() {
 }
 
 #[test]
-fn an_owner_that_leaves_hands_the_traffic_over_first() {
+fn owner_hands_over_before_it_is_removed_from_the_cluster() {
     for seed in seeds(10) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         let before = owner(&world);
@@ -172,12 +172,12 @@ fn an_owner_that_leaves_hands_the_traffic_over_first() {
 }
 
 #[test]
-fn a_forced_survivor_repeats_no_number() {
+fn forced_quorum_drops_all_sas_and_reuses_no_sequence_number() {
     for seed in seeds(20) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         let before = owner(&world);
         let survivor = others(before)[0];
-        // The survivor misses what the two others grant and use.
+        // The survivor misses the sequence numbers that the other two members grant and use.
         world.isolate(survivor);
         world.run_for_ms(2_000);
         let behind = world.node(survivor).unwrap().member().state().applied();
@@ -190,7 +190,7 @@ fn a_forced_survivor_repeats_no_number() {
         let state = world.node(survivor).unwrap().member().state();
         assert_eq!((state.children().len(), state.ike_sas().len()), (0, 0), "seed {seed}");
         assert_eq!(state.membership().generation(), 1);
-        // The peer goes on with its SA for a while, and is answered nothing.
+        // The peer keeps using its SA for a while and gets no replies.
         world.run_for_ms(500);
         assert_lawful(&mut world);
     }

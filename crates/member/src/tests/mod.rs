@@ -1,4 +1,5 @@
-//! A cluster in virtual time: what the three laws and the takeover promise.
+//! Tests of the invariants and the failover guarantees on a simulated cluster, and their shared
+//! helpers.
 
 mod accounts;
 mod addresses;
@@ -48,34 +49,36 @@ use crate::{MemberEvent, OperatorReply, OperatorRequest, StatusReply};
 use holdfast_cluster::MemberId;
 use holdfast_ike::TakeoverPolicy;
 
-/// The time after which anything that is to happen has happened.
+/// The default timeout for waits, in virtual time.
 const PATIENCE_MS: u64 = 10_000;
 
-/// Whether `scripts/test long` runs: every seed and moment, where a change is tried with some of them.
+/// Returns whether `scripts/test long` is running. It tries all seeds and timings, while a normal
+/// run tries a sample.
 fn is_long() -> bool {
     std::env::var_os("HOLDFAST_LONG").is_some()
 }
 
-/// The first seeds: `many` by `scripts/test long`, a fourth of them on every change, and as many as
-/// `HOLDFAST_SEEDS` says if it is set.
+/// Returns the seeds to run: `many` under `scripts/test long` and a quarter of that otherwise.
+/// `HOLDFAST_SEEDS` overrides the count.
 fn seeds(many: u64) -> std::ops::RangeInclusive<u64> {
     let wanted = std::env::var("HOLDFAST_SEEDS").ok().and_then(|text| text.parse().ok());
     let usual = if is_long() { many } else { many.div_ceil(4).max(2) };
     1..=wanted.unwrap_or(usual)
 }
 
-/// Moments from 0 to below `end_us`: `step_us` apart by `scripts/test long`, and three times as far on every change.
+/// Returns time offsets below `end_us`. They are `step_us` apart under `scripts/test long`, and
+/// three times as far apart otherwise.
 fn moments(end_us: u64, step_us: usize) -> std::iter::StepBy<std::ops::Range<u64>> {
     (0..end_us).step_by(if is_long() { step_us } else { 3 * step_us })
 }
 
-/// A world whose seed is printed should the test fail.
+/// Creates a simulation and prints its seed, which is shown if the test fails.
 fn world(setup: Setup) -> World {
     println!("seed {}: {setup:?}", setup.seed);
     World::new(setup).unwrap()
 }
 
-/// A world with an owner, all targets up, and a peer whose calls are answered.
+/// Returns a simulation with an owner and with connected peers whose requests are answered.
 fn connected(setup: Setup) -> World {
     connect(world(setup))
 }
@@ -95,7 +98,8 @@ fn connect(mut world: World) -> World {
     world
 }
 
-/// Returns the next deadline of a member that a test drives by hand from second 1 on, and bounds the test's waits.
+/// Returns the next deadline of a member that a test drives by hand from second 1 on, and bounds
+/// the test's waits.
 fn next_moment(member: &crate::Member, now: holdfast_packet::Nanos) -> holdfast_packet::Nanos {
     assert!(now.ms() < 6 * PATIENCE_MS, "the test still waits at {now:?}");
     member.next_deadline().unwrap().max(now)
@@ -105,7 +109,8 @@ fn owner(world: &World) -> MemberId {
     world.owner().expect("an owner")
 }
 
-/// The time until another member than `before` answers the peer, in milliseconds.
+/// Waits until an owner other than `before` serves the first peer, and returns the elapsed
+/// milliseconds.
 fn takeover_ms(world: &mut World, before: MemberId) -> u64 {
     let start = world.now();
     world
@@ -117,8 +122,8 @@ fn takeover_ms(world: &mut World, before: MemberId) -> u64 {
     world.now().ms_since(start)
 }
 
-/// The owner dies; its peer is answered again after 60 ms at most, and two seconds later has not been silent for
-/// longer.
+/// Kills the owner, and asserts that the first peer is answered within 60 ms and sees no longer gap
+/// in the next two seconds.
 fn succeed_in_time(world: &mut World) {
     let (first, killed) = (owner(world), world.now());
     world.kill(first);
@@ -147,7 +152,7 @@ fn status(world: &mut World, member: MemberId) -> StatusReply {
     }
 }
 
-/// What a member says is wrong, each with what to do about it.
+/// Returns the problems in a member's status, each with its recommended action.
 fn problems(world: &mut World, member: MemberId) -> Vec<(String, String)> {
     let problems = status(world, member).problems.into_iter();
     problems.map(|problem| (problem.what, problem.next_action)).collect()
@@ -157,7 +162,7 @@ fn count(world: &World, wanted: impl Fn(&MemberEvent) -> bool) -> usize {
     world.nodes().flat_map(|(_, node)| node.events()).filter(|(_, event)| wanted(event)).count()
 }
 
-/// No law was broken; prints what happened otherwise.
+/// Asserts that no invariant was violated. Prints all events on failure.
 fn assert_lawful(world: &mut World) {
     let violations = world.verdict();
     if !violations.is_empty() {

@@ -1,8 +1,8 @@
-//! A NAT gives peers other ports while they send nothing but ESP.
+//! A NAT changes a peer's ports while the peer sends only ESP.
 
 use super::*;
 
-/// With a peer behind a NAT, whose calls are answered.
+/// Returns a simulation whose peer is behind a NAT and has had one second of steady traffic.
 fn served(setup: Setup) -> World {
     let mut world = connected(Setup { nat: true, ..setup });
     let now = world.now();
@@ -11,7 +11,7 @@ fn served(setup: Setup) -> World {
     world
 }
 
-/// The time until a call is answered that is made from now on, in milliseconds.
+/// Waits for a reply to a request sent from now on, and returns the elapsed milliseconds.
 fn answered_ms(world: &mut World) -> u64 {
     let start = world.now();
     let answered = |world: &World| world.peers()[0].first_answer_since(start).is_some();
@@ -24,7 +24,7 @@ fn followed(world: &World) -> usize {
 }
 
 #[test]
-fn a_peer_is_answered_at_its_new_place_by_its_owner_and_the_next() {
+fn nat_port_change_is_followed_by_the_owner_and_survives_failover() {
     for outside_v6 in [false, true] {
         let mut world = served(Setup { outside_v6, ..Setup::default() });
         world.peers_mut()[0].remap();
@@ -40,7 +40,7 @@ fn a_peer_is_answered_at_its_new_place_by_its_owner_and_the_next() {
 }
 
 #[test]
-fn a_peer_that_moves_while_its_owner_dies_is_followed_by_the_next() {
+fn nat_port_change_during_failover_is_followed_by_the_successor() {
     let mut world = served(Setup::default());
     let first = owner(&world);
     world.kill(first);

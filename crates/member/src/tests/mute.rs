@@ -1,4 +1,4 @@
-//! Members whose ports have a link and reach nobody.
+//! Members whose ports have a link but pass no traffic.
 
 use super::*;
 use holdfast_packet::Side;
@@ -8,11 +8,11 @@ const TWO: MemberId = MemberId(2);
 const THREE: MemberId = MemberId(3);
 
 #[test]
-fn a_member_that_hears_nobody_where_its_link_is_up_is_not_ready_and_stands_last() {
+fn standby_with_link_but_no_probe_replies_is_not_ready_and_is_elected_last() {
     for seed in seeds(5) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         assert_eq!(owner(&world), ONE);
-        // The switch forwards half a minute after the port came up.
+        // A switch may start forwarding only half a minute after the port comes up.
         world.kill(TWO);
         world.set_forwarding(TWO, Side::Inside, false);
         world.run_for_ms(100);
@@ -35,7 +35,7 @@ fn a_member_that_hears_nobody_where_its_link_is_up_is_not_ready_and_stands_last(
 }
 
 #[test]
-fn where_the_owner_hears_nobody_either_a_standby_is_not_blamed() {
+fn standbys_stay_ready_if_no_target_answers_the_owner_either() {
     let mut world = world(Setup::default());
     (0..3).for_each(|number| world.target_mut(number).unwrap().on = false);
     world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");

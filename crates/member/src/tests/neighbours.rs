@@ -1,12 +1,12 @@
-//! How members find out where targets are, and what that does to the targets.
+//! Resolution of the targets' MAC addresses, and its effects on the targets.
 
 use super::*;
 use holdfast_packet::MacAddr;
 
 const OTHER: MacAddr = MacAddr([2, 0, 0, 9, 9, 9]);
 
-/// Starts a target anew, which makes sure of its address first: three questions a second apart and two
-/// seconds of silence behind them.
+/// Boots a target with address conflict detection: three ARP probes one second apart, followed by
+/// two seconds of silence.
 fn start_target(world: &mut World, number: usize) {
     let target = world.target_mut(number).expect("a target");
     (target.on, target.is_probing) = (true, true);
@@ -19,10 +19,10 @@ fn start_target(world: &mut World, number: usize) {
 }
 
 #[test]
-fn a_target_that_makes_sure_of_its_address_is_not_told_that_it_is_taken() {
+fn members_do_not_trigger_a_targets_address_conflict_detection() {
     for seed in seeds(5) {
         let mut world = connected(Setup { seed, ..Setup::default() });
-        // After a long time, and with hardly a break, as when its link comes back.
+        // Test both long outages and short outages such as a link flap.
         for (number, off_ms) in [(0, 20_000), (1, 300), (2, 1_700)] {
             world.target_mut(number).expect("a target").on = false;
             world.run_for_ms(off_ms);
@@ -39,7 +39,7 @@ fn a_target_that_makes_sure_of_its_address_is_not_told_that_it_is_taken() {
 }
 
 #[test]
-fn a_standby_knows_from_the_owner_who_is_up_and_sends_at_once_when_it_takes_over() {
+fn standby_learns_target_states_from_the_owner_and_forwards_at_once_on_failover() {
     let mut world = connected(Setup::default());
     let standby = MemberId(2);
     world.target_mut(0).expect("a target").on = false;
@@ -51,7 +51,7 @@ fn a_standby_knows_from_the_owner_who_is_up_and_sends_at_once_when_it_takes_over
     world.target_mut(0).expect("a target").on = true;
     world.run_for_ms(1_500);
     assert_eq!(up(&mut world), [true; 3]);
-    // Also one that has only just started.
+    // A standby that has just started also learns the targets' states.
     world.kill(standby);
     world.run_for_ms(100);
     world.restart(standby, false).unwrap();

@@ -1,10 +1,10 @@
-//! What an operator sees and does.
+//! Operator commands and status output.
 
 use super::*;
 use crate::{FlowQuery, MemberRole, RefusedKind, SaQuery};
 
 #[test]
-fn a_handover_loses_next_to_nothing() {
+fn handover_interrupts_traffic_for_at_most_20_ms() {
     let mut world = connected(Setup::default());
     world.run_for_ms(1_000);
     let before = owner(&world);
@@ -36,7 +36,7 @@ fn a_handover_back_and_forth_keeps_the_tunnel() {
 }
 
 #[test]
-fn a_handover_to_nobody_is_refused_with_advice() {
+fn handover_to_a_dead_member_or_requested_on_a_standby_is_refused() {
     let mut world = connected(Setup::default());
     let before = owner(&world);
     let others: Vec<MemberId> =
@@ -60,7 +60,7 @@ fn a_handover_that_fails_leaves_an_owner() {
     world.run_for_ms(200);
     let before = owner(&world);
     let to = MemberId(if before == MemberId(3) { 1 } else { 3 });
-    // It can be heard, but hears nothing: it will never campaign.
+    // The successor can send but receives nothing, so it never starts an election.
     for id in 1..=3 {
         world.cut(MemberId(id), to);
     }
@@ -73,7 +73,7 @@ fn a_handover_that_fails_leaves_an_owner() {
 }
 
 #[test]
-fn a_drained_target_gets_no_new_connections_on_any_owner() {
+fn drained_target_gets_no_new_flows_after_failover() {
     let mut world = connected(Setup { targets: 2, ..Setup::default() });
     let first = owner(&world);
     let request = OperatorRequest::TargetSet { name: "t1".into(), draining: true };
@@ -107,7 +107,7 @@ fn log_events_name_a_target_by_its_configured_name() {
 }
 
 #[test]
-fn status_tells_who_owns_what_is_ready_and_what_to_do() {
+fn status_reports_the_owner_readiness_and_next_actions() {
     let mut world = connected(Setup::default());
     world.run_for_ms(500);
     let first = owner(&world);

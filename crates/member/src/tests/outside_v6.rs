@@ -8,7 +8,7 @@ fn setup() -> Setup {
     Setup { outside_v6: true, ..Setup::default() }
 }
 
-/// With a peer whose calls are answered.
+/// Returns a simulation whose peer has had one second of steady traffic.
 fn served(setup: Setup) -> World {
     let mut world = connect(world(setup));
     let now = world.now();
@@ -18,7 +18,7 @@ fn served(setup: Setup) -> World {
 }
 
 #[test]
-fn the_same_sa_goes_on_over_ipv6_after_the_owner_dies() {
+fn ipv6_tunnel_survives_failover() {
     for (ipv6, transport) in [(false, false), (true, false), (true, true)] {
         let mut world = served(Setup { ipv6, transport, ..setup() });
         let sa = world.peers()[0].sending();
@@ -31,7 +31,7 @@ fn the_same_sa_goes_on_over_ipv6_after_the_owner_dies() {
 }
 
 #[test]
-fn a_path_that_is_too_narrow_is_remembered() {
+fn icmpv6_packet_too_big_sets_the_path_mtu() {
     let mut world = served(setup());
     let owner = owner(&world);
     let child = world.node(owner).expect("it runs").member().state().children().next().cloned();
@@ -50,9 +50,10 @@ fn a_path_that_is_too_narrow_is_remembered() {
     assert_eq!(member.networks.path_mtus().get(&parameters.remote), Some(&1_300));
 }
 
-/// SAs that some member could not read are not offered, or not yet.
+/// The cluster does not negotiate a kind of SA until every member is known to be able to read its
+/// record.
 #[test]
-fn while_a_member_was_never_seen_peers_get_what_it_could_read_too() {
+fn transport_mode_falls_back_to_tunnel_mode_until_every_member_was_seen() {
     let mut world = world(Setup { transport: true, ..Setup::default() });
     let absent = MemberId(3);
     world.kill(absent);
@@ -73,7 +74,7 @@ fn while_a_member_was_never_seen_peers_get_what_it_could_read_too() {
 }
 
 #[test]
-fn over_ipv6_peers_wait_until_every_member_was_seen() {
+fn ipv6_peers_cannot_connect_until_every_member_was_seen() {
     let mut world = world(setup());
     world.kill(MemberId(3));
     world.run_for_ms(500);

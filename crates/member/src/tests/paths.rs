@@ -1,4 +1,4 @@
-//! Narrow paths: who is believed, and for how long.
+//! Path MTU discovery: which ICMP errors are accepted, and how long they are remembered.
 
 use super::*;
 use crate::MemberEvent;
@@ -8,7 +8,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 const ROUTER: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 
-/// A report that a packet of this SPI from the common address to `peer` did not fit.
+/// Builds an ICMP Fragmentation Needed error that quotes an ESP packet with this SPI from `common`
+/// to `peer`.
 fn report(common: Ipv4Addr, peer: Ipv4Addr, spi: u32, mtu: u16) -> Vec<u8> {
     let esp = [spi.to_be_bytes(), [0; 4]].concat();
     let quoted = frame::ipv4_packet(&ipv4::Repr::new(common, peer, ipv4::PROTOCOL_ESP, 0), &esp);
@@ -17,8 +18,8 @@ fn report(common: Ipv4Addr, peer: Ipv4Addr, spi: u32, mtu: u16) -> Vec<u8> {
 }
 
 #[test]
-fn a_router_is_believed_that_quotes_a_packet_of_ours() {
-    // Alone, as ten minutes pass.
+fn path_mtu_is_learned_only_from_icmp_that_quotes_our_esp_and_later_expires() {
+    // A single member keeps ten minutes of virtual time cheap.
     let mut world = connected(Setup { peers: 2, members: 1, ..Setup::default() });
     world.run_for_ms(500);
     let first = owner(&world);
@@ -42,7 +43,7 @@ fn a_router_is_believed_that_quotes_a_packet_of_ours() {
     world.router_says(0, &report(common, peer, spi, 1400));
     world.run_for_ms(50);
     assert_eq!(paths(&world), std::collections::BTreeMap::from([(peer.into(), 1400)]));
-    // Nobody has to talk meanwhile.
+    // No traffic is needed while the entry expires.
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, None));
     world.run_for_ms(limits::PATH_MEMORY_MS);

@@ -1,10 +1,10 @@
-//! Peers with several Child SAs for the same traffic, each on a worker of its own (RFC 9611).
+//! Peers with several Child SAs for the same traffic, each on its own worker (RFC 9611).
 
 use super::*;
 use crate::{FlowName, FlowQuery, OperatorReply, OperatorRequest};
 use holdfast_datapath::Metric;
 
-/// A peer with a pair of SAs on each of two workers.
+/// Returns a simulation whose peer has one Child SA on each of two workers.
 fn with_two_pairs(seed: u64) -> World {
     let setup = Setup { seed, workers: 2, per_worker: true, ..Setup::default() };
     let mut world = connected(setup);
@@ -14,13 +14,14 @@ fn with_two_pairs(seed: u64) -> World {
     world
 }
 
-/// What each worker of `member` has sealed.
+/// Returns the number of packets that each worker of `member` has encrypted.
 fn sealed(world: &World, member: MemberId) -> Vec<u64> {
     let node = world.node(member).expect("a member that runs");
     node.counters().map(|counters| counters.metric(Metric::Sealed)).collect()
 }
 
-/// In this world everything arrives at the first worker, and nothing is handed over to the other one.
+/// Asserts that only the first worker encrypts. All frames arrive at that worker, so it must not
+/// hand any off.
 fn assert_first_alone_seals(world: &mut World) {
     let member = owner(world);
     let before = sealed(world, member);
@@ -30,7 +31,7 @@ fn assert_first_alone_seals(world: &mut World) {
 }
 
 #[test]
-fn a_worker_seals_with_its_own_sa_before_and_after_a_takeover() {
+fn worker_encrypts_with_its_own_sa_before_and_after_failover() {
     for seed in seeds(4) {
         let mut world = with_two_pairs(seed);
         assert_first_alone_seals(&mut world);
@@ -43,9 +44,9 @@ fn a_worker_seals_with_its_own_sa_before_and_after_a_takeover() {
     }
 }
 
-/// The policy names one SA of several, and the peer may use another.
+/// The policy lookup finds one of several SAs, but the peer may use another SA.
 #[test]
-fn a_flow_is_explained_by_the_worker_that_knows_it() {
+fn explain_is_answered_by_the_worker_that_tracks_the_flow() {
     for seed in seeds(4) {
         let mut world = with_two_pairs(seed);
         let member = owner(&world);

@@ -1,12 +1,13 @@
-//! Clients that send everything through the tunnel but packets for the common address: what they reach, and that it
-//! outlives an owner.
+//! Full-tunnel clients, which tunnel everything except packets to the common address, reach their
+//! destinations before and after a failover.
 
 use super::*;
 use crate::testing::{BEYOND, HOST, SERVICE};
 use holdfast_datapath::Metric;
 use std::net::Ipv4Addr;
 
-/// The peers' clients call this address for a while, and are answered all the time but for so long at most.
+/// Sends traffic to `address` for 300 ms, and asserts that no gap between replies exceeds
+/// `silence_max_ms`.
 fn call(world: &mut World, address: Ipv4Addr, silence_max_ms: u64) {
     world.peers_mut().iter_mut().for_each(|peer| peer.call(address));
     let start = world.now();
@@ -23,16 +24,16 @@ fn routed(world: &World) -> u64 {
 }
 
 #[test]
-fn phones_reach_a_service_a_host_inside_and_one_beyond_it_also_after_takeovers() {
+fn full_tunnel_clients_reach_service_inside_host_and_routed_host_across_failovers() {
     let mut world = connected(Setup { phones: true, peers: 2, ..Setup::default() });
     call(&mut world, SERVICE, 5);
     assert_eq!(routed(&world), 0, "targets serve that one");
-    // The first packet has its station asked for.
+    // The first packet triggers an ARP request for the next hop.
     for address in [HOST, BEYOND] {
         call(&mut world, address, 10);
     }
     assert!(routed(&world) >= 1_000, "{}", routed(&world));
-    // The owner tells the standbys where they are.
+    // The owner shares the learned MAC addresses with the standbys.
     world.run_for_ms(5_000);
     for address in [HOST, BEYOND, SERVICE] {
         world.peers_mut().iter_mut().for_each(|peer| peer.call(address));

@@ -1,4 +1,4 @@
-//! Which target has which connection: it is the same one for as long as the connection lives.
+//! Flow affinity: a flow stays on the same target for its lifetime.
 
 use super::*;
 use crate::testing::Life;
@@ -12,13 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 
-/// A connection by the client's address and port.
+/// A flow, identified by the client's address and port.
 type Client = (IpAddr, u16);
 
-/// Time in which each client has called from all its ports, more than once.
+/// The time in which each client sends from all its ports more than once.
 const ALL_PORTS_MS: u64 = 1_500;
 
-/// Two clients that call a hundred times a second each, and all their connections are placed.
+/// Returns a simulation with two clients that each send 100 requests per second, with all flows
+/// assigned to targets.
 fn calling(setup: Setup) -> World {
     let mut world = connected(Setup { peers: 2, ..setup });
     let now = world.now();
@@ -27,7 +28,7 @@ fn calling(setup: Setup) -> World {
     world
 }
 
-/// The target of every connection that the owner knows.
+/// Returns the target of every flow that the owner knows.
 fn placement(world: &mut World) -> BTreeMap<Client, String> {
     let owner = owner(world);
     let OperatorReply::FlowList(list) =
@@ -51,7 +52,7 @@ fn switch(world: &mut World, target: usize, on: bool) {
 }
 
 #[test]
-fn connections_wait_for_a_target_that_pauses_and_new_ones_avoid_it() {
+fn flows_stay_on_a_briefly_down_target_and_new_flows_avoid_it() {
     let mut world = calling(Setup::default());
     let before = placement(&mut world);
     assert!(before.len() == 128 && of_target(&before, "t1") > 20, "{before:?}");
@@ -75,7 +76,7 @@ fn connections_wait_for_a_target_that_pauses_and_new_ones_avoid_it() {
 }
 
 #[test]
-fn connections_of_a_target_that_stays_away_move_when_their_patience_ends() {
+fn flows_leave_a_down_target_after_the_grace_period() {
     let mut world = calling(Setup::default());
     let before = placement(&mut world);
     switch(&mut world, 0, false);
@@ -88,7 +89,7 @@ fn connections_of_a_target_that_stays_away_move_when_their_patience_ends() {
     assert!(before.iter().all(stayed), "the others' stay where they are");
 }
 
-/// A takeover by whoever is the next owner.
+/// Kills the owner and waits until the successor has seen every flow.
 fn take_over(world: &mut World) {
     let first = owner(world);
     world.kill(first);
@@ -97,7 +98,7 @@ fn take_over(world: &mut World) {
 }
 
 #[test]
-fn a_takeover_moves_no_connection_although_the_targets_have_changed() {
+fn failover_moves_no_flow_after_the_set_of_targets_changed() {
     let mut world = world(Setup { peers: 2, ..Setup::default() });
     switch(&mut world, 0, false);
     let mut world = connect(world);
@@ -111,7 +112,8 @@ fn a_takeover_moves_no_connection_although_the_targets_have_changed() {
     world.run_for_ms(2_000);
     take_over(&mut world);
     assert_eq!(placement(&mut world), before);
-    // So does the next one, from the word of a member that has it from another.
+    // The second failover also moves nothing, although the successor learned the placement
+    // second-hand.
     let dead: Vec<MemberId> =
         world.nodes().filter(|(_, node)| node.life() == Life::Dead).map(|(id, _)| id).collect();
     dead.into_iter().for_each(|id| world.restart(id, false).unwrap());
@@ -125,9 +127,10 @@ fn a_takeover_moves_no_connection_although_the_targets_have_changed() {
     assert_lawful(&mut world);
 }
 
-/// Its neighbours are asked for the targets as soon as it owns, and answer one after the other.
+/// The successor sends ARP requests for the targets as soon as it owns, and they reply one after
+/// another.
 #[test]
-fn a_successor_that_has_not_heard_the_targets_for_long_moves_no_connection() {
+fn failover_moves_no_flow_if_the_successor_had_lost_contact_with_the_targets() {
     let mut world = calling(Setup::default());
     world.run_for_ms(5_000);
     let before = placement(&mut world);
@@ -143,7 +146,7 @@ fn a_successor_that_has_not_heard_the_targets_for_long_moves_no_connection() {
 }
 
 #[test]
-fn a_takeover_moves_no_connection_of_a_drained_target_nor_of_a_silent_one() {
+fn failover_moves_no_flow_of_a_draining_or_unresponsive_target() {
     let mut world = calling(Setup::default());
     let before = placement(&mut world);
     let first = owner(&world);
@@ -167,8 +170,8 @@ fn set_check(world: &mut World, target: u64, serves: bool) {
 fn udp_flows_leave_a_target_whose_service_is_down_and_do_not_come_back() {
     let mut world = calling(Setup::default());
     let before = placement(&mut world);
-    // The check reports t1 as down, and holdfast-target reports t2. Only the owner gets these reports, as if the
-    // standbys had just started.
+    // The check reports t1 as down, and holdfast-target reports t2. Only the owner gets these
+    // reports, as if the standbys had just started.
     let first = owner(&world);
     world.target_says(first, TargetId(1), TargetEvent::Checked { serves: false });
     for second in 0..33 {
@@ -193,7 +196,7 @@ fn udp_flows_leave_a_target_whose_service_is_down_and_do_not_come_back() {
 }
 
 #[test]
-fn the_first_target_to_recover_does_not_get_the_flows_of_those_that_follow_soon() {
+fn first_target_to_recover_does_not_take_flows_of_targets_that_recover_soon_after() {
     let mut world = calling(Setup::default());
     let before = placement(&mut world);
     for target in 1..=3 {
@@ -264,7 +267,8 @@ fn fail_open_sends_new_flows_to_all_undrained_targets_while_every_check_fails() 
     let mut world = calling(Setup { shared_settings: true, ..Setup::default() });
     let first = owner(&world);
     ask(&mut world, first, OperatorRequest::TargetSet { name: "t3".to_owned(), draining: true });
-    // Returns the targets of the flows that a peer opens now, and whether the status says that the cluster fails open.
+    // Returns the targets of the flows that a peer opens now, and whether the status says that the
+    // cluster fails open.
     let open_flows = |world: &mut World| {
         world.run_for_ms(100);
         let known = placement(world);
@@ -292,7 +296,7 @@ fn fail_open_sends_new_flows_to_all_undrained_targets_while_every_check_fails() 
 
 const SITES: u8 = 8;
 
-/// The first peer calls as ever; the others have a network of 256 addresses each.
+/// Connects one ordinary peer and `SITES` peers that each have a /24 network.
 fn sites(setup: Setup) -> World {
     let mut world = world(Setup { peers: 1 + SITES, ..setup });
     for (site, peer) in (0..).zip(world.peers_mut()).skip(1) {
@@ -312,7 +316,8 @@ fn connect_all(world: &mut World) {
     assert!(world.peers().iter().all(Peer::is_connected));
 }
 
-/// These hosts of every site call for the first time; the targets that those of each site come to.
+/// Sends a first packet from these hosts of every site, and returns the set of targets that each
+/// site's hosts reach.
 fn targets_by_site(world: &mut World, hosts: Range<u8>) -> Vec<BTreeSet<String>> {
     let address = |site, host| Ipv4Addr::new(10, 77, site, host);
     for host in hosts.clone() {
@@ -330,7 +335,7 @@ fn targets_by_site(world: &mut World, hosts: Range<u8>) -> Vec<BTreeSet<String>>
 }
 
 #[test]
-fn all_addresses_of_one_identity_meet_at_one_target_also_with_new_sas_and_a_new_owner() {
+fn identity_affinity_keeps_a_site_on_one_target_across_reconnects_and_failover() {
     let mut world = sites(Setup { spread: Spread::Identity, ..Setup::default() });
     let first = targets_by_site(&mut world, 1..21);
     assert!(first.iter().all(|targets| targets.len() == 1), "{first:?}");
@@ -347,7 +352,7 @@ fn all_addresses_of_one_identity_meet_at_one_target_also_with_new_sas_and_a_new_
 }
 
 #[test]
-fn peers_that_are_connected_are_spread_by_identity_once_the_configuration_says_so() {
+fn enabling_identity_affinity_applies_to_connected_peers() {
     let mut world = sites(Setup { shared_settings: true, ..Setup::default() });
     world.run_until(PATIENCE_MS, |world| world.revision() == Some(1)).expect("a revision");
     let before = targets_by_site(&mut world, 1..21);

@@ -1,10 +1,11 @@
-//! What each policy does after a takeover, and how long flows stall.
+//! The behavior of each takeover policy after a failover, and how long flows stall.
 
 use super::*;
 use crate::SaQuery;
 use holdfast_ike::SyncSupport;
 
-/// A new owner after a takeover during which the peer was silent; its next number is ambiguous.
+/// Performs a failover while the peer is idle, so that its next sequence number is ambiguous. Also
+/// returns the previous owner.
 fn paused_takeover(setup: Setup) -> (World, MemberId) {
     let mut world = connected(setup);
     world.run_for_ms(200);
@@ -25,7 +26,7 @@ fn sync_setup(peer_sync: SyncSupport, esn: bool) -> Setup {
 }
 
 #[test]
-fn sync_has_the_peer_jump_over_the_ambiguous_zone_on_the_same_sa() {
+fn sync_policy_makes_the_peer_skip_the_ambiguous_zone_without_a_rekey() {
     for esn in [true, false] {
         let (mut world, _) = paused_takeover(sync_setup(SyncSupport::BOTH, esn));
         let (start, sa) = (world.now(), world.peers()[0].sending());
@@ -41,7 +42,7 @@ fn sync_has_the_peer_jump_over_the_ambiguous_zone_on_the_same_sa() {
 }
 
 #[test]
-fn sync_renews_where_the_peer_cannot() {
+fn sync_policy_rekeys_if_the_peer_lacks_replay_counter_sync() {
     let mids = SyncSupport { message_id: true, replay_counter: false };
     for peer_sync in [SyncSupport::NONE, mids] {
         let (mut world, _) = paused_takeover(sync_setup(peer_sync, true));
@@ -55,9 +56,10 @@ fn sync_renews_where_the_peer_cannot() {
     }
 }
 
-/// It shows at the first rekey only, and three owners in a row need one.
+/// The peer's DH group requirement appears only at the first rekey, and three owners in a row must
+/// rekey.
 #[test]
-fn a_peer_with_a_group_of_its_own_is_renewed_by_each_new_owner() {
+fn each_new_owner_rekeys_a_peer_that_requires_another_dh_group() {
     let mut world = connected(Setup { members: 5, ..Setup::default() });
     world.peers_mut()[0].insist_on("aes256gcm16-modp2048");
     for kill in 1..=3 {
@@ -78,7 +80,7 @@ fn a_peer_with_a_group_of_its_own_is_renewed_by_each_new_owner() {
 }
 
 #[test]
-fn sync_survives_a_chain_of_owners() {
+fn sync_policy_survives_repeated_failovers() {
     let setup = Setup { members: 5, ..sync_setup(SyncSupport::BOTH, true) };
     let (mut world, _) = paused_takeover(setup);
     for after_us in [300, 900, 2_000] {
@@ -98,7 +100,7 @@ fn sync_survives_a_chain_of_owners() {
 }
 
 #[test]
-fn a_new_owner_negotiates_anew_and_the_peer_keeps_talking() {
+fn reestablish_policy_replaces_the_ike_sa_while_traffic_continues() {
     let setup = Setup { policy: TakeoverPolicy::Reestablish, members: 5, ..Setup::default() };
     let mut world = connected(setup);
     for round in 0..2 {
@@ -128,7 +130,7 @@ fn records(world: &World) -> (Vec<holdfast_cluster::IkeSpi>, usize) {
 }
 
 #[test]
-fn an_owner_that_dies_negotiating_is_succeeded_by_one_that_ends_it() {
+fn reestablish_policy_completes_after_a_second_failover() {
     for after_us in moments(3_000, 250) {
         let policy = TakeoverPolicy::Reestablish;
         let mut world =
@@ -157,7 +159,7 @@ fn an_owner_that_dies_negotiating_is_succeeded_by_one_that_ends_it() {
 }
 
 #[test]
-fn strict_waits_and_says_who_is_in_the_ambiguous_zone() {
+fn strict_policy_does_not_rekey_and_reports_sas_in_the_ambiguous_zone() {
     let setup = Setup { policy: TakeoverPolicy::Strict, ..Setup::default() };
     let (mut world, _) = paused_takeover(setup);
     let now = world.now();
@@ -190,7 +192,8 @@ fn strict_waits_and_says_who_is_in_the_ambiguous_zone() {
     assert_lawful(&mut world);
 }
 
-/// How long a takeover lasts and how much longer nothing is answered, in milliseconds.
+/// Kills the owner. Returns the duration of the failover and the additional time without replies,
+/// in milliseconds.
 fn stall_ms(world: &mut World) -> (u64, u64) {
     let (start, first) = (world.now(), owner(world));
     world.kill(first);
@@ -203,7 +206,7 @@ fn stall_ms(world: &mut World) -> (u64, u64) {
     (outage_ms, silence_ms.saturating_sub(outage_ms))
 }
 
-/// Policies that are to keep a stall short.
+/// The policies that are expected to keep stalls short.
 const PROMPT: [(TakeoverPolicy, SyncSupport); 3] = [
     (TakeoverPolicy::Renew, SyncSupport::NONE),
     (TakeoverPolicy::Sync, SyncSupport::BOTH),
@@ -211,7 +214,7 @@ const PROMPT: [(TakeoverPolicy, SyncSupport); 3] = [
 ];
 
 #[test]
-fn a_tcp_connection_in_mid_transfer_stalls_300_ms_more_than_the_outage_at_most() {
+fn tcp_transfer_stalls_at_most_300_ms_beyond_the_failover() {
     for (policy, peer_sync) in PROMPT {
         let mut longest_ms = 0;
         for seed in seeds(12) {
@@ -229,7 +232,7 @@ fn a_tcp_connection_in_mid_transfer_stalls_300_ms_more_than_the_outage_at_most()
 }
 
 #[test]
-fn a_slow_flow_stalls_500_ms_more_than_the_outage_at_most() {
+fn slow_flow_stalls_at_most_500_ms_beyond_the_failover() {
     for (policy, peer_sync) in PROMPT {
         let mut longest_ms = 0;
         for seed in seeds(12) {

@@ -1,14 +1,16 @@
-//! Whether a successor is ready: who stands first, and who is told when there is none.
+//! Standby readiness: the order in which standbys take over, and the reports when no standby is
+//! ready.
 
 use super::*;
 use crate::ClusterStatusReply;
 use holdfast_packet::Side;
 use holdfast_replica::Timing;
 
-/// So many SAs that a member which starts needs an eighth of a second to make them ready.
+/// The number of SAs, chosen so that a starting member needs about 125 ms to prepare them.
 const STORED: u32 = 8_000;
 
-/// A world in which member 1 owns and member 2 has just come back: it follows and is not warm.
+/// Returns a simulation in which member 1 owns, and member 2 has just restarted and is still
+/// preparing its SAs.
 fn with_a_cold_member(setup: Setup) -> World {
     println!("seed {}: {setup:?}", setup.seed);
     let stored = scale::disk_with(STORED);
@@ -23,7 +25,7 @@ fn with_a_cold_member(setup: Setup) -> World {
 }
 
 #[test]
-fn a_member_whose_sas_are_not_ready_lets_a_ready_one_take_over() {
+fn failover_prefers_a_standby_whose_sas_are_prepared() {
     for seed in seeds(5) {
         let mut world = with_a_cold_member(Setup { seed, ..Setup::default() });
         world.kill(MemberId(1));
@@ -36,7 +38,7 @@ fn a_member_whose_sas_are_not_ready_lets_a_ready_one_take_over() {
 }
 
 #[test]
-fn members_tell_how_many_sas_they_have_yet_to_make_ready() {
+fn cluster_status_shows_each_members_unprepared_sas() {
     let mut world = with_a_cold_member(Setup::default());
     let left = |world: &mut World, asked: u64| {
         let all = cluster_status(world, MemberId(asked)).members;
@@ -51,7 +53,7 @@ fn members_tell_how_many_sas_they_have_yet_to_make_ready() {
 }
 
 #[test]
-fn once_it_is_ready_it_takes_over_first_again() {
+fn restarted_standby_regains_its_failover_priority_once_ready() {
     let mut world = with_a_cold_member(Setup::default());
     world.run_for_ms(500);
     world.kill(MemberId(1));
@@ -61,9 +63,9 @@ fn once_it_is_ready_it_takes_over_first_again() {
 }
 
 #[test]
-fn when_nobody_is_ready_one_that_is_not_takes_over_within_the_bound() {
+fn unprepared_standby_takes_over_in_bounded_time_if_no_standby_is_ready() {
     for seed in seeds(5) {
-        // The other two are it and a witness, which owns nothing.
+        // Only the unprepared member and a witness, which cannot own, remain.
         let mut world = with_a_cold_member(Setup { seed, witnesses: 1, ..Setup::default() });
         let killed = world.now();
         world.kill(MemberId(1));
@@ -72,7 +74,7 @@ fn when_nobody_is_ready_one_that_is_not_takes_over_within_the_bound() {
             .expect("better unprepared than nobody");
         let ms = world.now().ms_since(killed);
         println!("seed {seed}: owned after {ms} ms");
-        // A tick more than the election timeout, one place, and the commits.
+        // Allow the election timeout plus one tick, one stagger step, and the commits.
         let timing = Timing::DEFAULT;
         let ticks = timing.election_ticks + 1 + timing.stagger_ticks;
         assert!(ms <= ticks * timing.tick_ms + 10, "seed {seed}: {ms} ms");
@@ -92,7 +94,7 @@ fn alarms(world: &World) -> usize {
 }
 
 #[test]
-fn a_missing_successor_is_a_number_a_problem_and_one_line_of_the_log() {
+fn lack_of_a_ready_standby_shows_in_status_and_is_logged_once() {
     let mut world = connected(Setup::default());
     world.run_for_ms(1_500);
     let (first, before) = (owner(&world), alarms(&world));

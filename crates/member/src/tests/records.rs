@@ -1,11 +1,12 @@
-//! The common store after a takeover: obtained, carried on, cleared, and guarded against the past.
+//! The replicated SA store after a failover: records are adopted by the new owner and protected
+//! from previous owners.
 
 use super::*;
 use crate::{RecordReadiness, RefusedKind, SaQuery};
 use holdfast_cluster::{Owner, State};
 use holdfast_replica::Timing;
 
-/// Everything that cleans up by the clock has done so: liveness, retransmissions, renewals.
+/// The time after which all cleanup timers have fired: DPD, retransmissions and rekeys.
 const EVERY_CLEANUP_TIMER_MS: u64 = 600_000;
 
 fn state(world: &World, member: MemberId) -> &State {
@@ -21,7 +22,7 @@ fn standing_owners(state: &State) -> Vec<Owner> {
     owners
 }
 
-/// Waits until every record stands under the present owner, on every living member.
+/// Waits until the current owner has adopted every record, and returns that owner.
 fn current(world: &mut World) -> Owner {
     world
         .run_until(PATIENCE_MS, |world| {
@@ -42,7 +43,7 @@ fn hand_over(world: &mut World, to: MemberId) {
 }
 
 #[test]
-fn after_a_takeover_the_store_holds_the_new_owners_records_and_none_of_the_old_ones() {
+fn new_owner_adopts_every_record_after_failover() {
     let mut world = connected(Setup { peers: 5, ..Setup::default() });
     world.run_for_ms(500);
     let first = owner(&world);
@@ -65,7 +66,7 @@ fn after_a_takeover_the_store_holds_the_new_owners_records_and_none_of_the_old_o
 }
 
 #[test]
-fn what_was_carried_on_serves_the_next_successor_and_a_returned_first() {
+fn adopted_records_survive_repeated_failovers_and_restarts() {
     let mut world = connected(Setup { peers: 3, ..Setup::default() });
     let mut seen = Vec::new();
     for _ in 0..4 {
@@ -86,11 +87,12 @@ fn what_was_carried_on_serves_the_next_successor_and_a_returned_first() {
     assert_lawful(&mut world);
 }
 
-/// PI67701 of z/OS: a tunnel that could not be re-established on the backup was cleaned up half an
-/// hour later by a backup that was none any more, and live tunnels lost their records.
+/// Modeled on the z/OS bug PI67701: a tunnel could not be re-established on the backup node. Half
+/// an hour later, that node, no longer the backup, cleaned up and deleted the records of live
+/// tunnels.
 #[test]
-fn an_owner_of_the_past_with_an_unreachable_peer_deletes_no_record_of_the_present() {
-    // Patient members, as ten minutes pass.
+fn previous_owner_with_an_unreachable_peer_deletes_no_live_record() {
+    // Relaxed timing keeps ten minutes of virtual time cheap.
     let mut world = connected(Setup { peers: 4, timing: Timing::RELAXED, ..Setup::default() });
     world.run_for_ms(500);
     let first = owner(&world);
@@ -121,7 +123,7 @@ fn an_owner_of_the_past_with_an_unreachable_peer_deletes_no_record_of_the_presen
 }
 
 #[test]
-fn owners_that_die_while_they_carry_on_leave_every_record_to_the_next() {
+fn no_record_is_lost_if_owners_die_during_adoption() {
     for seed in seeds(20) {
         let mut world = connected(Setup { seed, peers: 6, members: 5, ..Setup::default() });
         world.run_for_ms(200);
@@ -131,13 +133,13 @@ fn owners_that_die_while_they_carry_on_leave_every_record_to_the_next() {
             world
                 .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != before))
                 .expect("a new owner");
-            // Somewhere between having read the records and having put all of them.
+            // Stop somewhere between reading the records and adopting the last of them.
             world.run_for_us((seed * 137 + round * 61) % 1_500);
         }
         let owner = current(&mut world);
         let sas = state(&world, owner.member);
         assert_eq!(sas.ike_sas().len(), 6, "seed {seed}");
-        // A renewal has both its old and its new Child SA for a moment.
+        // During a rekey, the old and the new Child SA briefly coexist.
         assert!((6..=12).contains(&sas.children().len()), "seed {seed}");
         assert_eq!(standing_owners(state(&world, owner.member)), [owner], "seed {seed}");
         assert_lawful(&mut world);
@@ -145,7 +147,7 @@ fn owners_that_die_while_they_carry_on_leave_every_record_to_the_next() {
 }
 
 #[test]
-fn any_member_lists_the_store_and_says_how_current_it_is() {
+fn store_list_works_on_any_member_and_reports_how_current_it_is() {
     let mut world = connected(Setup { peers: 3, ..Setup::default() });
     world.run_for_ms(500);
     let first = owner(&world);

@@ -1,4 +1,4 @@
-//! Disks that go back, and a loss of power everywhere, which looks the same.
+//! Disk rollbacks, and a cluster-wide power loss, which members cannot distinguish from a rollback.
 
 use super::*;
 use crate::testing::Disk;
@@ -16,7 +16,8 @@ fn switch_on(world: &mut World, power_loss: bool) {
     MEMBERS.into_iter().for_each(|id| world.restart(id, power_loss).unwrap());
 }
 
-/// Until every peer is answered what it asked from now on, in milliseconds.
+/// Waits until every peer has a reply to a request sent from now on, and returns the elapsed
+/// milliseconds.
 fn served_after_ms(world: &mut World) -> u64 {
     let start = world.now();
     let served = |world: &World| world.peers().iter().all(|peer| peer.was_answered_since(start));
@@ -37,7 +38,7 @@ fn policies(mut play: impl FnMut(Setup)) {
 }
 
 #[test]
-fn a_loss_of_power_everywhere_repeats_no_number_and_every_tunnel_is_renewed_at_once() {
+fn cluster_wide_power_loss_rekeys_every_tunnel_and_reuses_no_sequence_number() {
     policies(|setup| {
         let negotiates = setup.policy == TakeoverPolicy::Reestablish;
         let mut world = connected(setup);
@@ -59,7 +60,7 @@ fn a_loss_of_power_everywhere_repeats_no_number_and_every_tunnel_is_renewed_at_o
 }
 
 #[test]
-fn directories_that_are_all_put_back_repeat_no_number_however_often() {
+fn repeatedly_restoring_all_members_from_backup_reuses_no_sequence_number() {
     policies(|setup| {
         let mut world = connected(setup);
         world.run_for_ms(300);
@@ -83,8 +84,8 @@ fn directories_that_are_all_put_back_repeat_no_number_however_often() {
 }
 
 #[test]
-fn it_shows_when_a_leader_takes_such_a_log_for_all_there_was() {
-    // No policy that rekeys: the copies then still have the keys in use.
+fn checker_detects_nonce_reuse_if_a_leader_trusts_a_restored_log() {
+    // Use a policy that does not rekey, so that the disk copies still hold the keys in use.
     let (mutation, policy) = (Some(Mutation::ContinuityAssumed), TakeoverPolicy::Strict);
     let mut world = connected(Setup { mutation, policy, ..Setup::default() });
     world.run_for_ms(300);
@@ -102,7 +103,7 @@ fn it_shows_when_a_leader_takes_such_a_log_for_all_there_was() {
 }
 
 #[test]
-fn a_member_that_is_put_back_and_elects_an_owner_before_it_was_told_vouches_for_nothing() {
+fn election_with_a_rolled_back_voter_reuses_no_sequence_number() {
     for seed in seeds(6) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         world.run_for_ms(300);
@@ -112,7 +113,7 @@ fn a_member_that_is_put_back_and_elects_an_owner_before_it_was_told_vouches_for_
             panic!("three members")
         };
         let copy = world.copy_disk(back);
-        // One of the others hears nothing for a while, so that what is granted is on two disks.
+        // Isolate one standby for a while, so that new grants reach only two disks.
         world.isolate(behind);
         world.run_for_ms(1_000);
         world.kill(owner);
@@ -127,7 +128,7 @@ fn a_member_that_is_put_back_and_elects_an_owner_before_it_was_told_vouches_for_
 }
 
 #[test]
-fn a_member_with_entries_that_the_others_have_lost_goes_on_with_theirs() {
+fn member_with_entries_that_the_majority_lost_adopts_the_majoritys_log() {
     for seed in seeds(6) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         world.run_for_ms(300);
@@ -147,7 +148,7 @@ fn a_member_with_entries_that_the_others_have_lost_goes_on_with_theirs() {
         served_after_ms(&mut world);
         world.restart(first, false).unwrap();
         world.run_for_ms(2_000);
-        // And it counts again: without it there would be no majority.
+        // The restarted member votes again: without it there would be no majority.
         let last = owner(&world);
         world.kill(last);
         takeover_ms(&mut world, last);
@@ -157,7 +158,7 @@ fn a_member_with_entries_that_the_others_have_lost_goes_on_with_theirs() {
 }
 
 #[test]
-fn who_was_told_again_is_an_elector_like_any_other() {
+fn failover_retires_no_keys_once_a_restarted_voter_has_caught_up() {
     let mut world = connected(Setup::default());
     world.run_for_ms(300);
     for _ in 0..4 {

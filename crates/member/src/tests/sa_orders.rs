@@ -1,4 +1,4 @@
-//! SAs that an operator closes or rekeys.
+//! Operator commands that close or rekey SAs.
 
 use super::*;
 use crate::{Input, Member, Output, RefusedKind, SaChange, SaSelection, limits};
@@ -26,7 +26,8 @@ fn order(world: &mut World, change: SaChange, selection: SaSelection) -> Operato
     ask(world, owner, OperatorRequest::ChangeSas { change, selection })
 }
 
-/// Requests without an answer so far, once nothing is under way.
+/// Stops the traffic, waits until nothing is in flight, and returns the number of unanswered
+/// requests.
 fn unanswered(world: &mut World) -> u64 {
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, None));
@@ -35,7 +36,7 @@ fn unanswered(world: &mut World) -> u64 {
 }
 
 #[test]
-fn a_closed_peer_is_gone_on_both_sides_and_the_others_stay() {
+fn sa_close_deletes_the_selected_sas_on_both_sides_and_keeps_the_others() {
     let mut world = connected(Setup { peers: 3, ..Setup::default() });
     world.run_for_ms(500);
     let reply = order(&mut world, SaChange::Close, by_peer("198.51.100.11"));
@@ -53,7 +54,7 @@ fn a_closed_peer_is_gone_on_both_sides_and_the_others_stay() {
     world.run_for_ms(50);
     assert!(world.peers()[0].first_answer_since(since).is_some());
 
-    // It may come back, and then one pair of Child SAs can be closed alone.
+    // The peer can reconnect, and then a single Child SA can be closed.
     let now = world.now();
     world.peers_mut()[1].connect(now);
     world.run_until(PATIENCE_MS, |world| world.peers()[1].is_connected()).expect("it is back");
@@ -70,7 +71,7 @@ fn a_closed_peer_is_gone_on_both_sides_and_the_others_stay() {
 }
 
 #[test]
-fn a_rekeyed_connection_has_new_keys_everywhere_and_loses_no_packet() {
+fn sa_rekey_replaces_all_sas_of_a_connection_without_packet_loss() {
     let mut world = connected(Setup { peers: 3, ..Setup::default() });
     world.run_for_ms(500);
     let before = unanswered(&mut world);
@@ -97,7 +98,7 @@ fn a_rekeyed_connection_has_new_keys_everywhere_and_loses_no_packet() {
 }
 
 #[test]
-fn another_member_says_whom_to_ask_and_the_owner_what_there_is() {
+fn refused_sa_close_names_the_owner_or_the_existing_sas() {
     let mut world = connected(Setup::default());
     let first = owner(&world);
     let standby = world.nodes().map(|(id, _)| id).find(|id| *id != first).unwrap();
@@ -124,7 +125,7 @@ fn another_member_says_whom_to_ask_and_the_owner_what_there_is() {
 
 const SAS: u32 = 1_000;
 
-/// The record of an IKE SA of connection "road", and its Child SA.
+/// Returns the record of an IKE SA of the connection "road", and its Child SA.
 fn negotiated() -> (SecretBytes, ChildSaParameters) {
     let (gateway, client) = (Ipv4Addr::new(198, 51, 100, 100), Ipv4Addr::new(198, 51, 100, 10));
     let psk = SecretBytes::from(&b"a key of the tests"[..]);
@@ -140,7 +141,8 @@ fn negotiated() -> (SecretBytes, ChildSaParameters) {
     (state, child)
 }
 
-/// The disk of a member whose cluster had that IKE SA under so many SPIs, each with a Child SA of its own.
+/// Returns a disk with `sas` copies of the negotiated IKE SA under different SPIs, each with its
+/// own Child SA.
 fn disk(sas: u32) -> Recovered {
     let (record, child) = negotiated();
     let name = [child.inbound_spi, child.outbound_spi].map(|spi| spi.get().to_be_bytes()).concat();
@@ -177,7 +179,8 @@ fn disk(sas: u32) -> Recovered {
     }
 }
 
-/// Carries out what a cluster of one needs, or lets time pass; returns what an operator is told.
+/// Completes a single member's pending write or advances to its next deadline. Returns any operator
+/// reply.
 fn go_on(member: &mut Member, now: &mut Nanos) -> Option<OperatorReply> {
     let (mut persisted, mut told) = (None, None);
     while let Some(output) = member.poll_output() {
@@ -198,7 +201,7 @@ fn go_on(member: &mut Member, now: &mut Nanos) -> Option<OperatorReply> {
 }
 
 #[test]
-fn a_thousand_sas_are_closed_in_slices_between_which_the_member_does_all_else() {
+fn closing_1000_sas_proceeds_in_batches_with_pauses() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(scale::config(), disk(SAS), [3; 32], now).unwrap();
     while !member.speaks(now) || !member.ike_is_complete() {

@@ -1,4 +1,4 @@
-//! A takeover of many SAs.
+//! Failover with many SAs.
 
 use super::*;
 use crate::event::HandoverCause;
@@ -48,7 +48,7 @@ pub(super) fn child(number: u32) -> ChildSaParameters {
     }
 }
 
-/// The disk of a member whose cluster had one IKE SA with a Child SA per number.
+/// Returns a disk with `SAS` IKE SAs, each with one Child SA.
 fn full_disk() -> Recovered {
     disk_with(SAS)
 }
@@ -57,17 +57,18 @@ pub(super) fn disk_with(sas: u32) -> Recovered {
     disk(sas, sas)
 }
 
-/// The disk of a member whose cluster had so many Child SAs of so many IKE SAs.
+/// Returns a disk with `sas` Child SAs spread over `ike_sas` IKE SAs.
 fn disk(ike_sas: u32, sas: u32) -> Recovered {
     disk_of(ike_sas, 0..sas)
 }
 
-/// A member with a Child SA and an IKE SA for each number.
+/// Returns a member with one IKE SA and one Child SA for each number.
 pub(super) fn member_of(numbers: impl Iterator<Item = u32>) -> Member {
     Member::new(config(), disk_of(u32::MAX, numbers), [3; 32], Nanos::from_secs(1)).unwrap()
 }
 
-/// A member that has read of these Child SAs in a snapshot, in whose log they came in this order.
+/// Returns a member that has restored these Child SAs from a snapshot. They were committed in the
+/// given order.
 pub(super) fn member_with<const N: usize>(children: [ChildSaParameters; N]) -> Member {
     let disk = disk_with_children(u32::MAX, children.into_iter());
     Member::new(config(), disk, [3; 32], Nanos::from_secs(1)).unwrap()
@@ -128,7 +129,7 @@ pub(super) fn config() -> MemberConfig {
         join: false,
         members: vec![MemberId(1)],
         epoch_floor: 0,
-        // From the next level on a member that starts alone uses no key of before.
+        // From the next level on, a member that starts alone retires all earlier keys.
         level_max: level::CONTINUITY - 1,
         level_by_hand: false,
         timing: Timing::DEFAULT,
@@ -166,10 +167,10 @@ pub(super) fn config() -> MemberConfig {
 }
 
 #[test]
-fn a_standby_has_every_sa_ready_before_it_owns_and_again_once_it_does_not_any_more() {
+fn standby_prepares_every_sa_before_owning_and_again_after_losing_ownership() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(config(), full_disk(), [3; 32], now).unwrap();
-    // The boot quarantine is no time to own, but one to get ready in.
+    // A member cannot own during its boot quarantine, but it can prepare its SAs.
     assert!(!member.sas.are_warm() && !member.own_fitness().warm);
     while let Some(due) = member.sas.warming_due() {
         now = now.max(due);
@@ -232,7 +233,7 @@ fn a_takeover_installs_every_sa_once_and_in_slices() {
     assert_eq!(installed.len(), SAS as usize, "each once");
 }
 
-/// A member in the moment it has the lease.
+/// Returns a member that has just become the owner.
 fn new_owner(now: &mut Nanos) -> Member {
     let mut member = Member::new(config(), full_disk(), [3; 32], *now).unwrap();
     while member.ownership.owner().is_none() {
@@ -247,7 +248,8 @@ fn new_owner(now: &mut Nanos) -> Member {
     member
 }
 
-/// Carries out what a cluster of one needs, until it owns; returns what the workers are told before.
+/// Completes a single member's disk writes until it owns or is idle, and returns the worker
+/// commands issued until then.
 fn carry_out_for_workers(member: &mut Member, now: Nanos) -> Vec<WorkerCommand> {
     let mut commands = Vec::new();
     while member.ownership.owner().is_none() {
@@ -283,7 +285,7 @@ fn installed(commands: &[WorkerCommand]) -> Vec<Spi> {
 }
 
 #[test]
-fn workers_fill_until_the_last_sa_is_there() {
+fn workers_stay_in_fill_mode_until_the_last_sa_is_installed() {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
     let (mut filled, mut served, mut all) = (0, 0, 0);
@@ -305,7 +307,7 @@ fn workers_fill_until_the_last_sa_is_there() {
         if served > 0 {
             break;
         }
-        // As on a slow machine: each slice takes longer than an election.
+        // Simulate a slow machine, on which each slice takes longer than an election.
         now = now.plus_ms(limits::LOAD_PAUSE_MS_MAX);
         member.handle_timeout(now);
     }
@@ -313,7 +315,7 @@ fn workers_fill_until_the_last_sa_is_there() {
 }
 
 #[test]
-fn workers_serve_after_the_lease_also_without_any_sa() {
+fn workers_start_serving_only_after_the_lease_even_without_sas() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(config(), disk(1, 0), [3; 32], now).unwrap();
     let mut leased = false;
@@ -350,7 +352,7 @@ fn an_sa_that_a_packet_waits_for_is_loaded_at_once() {
 }
 
 #[test]
-fn a_worker_is_told_that_there_is_no_sa_for_what_it_keeps() {
+fn worker_that_holds_a_frame_for_an_unknown_sa_gets_no_such_sa() {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
     let nothing = child(SAS).inbound_spi;
@@ -358,14 +360,15 @@ fn a_worker_is_told_that_there_is_no_sa_for_what_it_keeps() {
     assert!(told.iter().any(|c| matches!(c, WorkerCommand::NoSuchSa(spi) if *spi == nothing)));
 }
 
-/// What the workers are told when one of them keeps a frame for an SA.
+/// Reports that a worker holds a frame for the missing SA `id`, and returns the resulting worker
+/// commands.
 fn ask(member: &mut Member, now: Nanos, id: Spi) -> Vec<WorkerCommand> {
     let event = WorkerEvent::Missing { id };
     member.handle(now, Input::Worker { worker: 1, event });
     worker_commands(member)
 }
 
-/// Whether member 2 was asked to take over.
+/// Returns whether member 2 was asked to take over.
 fn offered(outputs: &[Output]) -> bool {
     outputs.iter().any(|output| match output {
         Output::SendMember { to: MemberId(2), bytes, .. } => {
@@ -376,7 +379,8 @@ fn offered(outputs: &[Output]) -> bool {
     })
 }
 
-/// Has an owner that is loading its SAs hand over; returns what it does until its workers serve, and then.
+/// Starts a handover on an owner that is still loading its SAs. Returns its outputs during loading
+/// and after loading.
 fn handed_over_while_filling() -> [Vec<Output>; 2] {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
@@ -397,10 +401,11 @@ fn handed_over_while_filling() -> [Vec<Output>; 2] {
 }
 
 #[test]
-fn a_member_whose_workers_fill_does_not_offer_its_ownership() {
+fn handover_is_not_offered_while_sas_are_loading() {
     let [filling, serving] = handed_over_while_filling();
     assert!(!offered(&filling) && offered(&serving));
-    // Their Serve would come after they stopped and said where.
+    // With the mutation, `Serve` reaches the workers after they have stopped and reported their
+    // final sequence numbers.
     set_mutation(Some(Mutation::OfferedWhileFilling), false);
     let [filling, serving] = handed_over_while_filling();
     set_mutation(None, false);
@@ -414,7 +419,7 @@ fn a_member_whose_workers_fill_does_not_offer_its_ownership() {
 }
 
 #[test]
-fn an_owner_that_ends_while_it_loads_has_its_workers_keep_nothing() {
+fn losing_ownership_while_loading_makes_workers_stop_holding_frames() {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
     worker_commands(&mut member);
@@ -425,7 +430,7 @@ fn an_owner_that_ends_while_it_loads_has_its_workers_keep_nothing() {
     assert!(!commands.iter().any(|command| matches!(command, WorkerCommand::Serve)));
 }
 
-/// What is on a disk behind its last checkpoint, at most.
+/// The current and peak size of the log after its last checkpoint.
 #[derive(Default)]
 struct LogSize {
     entries: usize,
@@ -440,7 +445,7 @@ impl LogSize {
         let bytes =
             |entries: &[LogEntry]| entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         if let Some(checkpoint) = &batch.checkpoint {
-            // Whoever stores a snapshot encodes it.
+            // The code that stores a snapshot also encodes it.
             assert!(!checkpoint.snapshot.data.is_empty());
             (self.entries, self.bytes) = (checkpoint.entries.len(), bytes(&checkpoint.entries));
             self.checkpoints += 1;
@@ -452,7 +457,8 @@ impl LogSize {
     }
 }
 
-/// Carries everything out and answers as disk and workers would; grants are taken off `asked`.
+/// Processes all outputs as the disk and the workers would, and removes each granted SA from
+/// `asked`.
 fn serve(member: &mut Member, now: Nanos, log: &mut LogSize, asked: &mut BTreeSet<Spi>) {
     loop {
         let mut persisted = None;
@@ -473,7 +479,7 @@ fn serve(member: &mut Member, now: Nanos, log: &mut LogSize, asked: &mut BTreeSe
     }
 }
 
-/// Counts only, no times: nothing that is kept grows with what has been done.
+/// Checks counts, not times: no retained state may grow with the amount of work done.
 #[test]
 fn log_and_queues_of_a_hundred_thousand_sas_under_load_stay_within_their_bounds() {
     const MANY: u32 = 100_000;
@@ -516,7 +522,7 @@ fn log_and_queues_of_a_hundred_thousand_sas_under_load_stay_within_their_bounds(
     assert!(log.entries_max as u64 <= rule.entries + rule.retained_entries, "{}", log.entries_max);
 }
 
-/// Carries the outputs out that a cluster of one needs; returns the events.
+/// Completes a single member's disk writes and returns its events.
 fn carry_out(member: &mut Member, now: Nanos) -> Vec<MemberEvent> {
     let mut events = Vec::new();
     loop {
@@ -534,7 +540,7 @@ fn carry_out(member: &mut Member, now: Nanos) -> Vec<MemberEvent> {
 }
 
 #[test]
-fn ike_sas_that_cannot_be_read_are_held_with_their_reason_and_deleted_in_the_end() {
+fn unreadable_ike_sa_records_are_held_with_a_reason_and_later_deleted() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(config(), full_disk(), [3; 32], now).unwrap();
     let mut events = Vec::new();
@@ -561,11 +567,11 @@ fn ike_sas_that_cannot_be_read_are_held_with_their_reason_and_deleted_in_the_end
     assert_eq!((state.held().count(), state.records()), (0, 0), "nor kept for ever");
 }
 
-/// What a member of one proposed, and when; grants are taken off `asked`.
+/// The adoption entries that a single member has proposed.
 struct Proposed {
-    /// Moments of the entries that carry records on, and how many each names.
+    /// The time and the number of records of each adoption entry.
     carried: Vec<(Nanos, usize)>,
-    /// Entries that carry records on since the last question for a grant.
+    /// The number of adoption entries since the last grant request.
     since: usize,
 }
 
@@ -580,10 +586,10 @@ impl Proposed {
     }
 }
 
-/// While a hundred thousand records are carried on, what else is to be committed goes between: at most one
-/// entry of theirs is before it, and they take one moment of five milliseconds.
+/// While 100000 records are adopted, other entries are committed in between. A grant waits for at
+/// most one adoption entry, and adoption pauses between its entries.
 #[test]
-fn records_are_carried_on_with_pauses_in_which_grants_are_committed() {
+fn record_adoption_pauses_so_that_grants_are_committed_promptly() {
     const MANY: u32 = 100_000;
     const COMMIT_MS: u64 = 1;
     let mut now = Nanos::from_secs(1);
@@ -640,7 +646,8 @@ fn records_are_carried_on_with_pauses_in_which_grants_are_committed() {
 
 #[test]
 fn a_changed_metric_reorders_the_policies_in_slices() {
-    // Each client has a newer SA of the connection "backup", which carries its traffic while the metrics are equal.
+    // Each client has a newer SA of the connection "backup", which carries its traffic while the
+    // metrics are equal.
     let backup = |number| ChildSaParameters {
         selectors: child(number).selectors,
         connection: "backup".into(),

@@ -1,18 +1,18 @@
-//! The configuration that all members share: changed while it runs, whole or not at all.
+//! The cluster-wide configuration, which is changed atomically at runtime.
 
 use super::*;
 use crate::testing::{Life, setting, settings_of, traffic_of};
 use crate::{RefusedKind, SettingsReply, SettingsWish, WishedSettings};
 use holdfast_cluster::{IkeSpi, SettingMap, level};
 
-/// A running cluster that has taken its members' files as its configuration.
+/// Returns a running cluster whose members' files have become revision 1.
 fn configured(setup: Setup) -> World {
     let mut world = connected(Setup { shared_settings: true, ..setup });
     world.run_until(PATIENCE_MS, |world| all_use(world, 1)).expect("the first revision");
     world
 }
 
-/// Whether every member that runs uses this revision.
+/// Returns whether every running member uses this revision.
 fn all_use(world: &World, generation: u64) -> bool {
     let mut running = world.nodes().filter(|(_, node)| node.life() == Life::Running);
     running.all(|(_, node)| {
@@ -34,7 +34,7 @@ fn wish(change: WishedSettings) -> SettingsWish {
     SettingsWish { change, note, confirm_within_s: 0, spares_users: false, is_plan: false }
 }
 
-/// One setting has this text from now on, or is gone.
+/// Returns a request that sets one setting to `text`, or removes it if `text` is `None`.
 fn edit(name: &str, text: Option<&str>) -> SettingsWish {
     let text = text.map(|text| text.as_bytes().into());
     wish(WishedSettings::Some(vec![(name.to_owned(), text)]))
@@ -57,7 +57,7 @@ fn weight(world: &mut World, member: MemberId) -> u32 {
 }
 
 #[test]
-fn any_member_changes_it_for_all_and_no_packet_is_lost() {
+fn config_change_on_any_member_applies_to_all_without_interrupting_traffic() {
     let mut world = configured(Setup::default());
     let start = world.now();
     for (revision, member) in (2..).zip(world.nodes().map(|(id, _)| id).collect::<Vec<_>>()) {
@@ -76,7 +76,7 @@ fn any_member_changes_it_for_all_and_no_packet_is_lost() {
 }
 
 #[test]
-fn one_member_that_cannot_use_it_keeps_all_others_from_it() {
+fn config_change_is_refused_if_one_member_cannot_use_it() {
     let mut world = configured(Setup::default());
     let refusing = others(&world)[0];
     let wish = edit(&format!("refused.{refusing}"), Some("1"));
@@ -92,7 +92,7 @@ fn one_member_that_cannot_use_it_keeps_all_others_from_it() {
 }
 
 #[test]
-fn a_connection_that_is_removed_ends_and_one_that_stays_does_not() {
+fn narrowing_or_removing_a_connection_closes_only_the_affected_sas() {
     let mut world = configured(Setup { peers: 2, ..Setup::default() });
     let at = others(&world)[0];
     let plan = SettingsWish { is_plan: true, ..edit("connection.peers", None) };
@@ -116,14 +116,14 @@ fn a_connection_that_is_removed_ends_and_one_that_stays_does_not() {
     world.run_until(1_000, is_closed).expect("all closed");
 }
 
-/// The IKE SAs there are by the owner's records.
+/// Returns the number of IKE SAs in the owner's records.
 fn connected_peers(world: &World) -> usize {
     let node = world.node(owner(world)).expect("it runs");
     node.member().state().ike_sas().count()
 }
 
 #[test]
-fn a_user_who_may_log_in_no_more_is_cut_off_and_others_are_not() {
+fn removing_a_user_or_changing_the_password_disconnects_only_that_user() {
     let mut world = configured(Setup { users: true, peers: 3, ..Setup::default() });
     assert_eq!(connected_peers(&world), 3);
     let at = others(&world)[0];
@@ -195,7 +195,8 @@ fn a_successor_cuts_off_a_user_whom_the_dead_owner_had_not_removed_yet() {
         let mut world = configured(Setup { users: true, peers: 2, level_max, ..Setup::default() });
         let (first, standbys) = (owner(&world), others(&world));
         world.ask(first, OperatorRequest::ChangeSettings(Box::new(edit("user.user0", None))));
-        // The owner dies in the step in which it uses the revision, before its deletion is replicated.
+        // The owner dies in the step in which it uses the revision, before its deletion is
+        // replicated.
         let is_used = |world: &World| world.node(first).unwrap().member().settings.used() >= 2;
         world.run_until(PATIENCE_MS, is_used).expect("the revision in use");
         for standby in &standbys {
@@ -247,7 +248,7 @@ fn an_ike_sa_keeps_the_revision_of_its_login_through_a_rekey() {
 }
 
 #[test]
-fn a_user_who_is_to_stay_connected_does_also_with_another_owner() {
+fn user_kept_connected_after_revocation_stays_connected_after_failover() {
     let mut world = configured(Setup { users: true, peers: 2, ..Setup::default() });
     let at = others(&world)[0];
     for change_of_user in [edit("user.user0", None), edit("user.user1", Some("another one"))] {
@@ -265,7 +266,7 @@ fn a_user_who_is_to_stay_connected_does_also_with_another_owner() {
 }
 
 #[test]
-fn a_connection_with_another_name_keeps_its_sas_and_the_plan_says_so() {
+fn renamed_connection_keeps_its_sas_and_the_plan_says_so() {
     let mut world = configured(Setup { peers: 2, ..Setup::default() });
     let wish = edit("renamed.peers", Some("guests"));
     for at in [owner(&world), others(&world)[0]] {
@@ -283,7 +284,7 @@ fn a_connection_with_another_name_keeps_its_sas_and_the_plan_says_so() {
 }
 
 #[test]
-fn who_was_away_takes_it_up_and_is_no_successor_if_it_cannot() {
+fn returning_member_cannot_take_over_until_it_can_use_the_current_config() {
     let mut world = configured(Setup::default());
     let away = others(&world)[0];
     world.kill(away);
@@ -309,7 +310,7 @@ fn who_was_away_takes_it_up_and_is_no_successor_if_it_cannot() {
 }
 
 #[test]
-fn what_is_not_confirmed_goes_back_also_when_the_owner_dies() {
+fn unconfirmed_config_change_is_rolled_back_even_after_failover() {
     let mut world = configured(Setup::default());
     let trial = |text| SettingsWish { confirm_within_s: 2, ..edit("target.t1", Some(text)) };
     let at = others(&world)[0];
@@ -441,7 +442,7 @@ fn plans_count_many_sas_in_slices_and_are_limited_in_number() {
 }
 
 #[test]
-fn an_owner_killed_at_any_moment_of_a_change_leaves_the_old_or_the_new_everywhere() {
+fn config_change_is_atomic_if_the_owner_dies_at_any_stage() {
     for at_us in moments(6_000, 250) {
         let mut world = configured(Setup { seed: at_us + 1, ..Setup::default() });
         let (first, asked) = (owner(&world), others(&world)[0]);
@@ -464,14 +465,14 @@ fn an_owner_killed_at_any_moment_of_a_change_leaves_the_old_or_the_new_everywher
         assert!(seen.iter().all(|it| *it == seen[0]), "after {at_us} us: {seen:?}");
         assert_eq!(used, generation);
         assert_eq!(weight, if generation == 1 { 1 } else { 5 });
-        // And nothing hangs.
+        // The interrupted change does not block the next change.
         let reply = change(&mut world, asked, edit("target.t1", Some("8")));
         assert!(matches!(reply, OperatorReply::Done(_)), "after {at_us} us: {reply:?}");
     }
 }
 
 #[test]
-fn traffic_goes_on_through_a_thousand_changes_and_all_members_end_up_with_the_same() {
+fn traffic_continues_and_members_converge_through_1000_config_changes() {
     let mut world = configured(Setup::default());
     let (start, away) = (world.now(), others(&world)[0]);
     for number in 0..1_000_u32 {
@@ -507,7 +508,8 @@ fn traffic_goes_on_through_a_thousand_changes_and_all_members_end_up_with_the_sa
     assert_lawful(&mut world);
 }
 
-/// A member that has not heard of the last change refuses the next one, and says to try again.
+/// Requests a change and retries while it is temporarily refused, as it is by a member that has not
+/// seen the previous change yet.
 fn change_in_a_moment(world: &mut World, member: MemberId, wish: &SettingsWish) -> OperatorReply {
     for _ in 0..20 {
         match change(world, member, wish.clone()) {
@@ -519,7 +521,7 @@ fn change_in_a_moment(world: &mut World, member: MemberId, wish: &SettingsWish) 
     panic!("member {member} never takes {wish:?}");
 }
 
-/// The owner dies while a change is put to the members, and comes back.
+/// Kills the owner while the members validate a change, and restarts it.
 fn kill_the_owner_in_a_change(world: &mut World) {
     let (first, asked) = (owner(world), others(world)[0]);
     let wish = edit("target.t3", Some("50"));
@@ -532,7 +534,7 @@ fn kill_the_owner_in_a_change(world: &mut World) {
 }
 
 #[test]
-fn files_that_differ_wait_for_a_person() {
+fn diverged_files_become_the_cluster_config_only_after_config_apply() {
     let mut world = world(Setup { shared_settings: true, ..Setup::default() });
     world.edit(MemberId(2), |config| {
         traffic_of(config).targets[0].weight = 4;
@@ -554,13 +556,13 @@ fn files_that_differ_wait_for_a_person() {
     assert_eq!(weight(&mut world, MemberId(1)), 4);
 }
 
-/// What the settings say, wherever they stand in their lists.
+/// Returns the names and texts of the settings, without their ranks.
 fn texts(settings: &SettingMap) -> Vec<(&str, &[u8])> {
     settings.iter().map(|(name, setting)| (name.as_str(), setting.text().as_bytes())).collect()
 }
 
 #[test]
-fn a_thousand_connections_are_put_to_the_members_in_parts_whoever_is_asked() {
+fn config_with_1000_connections_can_be_applied_on_the_owner_or_a_standby() {
     let mut world = configured(Setup::default());
     let mut whole = settings(&mut world, MemberId(1)).settings.in_force().clone();
     let (first, other) = (owner(&world), others(&world)[0]);
@@ -579,7 +581,7 @@ fn a_thousand_connections_are_put_to_the_members_in_parts_whoever_is_asked() {
 }
 
 #[test]
-fn an_order_of_which_a_piece_is_lost_changes_nothing() {
+fn multipart_config_change_with_a_lost_part_changes_nothing() {
     let mut world = configured(Setup::default());
     let mut whole = settings(&mut world, MemberId(1)).settings.in_force().clone();
     for number in 0..1_000 {
@@ -589,7 +591,7 @@ fn an_order_of_which_a_piece_is_lost_changes_nothing() {
     let (first, other) = (owner(&world), others(&world)[0]);
     let wish = wish(WishedSettings::Whole(whole));
     let question = world.ask(other, OperatorRequest::ChangeSettings(Box::new(wish)));
-    // The owner has the first pieces at the most.
+    // At most the first parts have reached the owner.
     world.kill(first);
     world.run_for_ms(crate::limits::SETTINGS_ORDER_MS + 1_000);
     let reply = world.answer(other, question);

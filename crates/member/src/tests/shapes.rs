@@ -1,4 +1,4 @@
-//! Clusters of every shape: one alone, a pair with a witness, three, five.
+//! Cluster topologies: a single member, two members with a witness, three members and five members.
 
 use super::{ask, assert_lawful, connected, owner, seeds, takeover_ms};
 use crate::testing::{Setup, World};
@@ -12,7 +12,7 @@ fn pair_with_witness(seed: u64) -> Setup {
 }
 
 #[test]
-fn every_shape_survives_the_kill_of_its_owner() {
+fn every_redundant_topology_fails_over_when_its_owner_is_killed() {
     for seed in seeds(8) {
         let shapes = [
             pair_with_witness(seed),
@@ -35,7 +35,7 @@ fn every_shape_survives_the_kill_of_its_owner() {
 }
 
 #[test]
-fn one_alone_begins_above_the_terms_of_before_however_slow_its_disk_is() {
+fn single_member_restarts_in_a_new_term_even_with_a_slow_disk() {
     for sync_us in [100, 5_000, 60_000, 200_000] {
         let setup = Setup { members: 1, sync_us, ..Setup::default() };
         let mut world = connected(setup);
@@ -52,7 +52,7 @@ fn one_alone_begins_above_the_terms_of_before_however_slow_its_disk_is() {
 }
 
 #[test]
-fn a_pair_with_a_witness_carries_on_after_one_death_after_the_other() {
+fn two_members_with_a_witness_survive_repeated_failovers() {
     for seed in seeds(8) {
         let mut world = connected(pair_with_witness(seed));
         for _ in 0..4 {
@@ -68,7 +68,7 @@ fn a_pair_with_a_witness_carries_on_after_one_death_after_the_other() {
 }
 
 #[test]
-fn a_witness_orders_no_worker_and_says_what_it_is() {
+fn witness_reports_its_role_and_a_handover_to_it_is_refused() {
     let mut world = connected(pair_with_witness(1));
     world.run_for_ms(200);
     let OperatorReply::Status(status) = ask(&mut world, WITNESS, OperatorRequest::Status) else {
@@ -87,7 +87,7 @@ fn a_witness_orders_no_worker_and_says_what_it_is() {
 }
 
 #[test]
-fn the_owner_is_not_ready_for_a_takeover_while_only_the_witness_is_there() {
+fn sa_is_not_failover_ready_while_only_the_owner_and_the_witness_run() {
     let mut world = connected(pair_with_witness(2));
     let before = owner(&world);
     let other = MemberId(3 - before.0);

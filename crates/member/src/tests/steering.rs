@@ -1,4 +1,5 @@
-//! ESP reaches the worker of its SA without a hand-off, on NICs with the limits of each DPDK driver.
+//! ESP reaches the worker of its SA without a hand-off, on NICs with the limits of each DPDK
+//! driver.
 
 use super::*;
 use crate::steering::RssLimits;
@@ -61,11 +62,13 @@ fn setup(nic: Driver) -> Setup {
     Setup { members: 1, targets: 2, peers: 6, workers: WORKERS, nic: Some(nic), ..Setup::default() }
 }
 
-/// Returns the number of ESP packets that the owner's workers hand to each other while every peer is being answered.
+/// Returns the number of ESP packets that the owner's workers hand to each other while every peer
+/// is being answered.
 fn esp_handoffs(world: &mut World) -> u64 {
     let so_far = |world: &World| {
         let workers = || world.node(owner(world)).unwrap().counters();
-        // All replies arrive at the first worker, which hands on those that the others encrypt.
+        // All replies arrive at the first worker, which hands off the replies that other workers
+        // encrypt.
         let replies: u64 = workers().skip(1).map(|it| it.metric(Metric::Sealed)).sum();
         workers().map(|it| it.metric(Metric::HandedOff)).sum::<u64>().cast_signed()
             - replies.cast_signed()
@@ -98,7 +101,7 @@ fn remap_all(world: &mut World) {
         peer.set_traffic(now, Some(4_000));
         peer.remap();
     }
-    // An owner moves no SA before it has looked at its flows.
+    // An owner does not move an SA to another worker before its first scan of the flows.
     world.run_for_ms(crate::limits::FIRST_LOOK_MS + 500);
 }
 
@@ -166,7 +169,7 @@ fn tunnels_that_the_cluster_initiates_need_no_handoff() {
 }
 
 #[test]
-fn an_sa_follows_a_peer_that_moved_at_its_next_rekey() {
+fn sa_moves_to_the_right_worker_at_the_next_rekey_after_a_nat_port_change() {
     let mut world = connected(Setup { nat: true, ..setup(I40E) });
     remap_all(&mut world);
     assert!(esp_handoffs(&mut world) > 0);
@@ -189,7 +192,7 @@ fn an_sa_stays_on_its_worker_while_flows_depend_on_that_workers_table() {
 }
 
 #[test]
-fn a_successor_with_more_workers_needs_no_handoff_either() {
+fn esp_needs_no_handoff_on_a_successor_with_more_workers() {
     let mut world = world(Setup { members: 3, ..setup(I40E) });
     world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
     let first = owner(&world);

@@ -1,11 +1,11 @@
-//! Who owns: fitness first, preference then, and neither flaps.
+//! Owner selection: health comes before preference, and neither makes the ownership flap.
 
 use super::*;
 use crate::{SuccessionPolicy, Takeback};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Timing;
 
-/// A connected world in which member 1 owns and everybody is known to be fit.
+/// Returns a connected simulation in which member 1 owns and all members are known to be healthy.
 fn settled(succession: SuccessionPolicy) -> World {
     let mut world = connected(Setup { succession, ..Setup::default() });
     world.run_for_ms(1_500);
@@ -18,7 +18,7 @@ fn policy(takeback: Takeback) -> SuccessionPolicy {
     SuccessionPolicy { takeback, preference, hold_down_ms: 5_000, idle_ms: 2_000 }
 }
 
-/// How often another member began to speak for the addresses since `start`.
+/// Returns how often the ownership has moved since `start`.
 fn moves(world: &World, start: Nanos) -> usize {
     world.checks().speakers().iter().filter(|(at, _)| *at > start).count()
 }
@@ -39,7 +39,8 @@ fn an_owner_whose_port_goes_down_on_either_side_hands_over_at_once() {
     }
 }
 
-/// How long the peers of an owner whose worker stops are not served; and who owns then.
+/// Stalls one of the owner's workers, asserts that the ownership moves, and returns the outage in
+/// milliseconds.
 fn silence_of_a_stuck_worker(timing: Timing) -> u64 {
     let mut world = connected(Setup { workers: 2, timing, ..Setup::default() });
     world.run_for_ms(1_500);
@@ -64,7 +65,7 @@ fn an_owner_with_a_stuck_worker_is_replaced_as_fast_as_a_dead_one() {
 }
 
 #[test]
-fn the_fit_member_is_chosen_not_the_next() {
+fn handover_skips_an_unhealthy_standby() {
     let mut world = settled(SuccessionPolicy::default());
     world.set_port(MemberId(2), Side::Outside, false);
     world.run_for_ms(50);
@@ -75,7 +76,7 @@ fn the_fit_member_is_chosen_not_the_next() {
 }
 
 #[test]
-fn an_unfit_member_elected_for_want_of_others_hands_over_as_soon_as_one_is_fit() {
+fn unhealthy_owner_hands_over_as_soon_as_a_standby_is_healthy() {
     let mut world = settled(SuccessionPolicy::default());
     for id in [2, 3] {
         world.set_port(MemberId(id), Side::Inside, false);
@@ -96,7 +97,7 @@ fn an_unfit_member_elected_for_want_of_others_hands_over_as_soon_as_one_is_fit()
 }
 
 #[test]
-fn an_unfit_owner_stays_while_nobody_is_fitter() {
+fn unhealthy_owner_stays_while_no_standby_is_healthier() {
     let mut world = settled(SuccessionPolicy::default());
     let start = world.now();
     for id in [2, 3, 1] {
@@ -108,7 +109,7 @@ fn an_unfit_owner_stays_while_nobody_is_fitter() {
 }
 
 #[test]
-fn the_management_network_alone_may_fail_without_two_owners_or_a_flap() {
+fn management_network_failure_causes_no_split_brain_and_no_flapping() {
     let mut world = settled(policy(Takeback::Now));
     let start = world.now();
     world.isolate(MemberId(1));
@@ -121,7 +122,7 @@ fn the_management_network_alone_may_fail_without_two_owners_or_a_flap() {
     assert_lawful(&mut world);
 }
 
-/// Member 1 fails and comes back while traffic flows or not; who owns how long after.
+/// Kills and restarts member 1, with or without traffic, and returns the owner `ms` later.
 fn owner_after_return(takeback: Takeback, idle: bool, ms: u64) -> MemberId {
     let mut world = settled(policy(takeback));
     world.kill(MemberId(1));
@@ -135,25 +136,25 @@ fn owner_after_return(takeback: Takeback, idle: bool, ms: u64) -> MemberId {
 }
 
 #[test]
-fn never_means_that_a_returned_member_stays_a_standby() {
+fn takeback_never_leaves_a_returned_member_as_standby() {
     assert_eq!(owner_after_return(Takeback::Never, true, 30_000), MemberId(2));
 }
 
 #[test]
-fn now_means_as_soon_as_it_has_been_fit_for_the_hold_down_time() {
+fn takeback_now_fails_back_after_the_hold_down_time() {
     assert_eq!(owner_after_return(Takeback::Now, false, 4_900), MemberId(2));
     assert_eq!(owner_after_return(Takeback::Now, false, 8_000), MemberId(1));
 }
 
 #[test]
-fn idle_means_not_while_packets_flow() {
+fn takeback_idle_fails_back_only_without_traffic() {
     assert_eq!(owner_after_return(Takeback::Idle, false, 30_000), MemberId(2));
     assert_eq!(owner_after_return(Takeback::Idle, true, 4_900), MemberId(2));
     assert_eq!(owner_after_return(Takeback::Idle, true, 12_000), MemberId(1));
 }
 
 #[test]
-fn the_configured_order_counts_not_the_ids() {
+fn owner_preference_overrides_the_order_of_member_ids() {
     let preference = vec![MemberId(3)];
     let policy = SuccessionPolicy { preference, ..policy(Takeback::Now) };
     let mut world = settled(policy);
@@ -183,7 +184,7 @@ fn a_flapping_port_moves_the_address_once() {
 }
 
 #[test]
-fn a_takeback_loses_nothing() {
+fn takeback_loses_no_packet() {
     let mut world = settled(policy(Takeback::Now));
     world.set_port(MemberId(1), Side::Outside, false);
     world.run_for_ms(500);

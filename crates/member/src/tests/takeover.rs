@@ -1,4 +1,4 @@
-//! The owner dies: the same SA goes on elsewhere.
+//! Failover: when the owner dies, its SAs continue on another member.
 
 use super::*;
 use crate::FailureCause;
@@ -17,7 +17,7 @@ fn a_tunnel_comes_up_and_carries_traffic_both_ways() {
 }
 
 #[test]
-fn the_same_sa_goes_on_after_the_owner_dies() {
+fn same_sa_continues_after_failover() {
     let mut world = connected(Setup::default());
     steady(&mut world);
     let (first, sa) = (owner(&world), world.peers()[0].sending());
@@ -35,7 +35,7 @@ fn the_same_sa_goes_on_after_the_owner_dies() {
 }
 
 #[test]
-fn a_tunnel_with_two_key_exchanges_goes_on_and_has_both_again() {
+fn hybrid_key_exchange_tunnel_survives_failover_and_rekeys() {
     let ike_proposal = "aes256gcm16-prfsha384-curve25519-ke1_mlkem768";
     let mut world = connected(Setup { ike_proposal, ..Setup::default() });
     steady(&mut world);
@@ -57,7 +57,8 @@ fn a_tunnel_with_two_key_exchanges_goes_on_and_has_both_again() {
     assert_lawful(&mut world);
 }
 
-/// Traffic fast enough that the numbers of the shortest outage exceed what is granted ahead.
+/// Sends traffic fast enough that the peer's sequence numbers pass the granted horizon during even
+/// the shortest outage.
 fn steady(world: &mut World) {
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(300));
@@ -65,7 +66,7 @@ fn steady(world: &mut World) {
 }
 
 #[test]
-fn a_slow_steady_flow_is_silent_no_longer_than_a_fast_one() {
+fn failover_outage_of_a_slow_flow_is_as_short_as_for_a_fast_flow() {
     let mut world = connected(Setup::default());
     world.run_for_ms(500);
     let first = owner(&world);
@@ -81,7 +82,7 @@ fn a_slow_steady_flow_is_silent_no_longer_than_a_fast_one() {
 }
 
 #[test]
-fn nor_does_it_wait_until_thousands_of_other_sas_are_loaded() {
+fn failover_outage_stays_short_while_thousands_of_other_sas_load() {
     const STORED: u32 = 8_000;
     let setup = Setup { load_us: 20, ..Setup::default() };
     let world = World::storing(setup, &scale::disk_with(STORED), STORED as usize).unwrap();
@@ -98,7 +99,7 @@ fn nor_does_it_wait_until_thousands_of_other_sas_are_loaded() {
 }
 
 #[test]
-fn a_flow_that_paused_is_rekeyed_within_a_round_trip() {
+fn idle_sa_is_rekeyed_promptly_on_its_first_packet_after_failover() {
     let mut world = connected(Setup::default());
     world.run_for_ms(20);
     let now = world.now();
@@ -111,7 +112,8 @@ fn a_flow_that_paused_is_rekeyed_within_a_round_trip() {
         .expect("a new owner");
     world.run_for_ms(50);
 
-    // One packet at a time, as after a retransmission timer: its number is ambiguous.
+    // Send single packets, as after a retransmission timeout. Their sequence numbers are in the
+    // ambiguous zone.
     let start = world.now();
     world.peers_mut()[0].set_traffic(start, Some(200_000));
     world
@@ -128,7 +130,7 @@ fn a_flow_that_paused_is_rekeyed_within_a_round_trip() {
 }
 
 #[test]
-fn a_second_owner_may_die_too() {
+fn tunnel_survives_two_failovers_in_a_row() {
     let mut world = connected(Setup { members: 5, ..Setup::default() });
     steady(&mut world);
     for round in 0..2 {
@@ -139,7 +141,8 @@ fn a_second_owner_may_die_too() {
         let ms = takeover_ms(&mut world, before);
         assert!(ms <= 60, "round {round}: outage {ms} ms");
         world.run_for_ms(500);
-        // The peer may meet the end of the ambiguous zone: that is one rekey, or else it is the same SA.
+        // If the peer's packets hit the end of the ambiguous zone, there is one rekey. Otherwise
+        // the SA stays the same.
         let (renewed, sending) = (world.peers()[0].rekeys() - rekeys, world.peers()[0].sending());
         assert!(renewed <= 1, "round {round}: {renewed} rekeys");
         assert_eq!(renewed == 0, sending == sa, "round {round}: no other way to another SA");
@@ -148,7 +151,7 @@ fn a_second_owner_may_die_too() {
 }
 
 #[test]
-fn a_member_that_restarts_does_not_use_what_it_was_granted_before() {
+fn restarted_member_does_not_reuse_granted_sequence_numbers() {
     let mut world = connected(Setup::default());
     for power_loss in [false, true] {
         world.run_for_ms(1_000);
@@ -167,7 +170,7 @@ fn a_member_that_restarts_does_not_use_what_it_was_granted_before() {
 }
 
 #[test]
-fn a_cluster_of_one_that_restarts_skips_what_it_was_granted() {
+fn single_member_cluster_skips_granted_sequence_numbers_after_restart() {
     let mut world = connected(Setup { members: 1, ..Setup::default() });
     let only = owner(&world);
     for _ in 0..3 {
@@ -183,7 +186,7 @@ fn a_cluster_of_one_that_restarts_skips_what_it_was_granted() {
 }
 
 #[test]
-fn all_members_restart_and_the_tunnel_goes_on_with_new_keys() {
+fn tunnel_continues_with_new_keys_after_all_members_restart() {
     let mut world = connected(Setup::default());
     world.run_for_ms(500);
     let sa = world.peers()[0].sending();
@@ -204,7 +207,8 @@ fn all_members_restart_and_the_tunnel_goes_on_with_new_keys() {
     assert_lawful(&mut world);
 }
 
-/// The owner dies at every stage of an exchange, and the peer ends up with a working tunnel.
+/// Kills the owner at each stage of an exchange, and asserts that the peer ends up with a working
+/// tunnel.
 fn killed_during(stages_us: impl Iterator<Item = u64>, begin: impl Fn(&mut World)) {
     for after_us in stages_us {
         let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });
@@ -226,7 +230,7 @@ fn killed_during(stages_us: impl Iterator<Item = u64>, begin: impl Fn(&mut World
 }
 
 #[test]
-fn a_rekey_of_the_peer_survives_the_owner() {
+fn child_sa_rekey_by_the_peer_survives_failover() {
     killed_during(moments(3_000, 250), |world| {
         let now = world.now();
         world.peers_mut()[0].rekey(now);
@@ -234,12 +238,12 @@ fn a_rekey_of_the_peer_survives_the_owner() {
 }
 
 #[test]
-fn traffic_does_not_wait_for_a_peer_that_was_not_answered() {
-    // The successor knows the new Child SA and the peer does not: it is sent with the old one, until the
-    // peer has repeated its request half a second later (RFC 7296 section 2.8).
+fn traffic_uses_the_old_sa_if_the_rekey_response_was_lost_in_failover() {
+    // The successor knows the new Child SA, but the peer does not. The successor must send with the
+    // old SA until the peer retransmits its request half a second later (RFC 7296 section 2.8).
     for after_us in moments(3_000, 250) {
         let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });
-        // Fast enough to climb over the ambiguous zone during the outage.
+        // Fast enough to pass the ambiguous zone during the outage.
         let now = world.now();
         world.peers_mut()[0].set_traffic(now, Some(200));
         world.run_for_ms(100);
@@ -258,7 +262,7 @@ fn traffic_does_not_wait_for_a_peer_that_was_not_answered() {
 }
 
 #[test]
-fn a_rekey_of_the_ike_sa_survives_the_owner() {
+fn ike_sa_rekey_survives_failover() {
     killed_during(moments(3_000, 250), |world| {
         let now = world.now();
         world.peers_mut()[0].rekey_ike(now);
@@ -266,7 +270,7 @@ fn a_rekey_of_the_ike_sa_survives_the_owner() {
 }
 
 #[test]
-fn a_renewal_survives_the_new_owner() {
+fn rekey_after_failover_survives_a_second_failover() {
     for after_us in moments(4_000, 500) {
         let mut world = connected(Setup { members: 5, seed: after_us, ..Setup::default() });
         world.run_for_ms(20);
@@ -303,7 +307,7 @@ fn a_renewal_survives_the_new_owner() {
 }
 
 #[test]
-fn many_flows_that_paused_are_rekeyed_with_a_bound_on_those_under_way() {
+fn many_idle_sas_are_each_rekeyed_once_and_promptly_after_failover() {
     let mut world = connected(Setup { peers: 80, ..Setup::default() });
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, None));
@@ -326,7 +330,7 @@ fn many_flows_that_paused_are_rekeyed_with_a_bound_on_those_under_way() {
 }
 
 #[test]
-fn relaxed_timing_and_loss_only_make_it_slower() {
+fn failover_works_with_relaxed_timing_and_message_loss() {
     for seed in seeds(4) {
         let mut world = connected(Setup {
             seed,
@@ -347,10 +351,10 @@ fn relaxed_timing_and_loss_only_make_it_slower() {
 }
 
 #[test]
-fn a_dead_target_is_left_out_and_taken_back() {
+fn dead_target_gets_no_traffic_and_gets_new_flows_after_recovery() {
     let mut world = connected(Setup::default());
     world.target_mut(0).unwrap().on = false;
-    // Until it is known to be silent, and for as long as known connections wait for it.
+    // Wait until the target is detected as down and the grace period of its flows has ended.
     world.run_for_ms(35_000);
     let start = world.now();
     let before = world.peers()[0].answers();
@@ -367,11 +371,12 @@ fn a_dead_target_is_left_out_and_taken_back() {
     assert_lawful(&mut world);
 }
 
-/// Enough entries for the leader to cut its log and for nobody to have kept what was cut.
+/// The number of entries after which the leader has compacted its log and no member retains the
+/// removed entries.
 const ENTRIES_BEFORE_A_SNAPSHOT: u32 = 20_000;
 
 #[test]
-fn a_member_that_was_away_for_long_gets_a_snapshot_and_can_own() {
+fn lagging_member_catches_up_by_snapshot_and_can_become_owner() {
     let mut world = connected(Setup::default());
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, None);
@@ -404,7 +409,7 @@ fn a_member_that_was_away_for_long_gets_a_snapshot_and_can_own() {
     assert_lawful(&mut world);
 }
 
-/// Every failure of an owner that was told, by whomever.
+/// Returns every owner failure that any member has logged.
 fn failures(world: &World) -> Vec<(Owner, FailureCause, u64)> {
     let events = world.nodes().flat_map(|(_, node)| node.events());
     let failed = events.filter_map(|(_, event)| match event {
@@ -417,7 +422,7 @@ fn failures(world: &World) -> Vec<(Owner, FailureCause, u64)> {
 }
 
 #[test]
-fn the_failure_of_an_owner_is_told_once_with_its_cause_and_a_handover_is_none() {
+fn owner_failure_is_logged_once_with_its_cause_but_a_handover_is_not() {
     let mut world = connected(Setup::default());
     world.run_for_ms(1_500);
     let first = owner(&world);
@@ -451,7 +456,7 @@ fn the_failure_of_an_owner_is_told_once_with_its_cause_and_a_handover_is_none() 
 }
 
 #[test]
-fn a_peer_that_sends_to_an_sa_that_is_gone_is_told_now_and_then_by_the_owner_alone() {
+fn esp_for_a_deleted_sa_gets_a_rate_limited_notification_from_the_owner_only() {
     let mut world = connected(Setup { peers: 2, ..Setup::default() });
     world.run_for_ms(500);
     let now = world.now();
@@ -459,7 +464,7 @@ fn a_peer_that_sends_to_an_sa_that_is_gone_is_told_now_and_then_by_the_owner_alo
     world.run_for_ms(3_000);
     let told = |world: &World| count(world, |e| matches!(e, MemberEvent::SpiDisowned { .. }));
     assert_eq!(told(&world), 0, "stragglers of a rekey are nothing to speak of");
-    // Everything it ever sent once more, by whoever: among it packets of the SA that is gone.
+    // Replay all of the peer's packets, including those of the deleted SA.
     let (first, sa) = (owner(&world), world.peers()[0].sending());
     for _ in 0..5 {
         world.replay_everything();
@@ -481,7 +486,7 @@ fn a_peer_that_sends_to_an_sa_that_is_gone_is_told_now_and_then_by_the_owner_alo
     assert_lawful(&mut world);
 }
 
-/// Lets a long time pass in which little is sent.
+/// Advances the simulation by a long time with little traffic.
 fn idle_for_ms(world: &mut World, ms: u64) {
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, Some(100_000)));
@@ -492,12 +497,12 @@ fn idle_for_ms(world: &mut World, ms: u64) {
 }
 
 #[test]
-fn whom_a_paused_owner_misleads_when_it_wakes_up_its_successor_corrects() {
+fn successor_corrects_arp_caches_after_a_suspended_owner_resumes() {
     let mut world = connected(Setup::default());
     let paused = owner(&world);
     world.freeze(paused, true);
     takeover_ms(&mut world, paused);
-    // Long after the announcements of the takeover.
+    // Wait until long after the takeover's announcements.
     idle_for_ms(&mut world, 70_000);
     world.freeze(paused, false);
     world.run_for_ms(1);
@@ -511,10 +516,10 @@ fn whom_a_paused_owner_misleads_when_it_wakes_up_its_successor_corrects() {
 }
 
 #[test]
-fn a_host_that_claims_the_address_again_and_again_cuts_nobody_off_for_longer_than_a_second() {
+fn repeated_arp_claims_on_the_common_address_stop_traffic_for_at_most_a_second() {
     for seed in seeds(5) {
         let mut world = connected(Setup { seed, ..Setup::default() });
-        // When nothing is announced for other reasons.
+        // Wait until no announcements are sent for other reasons.
         idle_for_ms(&mut world, 62_000 + seed * 700);
         let begin = world.now();
         for _ in 0..5 {

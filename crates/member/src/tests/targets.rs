@@ -1,4 +1,4 @@
-//! Targets are told who owns the common address, and tell how they are.
+//! Owner announcements to targets, and health reports from targets.
 
 use super::*;
 use crate::{Delivery, NoticeState, OwnerNotice, TargetEvent, TargetReply, TargetReport};
@@ -7,7 +7,7 @@ use holdfast_packet::Nanos;
 
 const TARGETS: [TargetId; 3] = [TargetId(1), TargetId(2), TargetId(3)];
 
-/// Every target joins every member, as `holdfast-target` does.
+/// Connects every target to every member, as `holdfast-target` does.
 fn join_all(world: &mut World) {
     let members: Vec<MemberId> = world.nodes().map(|(id, _)| id).collect();
     for member in members {
@@ -17,7 +17,7 @@ fn join_all(world: &mut World) {
     }
 }
 
-/// A world in which every target has joined every member.
+/// Returns a simulation in which every target has connected to every member.
 fn joined(setup: Setup) -> World {
     let mut world = world(setup);
     world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
@@ -26,7 +26,7 @@ fn joined(setup: Setup) -> World {
     world
 }
 
-/// What `member` told since `start`.
+/// Returns the owner announcements that `member` has sent since `start`.
 fn told(world: &World, member: MemberId, start: Nanos) -> Vec<(TargetId, OwnerNotice)> {
     let notices = world.node(member).unwrap().notices().iter();
     let lately = notices.filter(|(at, ..)| *at >= start);
@@ -45,7 +45,7 @@ fn epoch(world: &World, member: MemberId) -> Epoch {
 }
 
 #[test]
-fn every_target_is_told_of_a_takeover_at_once_and_until_it_acknowledges() {
+fn new_owner_is_announced_to_every_target_at_once_and_until_acknowledged() {
     let mut world = joined(Setup::default());
     let first = owner(&world);
     assert_eq!(told(&world, first, Nanos::ZERO).len(), 3 + 3, "joined, and once repeated");
@@ -81,7 +81,7 @@ fn every_target_is_told_of_a_takeover_at_once_and_until_it_acknowledges() {
 }
 
 #[test]
-fn a_frozen_owner_tells_nobody_anything_when_it_wakes_up() {
+fn suspended_owner_sends_no_announcement_to_targets_after_resuming() {
     let mut world = joined(Setup::default());
     let first = owner(&world);
     world.freeze(first, true);
@@ -96,7 +96,7 @@ fn a_frozen_owner_tells_nobody_anything_when_it_wakes_up() {
 }
 
 #[test]
-fn a_marked_target_shares_a_key_of_the_epoch_with_each_owner() {
+fn authenticated_delivery_uses_a_separate_key_per_target_and_epoch() {
     let mut world = joined(Setup { delivery: Delivery::Marked, ..Setup::default() });
     let first = owner(&world);
     let (_, notice) = told(&world, first, Nanos::ZERO).pop().unwrap();
@@ -117,7 +117,7 @@ fn a_marked_target_shares_a_key_of_the_epoch_with_each_owner() {
 }
 
 #[test]
-fn a_target_that_refused_or_is_not_well_is_named() {
+fn target_list_shows_refused_announcements_and_unhealthy_targets() {
     let mut world = joined(Setup::default());
     let first = owner(&world);
     let now = epoch(&world, first);

@@ -1,4 +1,4 @@
-//! Peers that are hosts in transport mode: their SAs outlive owners like tunnels do.
+//! Transport mode SAs survive a failover like tunnel mode SAs.
 
 use super::*;
 use crate::SaQuery;
@@ -6,12 +6,12 @@ use holdfast_ipsec::Mode;
 
 const TRANSPORT: Mode = Mode::Transport { checksum_change: 0 };
 
-/// A world whose peers are hosts.
+/// Returns a connected simulation whose peers use transport mode.
 fn connected_hosts(policy: TakeoverPolicy) -> World {
     connected(Setup { transport: true, policy, ..Setup::default() })
 }
 
-/// The modes of all Child SAs, as `member` lists them.
+/// Returns the modes of all Child SAs that `member` lists, and checks that the store agrees.
 fn modes(world: &mut World, member: MemberId) -> Vec<Mode> {
     let OperatorReply::SaList(sas) = ask(world, member, OperatorRequest::SaList(SaQuery::ALL))
     else {
@@ -28,7 +28,7 @@ fn modes(world: &mut World, member: MemberId) -> Vec<Mode> {
 }
 
 #[test]
-fn the_same_sa_goes_on_in_transport_mode_after_the_owner_dies() {
+fn transport_mode_sa_continues_after_failover() {
     let mut world = connected_hosts(TakeoverPolicy::Renew);
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(300));
@@ -44,7 +44,7 @@ fn the_same_sa_goes_on_in_transport_mode_after_the_owner_dies() {
 }
 
 #[test]
-fn whatever_a_successor_negotiates_is_in_transport_mode_too() {
+fn sas_renegotiated_after_failover_keep_transport_mode() {
     for policy in [TakeoverPolicy::Renew, TakeoverPolicy::Reestablish] {
         let mut world = connected_hosts(policy);
         world.run_for_ms(200);

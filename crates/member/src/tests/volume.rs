@@ -1,4 +1,4 @@
-//! Lifetimes by volume, across owners.
+//! Child SA lifetimes in bytes and packets, across failovers.
 
 use super::*;
 use crate::io::Input;
@@ -6,11 +6,11 @@ use crate::testing::Target;
 use holdfast_datapath::WorkerEvent;
 use holdfast_packet::{Nanos, ipv4, udp};
 
-/// Few enough that a second of traffic uses a good part of them up.
+/// A lifetime short enough that one second of traffic uses a large part of it.
 const LIFE_PACKETS: u64 = 10_000;
 
 #[test]
-fn an_sa_is_replaced_before_it_has_carried_what_it_may_and_nobody_notices() {
+fn sa_is_rekeyed_before_its_packet_lifetime_ends_also_after_failover() {
     let setup = Setup { child_lifetime_packets: LIFE_PACKETS, ..Setup::default() };
     let mut world = connected(setup);
     let start = world.now();
@@ -31,12 +31,12 @@ fn an_sa_is_replaced_before_it_has_carried_what_it_may_and_nobody_notices() {
 }
 
 #[test]
-fn an_sa_that_carried_all_it_may_stays_until_it_is_replaced() {
+fn sa_at_its_packet_lifetime_carries_traffic_until_it_is_rekeyed() {
     let mut world = connected(Setup { child_lifetime_packets: LIFE_PACKETS, ..Setup::default() });
     let owner = owner(&world);
     let child = world.node(owner).unwrap().member().state().children().next();
     let spi = child.expect("an SA").parameters.inbound_spi;
-    // Its rekey did not come about, and the worker has received so many packets by now.
+    // Simulate that no rekey has happened and that the worker has received the whole lifetime.
     let received = LIFE_PACKETS;
     let event = WorkerEvent::HorizonLow {
         spi,
@@ -57,8 +57,8 @@ fn an_sa_that_carried_all_it_may_stays_until_it_is_replaced() {
 }
 
 #[test]
-fn an_sa_that_cannot_be_replaced_carries_its_lifetime_and_no_more() {
-    // The first grant of others would be longer than this life.
+fn sa_that_cannot_be_rekeyed_is_deleted_at_its_byte_lifetime() {
+    // A normal first grant would exceed this lifetime.
     let small_numbers = true;
     let setup = Setup { child_lifetime_bytes: 5_000_000, small_numbers, ..Setup::default() };
     let mut world = large_packets(setup);
@@ -80,10 +80,10 @@ fn a_fast_sender_of_large_packets_is_rekeyed_in_time_and_loses_none() {
     let setup = Setup { child_lifetime_bytes: 20_000_000, ..Setup::default() };
     let mut world = large_packets(setup);
     let unanswered = |world: &World| world.peers()[0].requests() - world.peers()[0].answers();
-    // The first packet may come before its SA is in place.
+    // The first packet may arrive before its SA is installed.
     let before = unanswered(&world);
     call_every_us(&mut world, 100);
-    // 14 MB a second.
+    // 14 MB per second.
     world.run_for_ms(3_000);
     world.peers_mut()[0].set_traffic(Nanos::MAX, None);
     world.run_for_ms(10);
@@ -98,13 +98,14 @@ fn a_fast_sender_of_large_packets_is_rekeyed_in_time_and_loses_none() {
 #[test]
 fn an_sa_of_small_packets_survives_a_takeover_and_is_rekeyed_in_time() {
     let life = 5_000_000;
-    // Its SAs are not renewed because of the takeover.
+    // The strict policy does not rekey because of the takeover.
     let policy = TakeoverPolicy::Strict;
     let setup = Setup { child_lifetime_bytes: life, policy, ..Setup::default() };
     let mut world = connected(setup);
     world.peers_mut()[0].set_payload_len(256);
     call_every_us(&mut world, 300);
-    // A third of its lifetime, in more packets than large ones would have been for all of it.
+    // Use a third of the lifetime, with more packets than the whole lifetime would allow if they
+    // were large.
     world.run_for_ms(2_000);
     let first = owner(&world);
     let pair = world.peers()[0].sending();
@@ -122,10 +123,10 @@ fn an_sa_of_small_packets_survives_a_takeover_and_is_rekeyed_in_time() {
     assert_lawful(&mut world);
 }
 
-/// Octets of a large inner packet.
+/// The size of a large inner packet, in bytes.
 const LARGE: u64 = 1_400;
 
-/// A world where all packets are large.
+/// Returns a connected simulation in which all packets are large.
 fn large_packets(setup: Setup) -> World {
     let mut world = world(setup);
     let headers = ipv4::HEADER_LEN + udp::HEADER_LEN;

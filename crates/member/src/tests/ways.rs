@@ -1,10 +1,10 @@
-//! Two tunnels to one network, of which one is preferred.
+//! A preferred tunnel and a backup tunnel to the same network.
 
 use super::*;
 use crate::limits;
 use holdfast_ike::Start;
 
-/// A silent peer is asked whether it lives after half a minute, and given up a quarter of a minute later.
+/// The time until a silent peer is declared dead. DPD starts after 30 s and times out 15 s later.
 const GIVEN_UP_MS: u64 = 50_000;
 
 fn two_ways(seed: u64) -> World {
@@ -25,7 +25,7 @@ fn until_both_stand(world: &mut World) {
     world.run_for_ms(100);
 }
 
-/// The peer through which a host of the network is reached.
+/// Returns the index of the peer through which traffic to the network is routed.
 fn way(world: &mut World) -> usize {
     let calls = |world: &World| [0, 1].map(|peer| world.peers()[peer].calls());
     let before = calls(world);
@@ -50,10 +50,10 @@ fn succeed(world: &mut World) {
 }
 
 #[test]
-fn the_preferred_way_is_used_whenever_it_is_up() {
+fn preferred_tunnel_is_used_whenever_it_is_up() {
     let mut world = two_ways(1);
     assert_eq!(way(&mut world), 0);
-    // The newest SA is the other's.
+    // Make the backup tunnel's SA the newest.
     let now = world.now();
     world.peers_mut()[1].rekey(now);
     world.run_for_ms(1_000);
@@ -68,7 +68,7 @@ fn the_preferred_way_is_used_whenever_it_is_up() {
 }
 
 #[test]
-fn a_successor_goes_the_same_way() {
+fn choice_of_preferred_or_backup_tunnel_survives_failover() {
     let mut world = two_ways(2);
     succeed(&mut world);
     assert_eq!(way(&mut world), 0);
@@ -84,9 +84,10 @@ fn a_successor_goes_the_same_way() {
     assert_lawful(&mut world);
 }
 
-/// With all of them silent the fault is here: nothing is gained by ending what may work again in a moment.
+/// If all peers are silent, the fault is probably local, and deleting tunnels that may soon work
+/// again gains nothing.
 #[test]
-fn where_no_way_is_open_none_is_given_up() {
+fn redundant_tunnels_are_kept_if_all_their_peers_are_silent() {
     let mut world = two_ways(3);
     let children = |world: &World| {
         let state = world.node(owner(world)).unwrap().member().state();

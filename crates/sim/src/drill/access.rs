@@ -1,9 +1,9 @@
-//! The check of invariant 7: a peer whose access is withdrawn is cut off whatever it answers and whoever owns, and no
-//! other peer loses its IKE SA.
+//! The check of invariant 7: a peer whose access is revoked is cut off, regardless of how it
+//! responds and which member owns. No other peer loses its IKE SA.
 //!
 //! ```text
-//!   the operator's change, a disturbance and a move of the peer, within a few commits of each other
-//!       --> the dead restart --> the owner is killed once more --> every other peer is still served
+//!   access change, cluster disturbance and evasion by the peer, within a few commits of each other
+//!       --> dead members restart --> the owner is killed again --> other peers are still served
 //! ```
 
 use super::{members, next_owner, pick, restart, wait};
@@ -12,14 +12,16 @@ use holdfast_member::testing::{Life, Login, Peer, Random, Setup, World};
 use holdfast_member::{OperatorRequest, SettingsWish, WishedSettings};
 use holdfast_packet::Nanos;
 
-/// The login of each peer. The numbers in [`Change::effect`] are places in this list.
+/// The login method of each peer. The numbers in [`Change::effect`] are indexes into this list.
 const LOGINS: [Login; 5] =
     [Login::Key, Login::Certificate, Login::Password, Login::Password, Login::Key];
 
-/// The time in which one owner must cut a peer off: a pause of the review, a commit and new tables for the workers.
+/// The time in which one owner must cut a peer off. It covers a pause between access reviews, a
+/// commit and new tables for the workers.
 const CUT_OFF_MS: u64 = 25;
 
-/// The pause between two packets of a peer, and between two packets of a target to a withdrawn peer.
+/// The pause between two packets of a peer, and between two packets of a target to a withdrawn
+/// peer.
 const INTERVAL_US: u64 = 4_000;
 
 /// The time in which a disturbed cluster gets an owner again and that owner must have acted.
@@ -62,7 +64,7 @@ enum Disturbance {
     RestartAll { power_loss: bool },
 }
 
-/// An exchange with which a withdrawn peer may get a new SA behind the review.
+/// An exchange with which a revoked peer may get a new SA that the access review misses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Evasion {
     LogInAgain,
@@ -210,9 +212,11 @@ impl AccessChange {
         watch.expect_no_child_sa(world)
     }
 
-    /// Returns the steps in the order of their times. A change takes two commits, and its enforcement a third.
+    /// Returns the steps in the order of their times. A change takes two commits, and its
+    /// enforcement a third.
     fn steps(self, now: Nanos, random: &mut Random, commit_us: u64) -> Vec<(Nanos, Step)> {
-        // Some disturbances come so early that the change meets a cluster in an election or a new owner.
+        // Some disturbances come so early that the change meets a cluster in an election or a new
+        // owner.
         let lead_us = if random.chance(200) { 60_000 } else { commit_us };
         let around =
             self.disturbance.map(Step::Disturb).into_iter().chain(self.evasion.map(Step::Evade));
@@ -276,9 +280,9 @@ impl Disturbance {
 #[derive(Debug)]
 struct Watch {
     withdrawn: &'static [usize],
-    /// The packets that had got through at the last look.
+    /// The number of packets that had got through at the last check.
     passed: u64,
-    /// The process that owns with the change in force, and since when it does.
+    /// The owner's process and the time since which it has owned with the change in force.
     enforcer: Option<(u64, Nanos)>,
     /// Whether an owner has had [`CUT_OFF_MS`]. From then on no packet may pass under any owner.
     is_cut_off: bool,
@@ -311,7 +315,8 @@ impl Watch {
         self.withdrawn.iter().filter_map(|number| world.peers().get(*number))
     }
 
-    /// Checks the records, because a Child SA that was taken over may carry nothing until it is rekeyed.
+    /// Checks the records, because a Child SA that was taken over may carry nothing until it is
+    /// rekeyed.
     fn expect_no_child_sa(&self, world: &World) -> Result<(), String> {
         let owner = world.owner().and_then(|id| world.node(id)).ok_or("nobody owns")?;
         let mut remotes = owner.member().state().children().map(|child| child.parameters.remote);
@@ -343,7 +348,7 @@ fn enforcing_process(world: &World) -> Option<u64> {
     (member.state().settings().generation() >= REVISION).then(|| member.process())
 }
 
-/// Connects peers that do not reconnect by themselves, which would hide the loss of an SA.
+/// Connects the peers without automatic reconnection, which would hide the loss of an SA.
 fn connect_once(world: &mut World) -> Result<(), String> {
     wait(world, "shared configuration", |world| world.revision().is_some())?;
     let now = world.now();

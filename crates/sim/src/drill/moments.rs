@@ -1,4 +1,4 @@
-//! Drills that strike at one exact moment. The checks of the invariants judge them.
+//! Drills that inject a fault at one exact moment. The invariant checks decide whether they pass.
 
 use super::{connect, members, next_owner, restart, wait};
 use holdfast_cluster::{MemberId, MemberRecord};
@@ -36,7 +36,7 @@ pub(super) fn split_while_joint(world: &mut World, random: &mut Random) -> Resul
         let membership = world.node(owner).map(|node| node.member().state().membership());
         membership.and_then(|it| it.configuration()).is_some_and(|it| it.is_joint())
     })?;
-    // The old voters still go by the old configuration, in which they are a majority.
+    // The old voters still use the old configuration, in which they are a majority.
     for other in others {
         part(world, owner, other);
         part(world, joining, other);
@@ -87,7 +87,8 @@ pub(super) fn handover_while_loading(world: &mut World, random: &mut Random) -> 
 
 pub(super) fn vote_while_promised(world: &mut World, random: &mut Random) -> Result<(), String> {
     for _ in 0..16 {
-        // Without traffic the log comes to rest, so that a member that is cut off can be elected.
+        // Without traffic the log is idle, so a partitioned member stays up to date and can be
+        // elected.
         world.run_for_ms(70);
         let owner = next_owner(world, None)?;
         let [candidate, voter] = standbys(world, owner, random);

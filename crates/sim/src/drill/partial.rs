@@ -1,5 +1,5 @@
-//! The liveness check of invariant 4: an owner that cannot serve gives way in time, one that is no worse off than the
-//! others stays, and `status` names the right member.
+//! The liveness check of invariant 4: an owner that cannot serve steps down in time, an owner that
+//! is no worse off than the other members stays, and `status` names the right member.
 
 use super::{connect, members, pick};
 use holdfast_cluster::MemberId;
@@ -9,13 +9,14 @@ use holdfast_member::testing::{
 use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
 
-/// The promised time until service is back after a data path has died.
+/// The guaranteed recovery time after a data path has failed.
 const DEAD_PATH_MS: u64 = 1_000;
 
-/// The promised time after any other failure.
+/// The guaranteed recovery time after any other failure.
 const OTHER_MS: u64 = 3_000;
 
-/// The time after the promised one in which nearly every request must be answered, and the ownership must rest.
+/// The observation period after recovery, in which nearly every request must be answered and the
+/// ownership must not move.
 const WATCH_MS: u64 = 1_000;
 
 const REQUEST_INTERVAL_US: u64 = 10_000;
@@ -61,7 +62,8 @@ impl PartialFailure {
         let impaired = |damage| Impairment { damage, directions };
         let port = |damage| Trouble::Port(network, impaired(damage));
         let any_shape = pick(random, S::Three, [S::Five, S::TwoAndWitness, S::Isolated]);
-        // The manual's limits: only other members can tell a port's delay, MTU or moderate loss.
+        // A documented limitation: a port's delay, MTU or moderate loss can be detected only
+        // through other members.
         let three_or_five = pick(random, S::Three, [S::Three, S::Five]);
         let (shape, trouble) = match random.below(12) {
             0..=2 => (any_shape, port(Damage::Loss(1_000))),
@@ -162,7 +164,8 @@ impl PartialFailure {
         }
     }
 
-    /// Checks that requests are answered, that the ownership rests, and that the owner names `sick` and nobody else.
+    /// Checks that requests are answered, that the ownership does not move, and that the owner's
+    /// status names only `sick`.
     fn expect_service(self, world: &mut World, sick: MemberId) -> Result<(), String> {
         let counts = |world: &World| {
             world.peers().first().map_or((0, 0), |it| (it.requests(), it.answers()))
@@ -184,7 +187,7 @@ impl PartialFailure {
         let names =
             |id: MemberId| problems.iter().any(|it| it.starts_with(&format!("member {id} is ")));
         let blames_another = members(world).into_iter().any(|id| id != sick && names(id));
-        // A link that passes most of what a standby needs may have nothing to show.
+        // A link that still carries most of a standby's traffic may not be reported.
         if blames_another || !names(sick) && !matches!(self.trouble, Trouble::Link(_)) {
             return Err(format!("status should name member {sick} alone: {problems:?}"));
         }

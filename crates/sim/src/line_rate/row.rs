@@ -5,7 +5,8 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The share of the controller's time that grants and installations may take. The rest is for IKE and the log.
+/// The share of the controller's time that grants and installations may take. The rest is for IKE
+/// and the log.
 const CONTROLLER_PERCENT_MAX: u64 = 50;
 
 /// The longest outage under load, in percent of an idle cluster's.
@@ -15,7 +16,8 @@ const OUTAGE_PERCENT_MAX: u64 = 150;
 #[derive(Debug)]
 pub(super) struct Tally {
     at: Nanos,
-    /// The frames that were sent to the cluster, and those that came out of it, in both directions together.
+    /// The frames that were sent to the cluster, and those that came out of it, in both directions
+    /// together.
     offered: u64,
     arrived: u64,
     drops: BTreeMap<&'static str, u64>,
@@ -30,7 +32,8 @@ impl Tally {
             let counters = nodes().flat_map(|node| node.counters());
             (reason.name(), counters.map(|counters| counters.dropped(reason)).sum())
         };
-        // Members drop broadcasts that are not for them. A packet of a tunnel would also count as missing.
+        // Members drop broadcasts that are not for them. A packet of a tunnel would also count as
+        // missing.
         let of_broadcasts = [DropReason::NotOwner, DropReason::ArpIgnored];
         let reasons = DropReason::ALL.iter().copied().filter(|it| !of_broadcasts.contains(it));
         let of_peers = |count: fn(&Peer) -> u64| world.peers().iter().map(count).sum::<u64>();

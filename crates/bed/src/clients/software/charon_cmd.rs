@@ -1,4 +1,4 @@
-//! `charon-cmd`: strongSwan for one connection, all of it on the command line.
+//! `charon-cmd`: strongSwan's single-connection client, configured on the command line.
 
 use super::{Software, swanctl};
 use crate::clients::certificates::PERSON;
@@ -12,12 +12,12 @@ use crate::topology::COMMON;
 use crate::wait::wait_until;
 use std::time::Duration;
 
-/// What it calls its connection.
+/// The name that `charon-cmd` gives its connection.
 const CONNECTION: &str = "cmd";
-/// Long enough for a crowded machine.
+/// A timeout long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// See the module.
+/// The `charon-cmd` client.
 #[derive(Debug)]
 pub(in crate::clients) struct CharonCmd;
 
@@ -57,7 +57,7 @@ charon-cmd --host {GATEWAY_IDENTITY} --cert {certificates}/company.pem {who} \\
         )
     }
 
-    /// It connects as soon as it runs.
+    /// Starts `charon-cmd`, which connects immediately.
     fn connect(&self, host: &Host) -> Result<(), BedError> {
         host.guest.run(&format!("bash {}/connect\n", host.folder.display()))?;
         wait_until("charon-cmd's connection", PATIENCE, || {

@@ -1,4 +1,4 @@
-//! libreswan's pluto, with the settings that docs/clients.md tells.
+//! libreswan's pluto, configured as described in docs/clients.md.
 
 use super::Software;
 use crate::clients::host::{HandedOut, Host, Standing};
@@ -8,7 +8,7 @@ use crate::error::BedError;
 use crate::guest::Place;
 use crate::topology::COMMON;
 
-/// See the module.
+/// The libreswan client.
 #[derive(Debug)]
 pub(in crate::clients) struct Libreswan;
 
@@ -73,10 +73,10 @@ ipsec auto --add home
     }
 }
 
-/// How pluto is spoken to.
+/// The tool that controls pluto.
 const WHACK: &str = "/usr/libexec/ipsec/whack";
 
-/// Its ipsec.conf.
+/// Returns the client's ipsec.conf.
 fn configuration(way: Way, place: Place, folder: &str) -> String {
     let own = match way {
         Way::Certificate => "leftcert=office\n\tleftid=%fromcert\n\trightid=%fromcert",
@@ -99,7 +99,7 @@ conn home
     )
 }
 
-/// Reads what `whack --showstates` prints.
+/// Parses the output of `whack --showstates`.
 fn parse(states: &str) -> Standing {
     let mut standing = Standing::default();
     for line in states.lines() {
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_is_told_by_numbers_and_spis() {
+    fn libreswan_sas_are_parsed_from_state_numbers_and_spis() {
         let states = r#"000 #5: "home":500 STATE_V2_ESTABLISHED_CHILD_SA (established Child SA); REKEY in 28529s; IKE SA #6; idle;
 000 #5: "home" esp.3647986f@198.51.100.100 esp.b07b06bf@198.51.100.79 tun.0@198.51.100.100 Traffic: ESPin=0B
 000 #6: "home":500 STATE_V2_ESTABLISHED_IKE_SA (established IKE SA); REKEY in 28529s; newest; idle;

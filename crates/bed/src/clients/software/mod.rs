@@ -1,10 +1,10 @@
-//! The programs that are clients. Most clients cannot run here, and strongSwan's daemon is told to send what they send;
-//! the others are the programs themselves, as Debian ships them, each told what its user would tell it.
+//! The client software. Most clients cannot run here, so strongSwan's daemon emulates them. The
+//! others run as Debian ships them, configured as a user would configure them.
 //!
 //! ```text
-//!   swanctl          every stand-in, and strongSwan itself     one host for all
+//!   swanctl          all emulated clients, and strongSwan itself   one shared host
 //!   charon-cmd       strongSwan without a daemon          ---.
-//!   NetworkManager   with strongSwan's plugin                |  a host of its own for each row, with
+//!   NetworkManager   with strongSwan's plugin                |  a dedicated host for each row, with
 //!   libreswan                                                |  packages that are not installed here
 //!   OpenIKED                                              ---'
 //! ```
@@ -30,16 +30,17 @@ use std::fmt::Debug;
 use std::path::Path;
 use std::time::Duration;
 
-/// What charon logs of a DNS server that it was told.
+/// The text that charon logs when it receives a DNS server.
 const RESOLVER_TOLD: &str = "installing DNS server";
 
-/// A program that is a client.
+/// A VPN client program.
 pub(super) trait Software: Debug + Sync {
-    /// The program's path, where it is in a package that is not installed here: two of them exclude each other, and one
-    /// would take over this machine's own network.
+    /// Returns the program's path within its unpacked package, or `None` if it is installed. These
+    /// packages are not installed because two of them conflict, and one would take over this
+    /// machine's network.
     fn unpacked(&self) -> Option<&'static str>;
 
-    /// Boots a host for it.
+    /// Boots a host for the client.
     fn boot(
         &self,
         bed: &Bed,
@@ -50,7 +51,7 @@ pub(super) trait Software: Debug + Sync {
         Guest::boot(bed, name, place, Some(packages))
     }
 
-    /// Tells it all that its user would, so that it has only to connect.
+    /// Configures the client as a user would, so that it is ready to connect.
     fn become_client(
         &self,
         host: &Host,
@@ -59,29 +60,29 @@ pub(super) trait Software: Debug + Sync {
         handed_out: HandedOut<'_>,
     ) -> Result<(), BedError>;
 
-    /// Connects, and returns when it has.
+    /// Connects and waits until the tunnel is established.
     fn connect(&self, host: &Host) -> Result<(), BedError>;
 
-    /// Says goodbye.
+    /// Closes the tunnel.
     fn disconnect(&self, host: &Host) -> Result<(), BedError>;
 
-    /// What it says that stands.
+    /// Returns the SAs that the client reports.
     fn standing(&self, host: &Host) -> Result<Standing, BedError>;
 
-    /// Has it begin to renew its IKE SA, or else its Child SA.
+    /// Starts a rekey of the IKE SA if `ike` is set, otherwise of the Child SA.
     fn rekey(&self, host: &Host, ike: bool) -> Result<(), BedError>;
 
-    /// How long its own renewals may take, where they cannot be asked for and come with time.
+    /// Returns the rekey timeout for a client that rekeys only when a lifetime expires.
     fn renewal_limit(&self) -> Option<Duration> {
         None
     }
 
-    /// Its log, in the folder of its host.
+    /// Returns the name of the client's log file in its host's directory.
     fn log(&self) -> &'static str {
         "charon.log"
     }
 
-    /// Whether the DNS server that came with the lease is used.
+    /// Returns whether the client uses the DNS server that came with its address lease.
     fn has_resolver(&self, host: &Host) -> Result<bool, BedError> {
         Ok(host.has_logged(RESOLVER_TOLD))
     }

@@ -1,5 +1,5 @@
-//! NetworkManager with strongSwan's plugin, `charon-nm`: the file that `holdfast client profile` writes is put in its
-//! place, and `nmcli` connects.
+//! NetworkManager with strongSwan's plugin, `charon-nm`. The test installs the file that
+//! `holdfast client profile` writes, and connects with `nmcli`.
 
 use super::{Software, swanctl};
 use crate::clients::certificates::PERSON;
@@ -13,9 +13,9 @@ use crate::process::finish;
 use crate::topology::{COMMON, PRIVATE_GATEWAY};
 use std::process::Command;
 
-/// What strongSwan needs to log in.
+/// The strongSwan plugins needed for EAP logins.
 const PLUGINS: &str = "eap-identity eap-mschapv2 eap-tls gcrypt";
-/// A message bus for one user.
+/// The configuration of a single-user D-Bus system bus.
 const BUS: &str = r#"<busconfig>
   <type>system</type>
   <listen>unix:path=/run/dbus/system_bus_socket</listen>
@@ -28,7 +28,8 @@ const BUS: &str = r#"<busconfig>
 </busconfig>
 "#;
 
-/// The connection to the wire, which NetworkManager wants to know before it connects to anything through it.
+/// Returns the Ethernet connection profile, which NetworkManager needs before it can start a VPN
+/// over that link.
 fn wire(place: Place) -> String {
     let (address, gateway) = match place {
         Place::Outside(address) => (address, COMMON),
@@ -50,7 +51,7 @@ method=ignore
     )
 }
 
-/// Has the operator's tool write what it hands out.
+/// Generates the client profile with `holdfast client profile`.
 fn write_profile(host: &Host, way: Way, handed_out: HandedOut<'_>) -> Result<(), BedError> {
     let [name, _] = PERSON;
     let mut profile = Command::new(handed_out.holdfast);
@@ -65,7 +66,7 @@ fn write_profile(host: &Host, way: Way, handed_out: HandedOut<'_>) -> Result<(),
     finish("holdfast client profile", &mut profile, None).map(drop)
 }
 
-/// What the user adds in the connection's settings.
+/// Adds the credentials that a user would enter in the connection's settings.
 fn choose(host: &Host, way: Way, handed_out: HandedOut<'_>) -> Result<(), BedError> {
     let certificates = handed_out.certificates.folder.display();
     let choice = match way {
@@ -73,7 +74,7 @@ fn choose(host: &Host, way: Way, handed_out: HandedOut<'_>) -> Result<(), BedErr
         Way::Certificate => format!(
             "+vpn.data cert-source=file,usercert={certificates}/person.pem,userkey={certificates}/person.key"
         ),
-        // Saved, since without a screen the plugin cannot ask.
+        // Save the password, because the plugin cannot prompt without a display.
         Way::Password => {
             format!("+vpn.data password-flags=0 vpn.secrets 'password={PASSWORD}'")
         }
@@ -82,7 +83,7 @@ fn choose(host: &Host, way: Way, handed_out: HandedOut<'_>) -> Result<(), BedErr
     host.guest.run(&format!("nmcli connection modify {connection} {choice}\n")).map(drop)
 }
 
-/// See the module.
+/// The NetworkManager client.
 #[derive(Debug)]
 pub(in crate::clients) struct NetworkManager;
 

@@ -1,4 +1,5 @@
-//! OpenIKED, with the line that docs/clients.md tells. It renews nothing when asked, only when a lifetime ends.
+//! OpenIKED, configured as described in docs/clients.md. It cannot rekey on request, only when a
+//! lifetime expires.
 
 use super::Software;
 use crate::clients::certificates::OFFICE;
@@ -10,14 +11,15 @@ use crate::topology::COMMON;
 use crate::wait::wait_until;
 use std::time::Duration;
 
-/// How long it keeps an IKE SA: longer than a row needs from one renewal to its end.
+/// The IKE SA lifetime, which is longer than a row takes from one rekey to its end.
 const IKE_LIFETIME_S: u64 = 40;
-/// How much it lets through a Child SA: more than questions need, less than what [`OpenIked::rekey`] loads.
+/// The Child SA byte lifetime: more than the test requests need, less than [`OpenIked::rekey`]
+/// downloads.
 const CHILD_LIFETIME_BYTES: u64 = 400 << 10;
-/// It starts its first connection some seconds after it has been started.
+/// The connect timeout. OpenIKED initiates its first connection a few seconds after it starts.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// The OpenIKED client.
 #[derive(Debug)]
 pub(in crate::clients) struct OpenIked;
 
@@ -47,7 +49,7 @@ impl Software for OpenIked {
         )?;
         let (folder, certificates) =
             (host.folder.display(), handed_out.certificates.folder.display());
-        // What its package does when it is installed, and the office's route into the tunnel.
+        // Repeat the package's installation steps, and add the office's route into the tunnel.
         host.guest
             .run(&format!(
                 "grep -q ^_iked: /etc/passwd || {{
@@ -98,7 +100,8 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
     }
 }
 
-/// Reads what `ikectl show sa` prints: each IKE SA, then its Child SAs. One that was replaced is listed until it ends.
+/// Parses the output of `ikectl show sa`, which lists each IKE SA followed by its Child SAs. A
+/// replaced SA is listed until it is deleted.
 fn parse(list: &str) -> Standing {
     let mut standing = Standing::default();
     let mut is_established = false;
@@ -122,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_replaced_does_not_stand() {
+    fn openiked_parser_ignores_replaced_sas() {
         let list = "iked_sas: 0x5 rspi 0x23 ispi 0x88 198.51.100.79:500->198.51.100.100:500<IPV4/198.51.100.100>[] CLOSING i
 iked_sas: 0x6 rspi 0x8e ispi 0xb2 198.51.100.79:500->198.51.100.100:500<IPV4/198.51.100.100>[] ESTABLISHED r nexti
   sa_childsas: 0x7 ESP 0x508dd924 in 198.51.100.100:500 -> 198.51.100.79:500 (LA)

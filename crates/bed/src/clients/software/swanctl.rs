@@ -1,4 +1,4 @@
-//! strongSwan's daemon, told by `swanctl`: itself, and whoever it stands in for.
+//! strongSwan's daemon, controlled by `swanctl`. It runs as itself and emulates other clients.
 
 use super::Software;
 use crate::bed::Bed;
@@ -10,7 +10,7 @@ use crate::guest::{Guest, Place};
 use crate::topology::COMMON;
 use std::path::Path;
 
-/// See the module.
+/// The strongSwan client.
 #[derive(Debug)]
 pub(in crate::clients) struct Swanctl;
 
@@ -21,7 +21,8 @@ impl Software for Swanctl {
 
     fn boot(&self, bed: &Bed, name: &str, place: Place, _: &Path) -> Result<Guest, BedError> {
         let guest = Guest::start_with(bed, name, place, "", &of_daemon("", &bed.folder(name)))?;
-        // As phones and Windows route, and as routers do: what goes to the gateway itself passes the tunnel by.
+        // Route packets to the gateway itself outside the tunnel, as phones, Windows and routers
+        // do.
         guest.run(&format!("ip rule add to {COMMON} lookup main priority 100\n"))?;
         Ok(guest)
     }
@@ -56,12 +57,13 @@ impl Software for Swanctl {
     }
 }
 
-/// What any of strongSwan's programs says that stands, once it is open to `swanctl`.
+/// Returns the SAs of any strongSwan program that `swanctl` can reach.
 pub(super) fn standing(host: &Host) -> Result<Standing, BedError> {
     host.guest.control("--list-sas").map(|list| Standing::of_strongswan(&list))
 }
 
-/// Has any of them renew the IKE SA `name`, or else its Child SA of the same name.
+/// Makes a strongSwan program rekey the IKE SA `name` if `ike` is set, otherwise the Child SA of
+/// that name.
 pub(super) fn rekey(host: &Host, name: &str, ike: bool) -> Result<(), BedError> {
     let kind = if ike { "--ike" } else { "--child" };
     host.guest.control(&format!("--rekey {kind} {name}")).map(drop)

@@ -1,19 +1,20 @@
-//! ChaCha20 (RFC 8439, section 2.3): eight blocks side by side, each of any packet, a word of each in one vector.
+//! ChaCha20 (RFC 8439, section 2.3) on eight blocks in parallel. The blocks may belong to different
+//! packets, and each vector holds one word of every block.
 
 use std::arch::x86_64::*;
 
 use crate::simd::blocks::read_anew;
 use crate::simd::words::{load_words, transpose};
 
-/// Blocks side by side.
+/// The number of blocks computed in parallel.
 pub(super) const LANES: usize = 8;
-/// Octets of a block.
+/// The ChaCha20 block size in bytes.
 pub(super) const BLOCK_LEN: usize = 64;
 
 /// "expand 32-byte k".
 pub(super) const CONSTANTS: [u32; 4] = [0x6170_7865, 0x3320_646E, 0x7962_2D32, 0x6B20_6574];
 
-/// Orders of octets that turn each word to the left by 16 bits, and by 8.
+/// Shuffle masks that rotate each word left by 16 bits and by 8 bits.
 #[repr(C, align(32))]
 struct Turns([[u32; LANES]; 2]);
 
@@ -40,7 +41,7 @@ static TURNS: Turns = Turns([
     ],
 ]);
 
-/// The states that eight blocks begin with, word by word.
+/// The initial states of eight blocks, indexed by word and then by lane.
 #[repr(C, align(32))]
 pub(super) struct States([[u32; LANES]; 16]);
 
@@ -73,14 +74,15 @@ impl States {
     }
 }
 
-/// Half of a block of each lane.
+/// One 32-byte half of each lane's key stream block.
 pub(super) type Halves = [__m256i; LANES];
 
-/// The key stream: the first halves of the blocks, and the second ones.
+/// Computes one key stream block per lane. Returns the first halves and the second halves of the
+/// blocks.
 #[inline]
 #[target_feature(enable = "avx2")]
 pub(super) fn key_stream(states: &States) -> [Halves; 2] {
-    // Known to the compiler, they would be taken apart into more instructions.
+    // If the compiler knew the masks, it would split each shuffle into several instructions.
     let [by_16, by_8] = read_anew(&TURNS).0.each_ref().map(|order| load_words(order));
     let mut x = [_mm256_setzero_si256(); 16];
     for (x, words) in x.iter_mut().zip(&states.0) {

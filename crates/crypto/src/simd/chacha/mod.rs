@@ -1,9 +1,10 @@
-//! ChaCha20-Poly1305 (RFC 8439) over bursts: eight blocks of the key stream side by side, whatever packets they belong
-//! to, and tags of two packets in turns. With AVX-512 packets of about one length go sixteen at a time instead: `wide`.
+//! ChaCha20-Poly1305 (RFC 8439) for bursts. Eight key stream blocks of any packets are computed in
+//! parallel, and the tags of two packets are interleaved. With AVX-512, the `wide` module instead
+//! processes sixteen packets of similar length at a time.
 //!
 //! ```text
-//!   jobs ─ one-time keys, a block of each packet ─┬─ to seal: key stream, then tags
-//!                                                 └─ to open: tags, then key stream of what is authentic
+//!   jobs ─ one-time keys (one block per packet) ─┬─ seal: encrypt, then compute tags
+//!                                                └─ open: verify tags, then decrypt if authentic
 //! ```
 
 mod blocks;
@@ -22,33 +23,34 @@ use crate::algorithm::{NONCE_LEN, TAG_LEN};
 use blocks::{BLOCK_LEN, Halves, LANES, States, key_stream};
 use poly1305::tags;
 
-/// Packets that are worked on together at most.
+/// The maximum number of packets processed as one batch.
 const PART: usize = 64;
-/// Packets whose tags are worked out in turns.
+/// The number of packets whose tag computations are interleaved.
 const TAGS: usize = 2;
 
-/// A key for these kernels, wiped when dropped; and the proof that this processor has their instructions.
+/// A key for the ChaCha20-Poly1305 kernels, wiped when dropped. It can only be created on a CPU
+/// that supports their instructions.
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub(crate) struct ChaChaKey {
     octets: [u8; 32],
-    /// Whether it has those for vectors of 512 bits, too.
+    /// Whether the 512-bit kernels can be used as well.
     is_wide: bool,
 }
 
 impl ChaChaKey {
-    /// Takes a key of 32 octets; `None` for others, and without the instructions.
+    /// Creates a key. Returns `None` unless `key` has 32 bytes and the CPU supports AVX2.
     pub(crate) fn new(level: Level, key: &[u8]) -> Option<Box<Self>> {
         if key.len() != 32 || !std::arch::is_x86_feature_detected!("avx2") {
             return None;
         }
         let is_wide = level == Level::Vaes512 && Wide::is_available() && wide::is_available();
-        // In its place from the beginning: a move would leave a copy behind.
+        // The key is written directly to the heap, because a move would leave an unwiped copy.
         let mut own = Box::new(Self { octets: [0; 32], is_wide });
         own.octets.copy_from_slice(key);
         Some(own)
     }
 
-    /// Encrypts or, unless `seals`, decrypts in place; returns the tag that belongs to the packet.
+    /// Encrypts in place if `seals` is set, and otherwise decrypts. Returns the computed tag.
     pub(crate) fn run(
         &self,
         seals: bool,
@@ -56,12 +58,13 @@ impl ChaChaKey {
         aad: &[u8],
         data: &mut [u8],
     ) -> [u8; TAG_LEN] {
-        // SAFETY: this key was made, so the instructions are there.
+        // SAFETY: the key can only be created on a CPU that supports the required instructions.
         unsafe { one(self, seals, nonce, aad, data) }
     }
 }
 
-/// A packet by itself: eight blocks of its own at a time, the first of which is for its one-time key.
+/// Processes a single packet, eight blocks at a time. The first block provides the one-time
+/// Poly1305 key.
 #[target_feature(enable = "avx2")]
 fn one(
     key: &ChaChaKey,
@@ -109,11 +112,11 @@ fn stored(half: __m256i) -> [u8; 32] {
 #[inline]
 #[target_feature(enable = "avx2")]
 fn store(into: &mut [u8; 32], half: __m256i) {
-    // SAFETY: the reference covers the 32 octets written, and the store takes any alignment.
+    // SAFETY: the reference covers the 32 bytes written, and the store needs no alignment.
     unsafe { _mm256_storeu_si256(into.as_mut_ptr().cast(), half) }
 }
 
-/// Adds the key stream's block of a lane to up to so many octets.
+/// Applies the key stream block of `lane` to at most 64 bytes.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn add(octets: &mut [u8], stream: &[Halves; 2], lane: usize) {
@@ -132,13 +135,13 @@ fn add(octets: &mut [u8], stream: &[Halves; 2], lane: usize) {
 #[target_feature(enable = "avx2")]
 fn add_block(block: &mut [u8; BLOCK_LEN], stream: &[Halves; 2], lane: usize) {
     for (octets, halves) in block.as_chunks_mut::<32>().0.iter_mut().zip(stream) {
-        // SAFETY: the reference covers the 32 octets read, and the load takes any alignment.
+        // SAFETY: the reference covers the 32 bytes read, and the load needs no alignment.
         let data = unsafe { _mm256_loadu_si256(octets.as_ptr().cast()) };
         store(octets, _mm256_xor_si256(data, halves[lane % LANES]));
     }
 }
 
-/// Runs every job in place; those without a key for these kernels by themselves.
+/// Processes every job in place. Jobs whose keys are not for these kernels run one by one.
 pub(super) fn run<J: Job>(jobs: &mut [J]) {
     for part in jobs.chunks_mut(PART) {
         let (mut order, mut count) = ([0_u64; PART], 0);
@@ -146,7 +149,7 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
         for (at, job) in part.iter_mut().enumerate() {
             if let Some(key) = job.key().chacha() {
                 is_wide |= key.is_wide;
-                // Packets of about the same length follow one another.
+                // Sorting by this value groups packets of similar length.
                 order[count] = (job.data_len() as u64) << 8 | at as u64;
                 count += 1;
             } else {
@@ -156,7 +159,7 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
         let mut order = &mut order[..count];
         order.sort_unstable();
         if is_wide {
-            // SAFETY: there is a key for these kernels, so the instructions are there.
+            // SAFETY: the key can only be created on a CPU that supports the required instructions.
             order = unsafe { wide::run(part, order) };
         }
         match order {
@@ -191,13 +194,14 @@ fn run_part<J: Job>(jobs: &mut [J], order: &mut [u64]) {
     }
 }
 
-/// Which job one of the order is.
+/// Extracts the job index from an entry of the sort order.
 #[inline(always)]
 fn place(ordered: u64) -> usize {
     ordered as usize % PART
 }
 
-/// Writes or compares all tags. Moves those that are right to the front of the order, and says how many they are.
+/// Writes or verifies all tags. When verifying, moves the authentic jobs to the front of `order`
+/// and returns their number.
 #[inline(always)]
 fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; PART]) -> usize {
     let mut kept = 0;
@@ -218,7 +222,8 @@ fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; PAR
     kept
 }
 
-/// Writes the tag that belongs to a packet, or compares it with the one that came. Gives whether the packet has it now.
+/// Writes the computed tag, or compares it with the received tag. Returns `false` if verification
+/// fails.
 #[inline(always)]
 fn settle<J: Job>(job: &mut J, tag: [u8; TAG_LEN]) -> bool {
     if let Some(place) = job.tag_mut() {
@@ -231,15 +236,15 @@ fn settle<J: Job>(job: &mut J, tag: [u8; TAG_LEN]) -> bool {
     ok
 }
 
-/// What each lane has for the next block.
+/// The ChaCha20 input of each lane for its next block.
 struct Lanes {
     states: States,
-    /// Whose key each has.
+    /// The key currently loaded in each lane, to avoid reloading it.
     keys: [*const ChaChaKey; LANES],
 }
 
 impl Lanes {
-    /// Has a lane work for a job.
+    /// Loads a job's key and nonce into a lane.
     #[inline(always)]
     fn take<J: Job>(&mut self, lane: usize, job: &J) {
         let Some(key) = job.key().chacha() else { return };
@@ -250,10 +255,10 @@ impl Lanes {
         self.states.set_nonce(lane, job.nonce());
     }
 
-    /// Adds the key stream to the data of all these jobs.
+    /// Applies the key stream to the data of all jobs in `order`.
     #[target_feature(enable = "avx2")]
     fn add_streams<J: Job>(&mut self, jobs: &mut [J], order: &[u64]) {
-        // What each lane works on: the job, and its octets from there on.
+        // The job index and data offset of each lane's block.
         let mut blocks = [(usize::MAX, 0); LANES];
         let mut lane = 0;
         for job in order.iter().map(|job| place(*job)) {

@@ -1,21 +1,21 @@
-//! Poly1305 (RFC 8439, section 2.5) of several messages in turns: each multiplication waits for the one before it, so
-//! that one message alone would leave the multiplier idle most of the time.
+//! Poly1305 (RFC 8439, section 2.5) on several interleaved messages. Each multiplication depends on
+//! the previous one, so a single message would leave the multiplier mostly idle.
 
 use crate::algorithm::TAG_LEN;
 
-/// One message on its way: a number modulo 2^130 - 5, not fully reduced, and the key.
+/// The state of one message: the key, and a partially reduced accumulator modulo 2^130 - 5.
 #[derive(Clone, Copy, Default)]
 struct State {
-    /// From the lowest 64 bits on; of the last word only a few.
+    /// The accumulator, least significant word first. The last word holds only a few bits.
     sum: [u64; 3],
     r: [u64; 2],
-    /// The upper half of r times 5/4: what it is worth when it comes around.
+    /// The upper half of r times 5/4, used for the terms that wrap around the modulus.
     around: u64,
     s: u128,
 }
 
 impl State {
-    /// From a one-time key, r being clamped.
+    /// Creates the state from a one-time key, clamping r.
     #[inline(always)]
     fn new(key: &[u8; 32]) -> Self {
         let [r, s] = [&key[..16], &key[16..]]
@@ -25,7 +25,7 @@ impl State {
         Self { sum: [0; 3], r, around: r[1] + (r[1] >> 2), s }
     }
 
-    /// Adds a whole block and multiplies.
+    /// Adds a whole block to the accumulator and multiplies by r.
     #[inline(always)]
     fn take(&mut self, block: &[u8; 16]) {
         let wide = |a: u64, b: u64| u128::from(a) * u128::from(b);
@@ -33,20 +33,20 @@ impl State {
         let low = u128::from(self.sum[1]) << 64 | u128::from(self.sum[0]);
         let (low, carry) = low.overflowing_add(block);
         let (a, b) = (low as u64, (low >> 64) as u64);
-        // The bit above the block, which every one of an AEAD has.
+        // Add the 2^128 bit, which is set for every block in the AEAD construction.
         let c = self.sum[2] + u64::from(carry) + 1;
         let [r, r_upper] = self.r;
         let lower = wide(a, r) + wide(b, self.around);
         let middle = wide(a, r_upper) + wide(b, r) + u128::from(c * self.around) + (lower >> 64);
         let upper = c * r + (middle >> 64) as u64;
-        // What is above 130 bits comes back times five.
+        // Bits from 2^130 up wrap around, multiplied by five.
         let folded = (upper & !3) + (upper >> 2);
         let low = middle << 64 | lower & u128::from(u64::MAX);
         let (low, carry) = low.overflowing_add(u128::from(folded));
         self.sum = [low as u64, (low >> 64) as u64, (upper & 3) + u64::from(carry)];
     }
 
-    /// Takes octets, the last block filled up with zeroes.
+    /// Absorbs the bytes, padding the last block with zeroes.
     #[inline(always)]
     fn take_padded(&mut self, octets: &[u8]) {
         let (blocks, rest) = octets.as_chunks();
@@ -72,7 +72,7 @@ impl State {
     }
 }
 
-/// The tags of ciphertexts with their AADs (RFC 8439, section 2.8), each under a one-time key.
+/// Computes the tag of each ciphertext and AAD under its one-time key (RFC 8439, section 2.8).
 #[inline(always)]
 pub(super) fn tags<const N: usize>(
     keys: [&[u8; 32]; N],

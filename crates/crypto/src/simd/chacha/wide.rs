@@ -1,4 +1,4 @@
-//! ChaCha20-Poly1305 (RFC 8439) of sixteen packets [abreast](crate::simd::abreast).
+//! ChaCha20-Poly1305 (RFC 8439) on sixteen packets [in parallel](crate::simd::abreast).
 
 use std::arch::x86_64::*;
 
@@ -10,20 +10,23 @@ use crate::simd::composed::unrolled;
 use crate::simd::job::{Expanded, Job};
 use crate::simd::wide::vector::{load, load_nonce, load_part, store};
 
-/// Packets side by side.
+/// The number of packets processed in parallel.
 pub(super) const LANES: usize = 16;
-/// With fewer lanes busy the narrower kernels are faster, which fill theirs with blocks of any packets.
+/// The minimum average number of busy lanes. Below it the AVX2 kernels are faster, because they
+/// fill their lanes with blocks of any packet.
 const BUSY_LANES_MIN: usize = 5;
 
-/// One word of each packet's state, for all sixteen words.
+/// The sixteen state words. Each vector holds one word of all packets.
 type States = [__m512i; 16];
 
-/// Whether this processor has the instructions, beyond those of its level.
+/// Returns whether the CPU supports AVX-512 IFMA, which these kernels need in addition to their
+/// level's instructions.
 pub(super) fn is_available() -> bool {
     std::arch::is_x86_feature_detected!("avx512ifma")
 }
 
-/// Runs the jobs of the order, the shortest first, that are worth it. Moves the others to its end, and gives them.
+/// Processes the jobs that can keep enough lanes busy. `order` must be sorted shortest first. Moves
+/// the remaining jobs to the end of `order` and returns them.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<'o, J: Job>(jobs: &mut [J], order: &'o mut [u64]) -> &'o mut [u64] {
     let (mut end, mut left_from) = (order.len(), order.len());
@@ -66,10 +69,10 @@ fn run_group<J: Job>(jobs: &mut [J], group: &[u64]) {
     }
 }
 
-/// In the place of a job that a lane has not.
+/// The marker for a lane without a job.
 const NOBODY: u64 = u64::MAX;
 
-/// What each packet's blocks begin with (section 2.3), but for the counter.
+/// Returns each packet's initial state (RFC 8439, section 2.3), without the counter.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn states_of<J: Job>(jobs: &[J], group: &[u64]) -> States {
@@ -89,7 +92,7 @@ fn states_of<J: Job>(jobs: &[J], group: &[u64]) -> States {
     states
 }
 
-/// The block of this number of each packet's key stream, word by word.
+/// Computes key stream block `counter` of each packet, one word per vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn block(states: &States, counter: u32) -> States {
@@ -120,7 +123,7 @@ fn block(states: &States, counter: u32) -> States {
     x
 }
 
-/// Adds each lane's key stream to the data of its job.
+/// Applies each lane's key stream to the data of its job.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn add_streams<J: Job>(states: &States, jobs: &mut [J], group: &[u64]) {

@@ -1,7 +1,8 @@
-//! Poly1305 (RFC 8439, section 2.5) of sixteen messages [abreast](crate::simd::abreast), by products of 52 bits (IFMA).
+//! Poly1305 (RFC 8439, section 2.5) on sixteen messages [in parallel](crate::simd::abreast), using
+//! 52-bit multiplication (IFMA).
 //!
-//! A number is three limbs of 44, 44 and 42 bits, so a vector holds a limb of eight; two such halves take turns, as each
-//! product waits for the one before it.
+//! A number has three limbs of 44, 44 and 42 bits, and a vector holds one limb of eight numbers.
+//! Two groups of eight are interleaved, because each product depends on the previous one.
 
 use std::arch::x86_64::*;
 
@@ -10,16 +11,16 @@ use crate::algorithm::TAG_LEN;
 use crate::simd::abreast::{load_eight, row, transpose_eight};
 use crate::simd::wide::vector::{VECTOR, load, store};
 
-/// Messages in one vector.
+/// The number of messages per vector.
 const HALF: usize = LANES / 2;
 const BLOCK_LEN: usize = 16;
-/// Rows that all messages have at least where the powers of r pay.
+/// The minimum number of 64-byte rows in every message for which precomputing powers of r pays off.
 const ROWS_MIN: usize = 3;
 
-/// Eight numbers, from their lowest limbs on.
+/// Eight numbers, least significant limb first.
 type Limbs = [__m512i; 3];
 
-/// The lowest `BITS` of each word.
+/// Keeps the lowest `BITS` bits of each word.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn lowest<const BITS: u32>(words: __m512i) -> __m512i {
@@ -32,7 +33,7 @@ fn times_five(words: __m512i) -> __m512i {
     _mm512_add_epi64(words, _mm512_slli_epi64::<2>(words))
 }
 
-/// Numbers of 128 bits, by their lower and upper words.
+/// Splits 128-bit numbers, given as lower and upper words, into limbs.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn limbs(lower: __m512i, upper: __m512i) -> Limbs {
@@ -40,11 +41,12 @@ fn limbs(lower: __m512i, upper: __m512i) -> Limbs {
     [lowest::<44>(lower), lowest::<44>(middle), _mm512_srli_epi64::<24>(upper)]
 }
 
-/// What is multiplied by: r, or a power of it.
+/// A multiplier: r or a power of r.
 #[derive(Clone, Copy)]
 struct Factor {
     limbs: Limbs,
-    /// The upper limbs times 20: what they are worth where a product passes 2^132.
+    /// The two upper limbs times 20, used for the terms of a product that reach 2^132 and wrap
+    /// around.
     around: [__m512i; 2],
 }
 
@@ -59,8 +61,8 @@ impl Factor {
     }
 }
 
-/// A sum of products, limb by limb: of their lower 52 bits, and of those above. There is room for far more than the
-/// twelve that four blocks add to each.
+/// A sum of products per limb, split into their lower 52 bits and the bits above. Each word has
+/// room for far more than the twelve terms that four blocks add.
 #[derive(Clone, Copy)]
 struct Products {
     lower: Limbs,
@@ -74,7 +76,8 @@ impl Products {
         Self { lower: [_mm512_setzero_si512(); 3], upper: [_mm512_setzero_si512(); 3] }
     }
 
-    /// Limbs of less than 2^46, times less than 2^49: all are within the 52 bits that count.
+    /// Adds `number` times `factor`. Their limbs are below 2^46 and 2^49, so they fit the 52 bits
+    /// that IFMA reads.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn plus(mut self, number: Limbs, factor: &Factor) -> Self {
@@ -89,7 +92,7 @@ impl Products {
         self
     }
 
-    /// Modulo 2^130 - 5, not fully reduced: the middle limb may be a little more than its bits.
+    /// Partially reduces the sum modulo 2^130 - 5. The middle limb may slightly exceed 44 bits.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn reduced(self) -> Limbs {
@@ -99,7 +102,7 @@ impl Products {
             add(add(middle, _mm512_slli_epi64::<8>(low_above)), _mm512_srli_epi64::<44>(low));
         let high =
             add(add(high, _mm512_slli_epi64::<8>(middle_above)), _mm512_srli_epi64::<44>(middle));
-        // What is above 130 bits comes back times five.
+        // Bits from 2^130 up wrap around, multiplied by five.
         let above = add(_mm512_slli_epi64::<10>(high_above), _mm512_srli_epi64::<42>(high));
         let low = add(lowest::<44>(low), times_five(above));
         let middle = add(lowest::<44>(middle), _mm512_srli_epi64::<44>(low));
@@ -107,7 +110,8 @@ impl Products {
     }
 }
 
-/// A whole block of each message, with the bit above it that every one of an AEAD has.
+/// Converts one block of each message to limbs, and sets the 2^128 bit that every block has in the
+/// AEAD construction.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn block_of(lower: __m512i, upper: __m512i) -> Limbs {
@@ -115,17 +119,17 @@ fn block_of(lower: __m512i, upper: __m512i) -> Limbs {
     [low, middle, _mm512_or_si512(high, _mm512_set1_epi64(1 << 40))]
 }
 
-/// Eight messages on their way.
+/// The Poly1305 state of eight messages.
 #[derive(Clone, Copy)]
 struct Half {
-    /// As [`Products::reduced`] leaves it.
+    /// The accumulator, partially reduced by [`Products::reduced`].
     sum: Limbs,
     r: Factor,
     s: Limbs,
 }
 
 impl Half {
-    /// From the words of one-time keys, r being clamped.
+    /// Creates the state from the words of the one-time keys, clamping r.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn new<const UPPER: i32>(keys: &[__m512i; 8]) -> Self {
@@ -142,7 +146,7 @@ impl Half {
         Self { sum: [_mm512_setzero_si512(); 3], r: Factor::new(r), s: limbs(words[2], words[3]) }
     }
 
-    /// The sum with a block added.
+    /// Returns the accumulator plus one block.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn with(&self, lower: __m512i, upper: __m512i) -> Limbs {
@@ -150,7 +154,7 @@ impl Half {
         [_mm512_add_epi64(a, low), _mm512_add_epi64(b, middle), _mm512_add_epi64(c, high)]
     }
 
-    /// Adds a whole block and multiplies, in the lanes that are `busy`.
+    /// Adds a whole block and multiplies by r, in the `busy` lanes only.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn take(&mut self, lower: __m512i, upper: __m512i, busy: __mmask8) {
@@ -160,7 +164,8 @@ impl Half {
         }
     }
 
-    /// Takes so many rows of each message, four blocks with one reduction: (sum + a) r^4 + b r^3 + c r^2 + d r.
+    /// Absorbs `rows` 64-byte rows of each message, with one reduction per four blocks: (sum + a)
+    /// r^4 + b r^3 + c r^2 + d r.
     #[inline(never)]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn take_rows(&mut self, messages: &[&[u8]; HALF], rows: usize) {
@@ -174,7 +179,7 @@ impl Half {
                 *words = load(&message.as_chunks().0[number]);
             }
             let [a0, a1, b0, b1, c0, c1, d0, d1] = transpose_eight(&words);
-            // What waits for the row before comes last.
+            // The term that depends on the previous row comes last.
             self.sum = Products::none()
                 .plus(block_of(d0, d1), &self.r)
                 .plus(block_of(c0, c1), &square)
@@ -184,7 +189,7 @@ impl Half {
         }
     }
 
-    /// The lower and the upper words of the tags.
+    /// Returns the lower and the upper words of the tags.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn tags(&self) -> [__m512i; 2] {
@@ -194,7 +199,8 @@ impl Half {
             [lowest::<44>(low), lowest::<44>(middle), add(high, _mm512_srli_epi64::<44>(middle))]
         };
         let ([low, middle, high], [s0, s1, s2]) = (self.sum, self.s);
-        // The sum is less than twice the modulus; from there on five more are 2^130.
+        // The sum is less than twice the modulus. It needs reducing exactly if adding five reaches
+        // 2^130.
         let [_, _, passing] = carried([add(low, _mm512_set1_epi64(5)), middle, high]);
         let low = add(low, times_five(_mm512_srli_epi64::<42>(passing)));
         let [low, middle, high] = carried([add(low, s0), add(middle, s1), add(high, s2)]);
@@ -205,7 +211,7 @@ impl Half {
     }
 }
 
-/// Takes octets of each message, its last block filled up with zeroes; gives how many they were.
+/// Absorbs the bytes of each message, padding its last block with zeroes. Returns the lengths.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn take_padded(halves: &mut [Half; 2], octets: &[&[u8]; LANES]) -> [__m512i; 2] {
@@ -238,7 +244,8 @@ fn take_padded(halves: &mut [Half; 2], octets: &[&[u8]; LANES]) -> [__m512i; 2] 
     lens
 }
 
-/// The tags of ciphertexts with their AADs (RFC 8439, section 2.8), under one-time keys that come word by word.
+/// Computes the tag of each ciphertext and AAD (RFC 8439, section 2.8). Each vector of `keys` holds
+/// one word of all one-time keys.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 pub(super) fn tags(
     keys: &[__m512i; 8],
@@ -268,9 +275,10 @@ mod tests {
     use crate::simd::abreast::transpose_sixteen;
     use crate::simd::chacha::{poly1305, wide};
 
-    /// Keys of packets come out of a cipher, so that these never do: sums at and around the modulus, and every carry.
+    /// Covers sums at and around the modulus, and every carry. Packet tests cannot reach these
+    /// cases, because their keys are cipher output.
     #[test]
-    fn keys_and_messages_at_the_limits_have_the_tags_of_the_other_kernel() {
+    fn ifma_poly1305_matches_scalar_code_for_edge_case_keys_and_messages() {
         if !Level::Vaes512.is_available() || !wide::is_available() {
             return;
         }
@@ -284,7 +292,8 @@ mod tests {
                 .into_iter()
                 .flat_map(|len| (0..16).map(move |first| (len, first)))
             {
-                // With r = 1, 32 such octets and their length add up to a little less than 2^130: around the modulus.
+                // With r = 1, a 32-byte message and its length block sum to just under 2^130, near
+                // the modulus.
                 let message = |lane: usize| {
                     let mut octets = vec![0xFF; len];
                     octets[0] = (16 * first + lane) as u8;
@@ -294,7 +303,7 @@ mod tests {
                 };
                 let messages: [Vec<u8>; LANES] = std::array::from_fn(message);
                 let data = messages.each_ref().map(Vec::as_slice);
-                // SAFETY: the instructions were found to be there.
+                // SAFETY: CPU support for the instructions was checked above.
                 let tags = unsafe { under(&key, &data) };
                 for (tag, data) in tags.into_iter().zip(data) {
                     assert_eq!([tag], poly1305::tags([&key], [&[]], [data]), "{key:x?} {data:x?}");

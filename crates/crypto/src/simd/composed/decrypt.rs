@@ -1,5 +1,5 @@
-//! AES-CBC decryption (RFC 3602): many blocks of a packet at once. It goes from the end to the front, so that the block
-//! before each is still as it came.
+//! AES-CBC decryption (RFC 3602) of many blocks of one packet at once. It runs backward from the
+//! end, so that the preceding ciphertext block has not been overwritten yet.
 
 use std::arch::x86_64::*;
 
@@ -7,16 +7,17 @@ use super::encrypt::{Pairs, Singles};
 use super::{Packets, Vectors, halves, load, pair, single, store, unrolled, whole};
 use crate::simd::schedule::RoundKeys;
 
-/// Decryption of one packet.
+/// A kernel that decrypts one packet.
 pub(super) trait Decrypt {
     /// Decrypts all blocks but the first, which is the IV.
     ///
     /// # Safety
-    /// The instructions must be there.
+    /// The CPU must support the instructions that the kernel uses.
     unsafe fn decrypt<const ROUNDS: usize>(keys: &RoundKeys, blocks: &mut [[u8; 16]]);
 }
 
-/// Implements [`Decrypt`] for vectors of `$width` blocks, which `$join` and `$part` make of them and make them of.
+/// Implements [`Decrypt`] for vectors of `$width` blocks. `$join` combines blocks into a vector,
+/// and `$part` splits a vector.
 macro_rules! decrypt_by {
     (
         $kernel:ty, $some:ident, $features:literal, $width:literal,
@@ -33,13 +34,13 @@ macro_rules! decrypt_by {
                     rest = $some::<ROUNDS, 2>(keys, rest);
                 }
                 while rest.len() > 1 {
-                    // A block by itself.
+                    // Decrypt the remaining blocks one at a time.
                     rest = singles::<ROUNDS, 1>(keys, rest);
                 }
             }
         }
 
-        /// Decrypts the last blocks in so many vectors; gives those in front of them.
+        /// Decrypts the last `VECTORS` vectors of `blocks`, and returns the blocks before them.
         #[inline]
         #[target_feature(enable = $features)]
         fn $some<'a, const ROUNDS: usize, const VECTORS: usize>(
@@ -89,7 +90,7 @@ decrypt_by! {
     Pairs, pairs, "avx2,aes,vaes", 2, pair, halves, _mm256_xor_si256, _mm256_aesdec_epi128, _mm256_aesdeclast_epi128
 }
 
-/// Decrypts all packets, whose keys have so many rounds.
+/// Decrypts all packets. Their keys must have `ROUNDS` rounds.
 pub(super) fn decrypt<D: Decrypt, K: Vectors, const ROUNDS: usize>(
     packets: &mut Packets<'_, '_, K>,
 ) {
@@ -102,7 +103,7 @@ pub(super) fn decrypt<D: Decrypt, K: Vectors, const ROUNDS: usize>(
         if let Some(keys) = packets.keys(job)
             && let Some(blocks) = blocks.get_mut(..=data)
         {
-            // SAFETY: a key for this kernel was made, so the instructions are there.
+            // SAFETY: the key can only be created on a CPU that supports the required instructions.
             unsafe { D::decrypt::<ROUNDS>(&keys.decrypt, blocks) };
         }
         packets.give_back(job, octets);

@@ -1,5 +1,5 @@
-//! AES-CBC encryption (RFC 3602): a block of each of many packets, because a packet's next block waits for the one
-//! before it.
+//! AES-CBC encryption (RFC 3602) of many packets in parallel, one block of each at a time, because
+//! each block of a packet depends on the previous one.
 
 use std::arch::x86_64::*;
 use std::mem;
@@ -9,40 +9,42 @@ use zeroize::Zeroize;
 use super::{Packets, Vectors, halves, load, pair, single, store, unrolled, whole};
 use crate::simd::schedule::RoundKeys;
 
-/// Vectors that AES works on side by side: as many as keep it busy.
+/// The number of vectors in flight, enough to keep the AES units busy.
 const VECTORS: usize = 8;
-/// Packets side by side.
+/// The state of the packets being encrypted in parallel, one per lane.
 #[repr(C, align(64))]
 pub(super) struct Lanes<'k, const LANES: usize> {
-    /// Copies of the keys, those of one round side by side; unless all lanes have the same key.
+    /// Copies of the lanes' round keys, grouped by round. Unused if all lanes have the same key.
     table: [[__m128i; LANES]; 15],
     keys: [&'k RoundKeys; LANES],
-    /// The last block of each.
+    /// The previous ciphertext block of each lane.
     chains: [__m128i; LANES],
-    /// The next block of each. A lane without a packet is a copy of one that has one.
+    /// The address of each lane's next block. An idle lane duplicates a busy lane.
     next: [*mut [u8; 16]; LANES],
 }
 
-/// Encryption of so many packets side by side.
+/// A kernel that encrypts `LANES` packets in parallel.
 pub(super) trait Encrypt<const LANES: usize> {
-    /// Encrypts `count` blocks of each packet; with `SAME`, all under the first lane's key.
+    /// Encrypts `count` blocks of each packet. With `SAME`, all lanes use the first lane's key.
     ///
     /// # Safety
-    /// The instructions must be there. So many blocks must be where each lane's next one is, for nobody else to read or
-    /// write, but for lanes that are copies of one another.
+    /// The CPU must support the instructions that the kernel uses. Each lane's `next` pointer must
+    /// be valid for `count` blocks, and nothing else may access these blocks, except lanes that
+    /// duplicate that lane.
     unsafe fn encrypt<const ROUNDS: usize, const SAME: bool>(
         lanes: &mut Lanes<'_, LANES>,
         count: usize,
     );
 }
 
-/// A block in each vector.
+/// The AES-NI kernel, with one block per vector.
 pub(super) struct Singles;
 
-/// Two blocks in each vector, by VAES.
+/// The VAES kernel, with two blocks per vector.
 pub(super) struct Pairs;
 
-/// Implements [`Encrypt`] for vectors of `$width` blocks, which `$join` and `$part` make of them and make them of.
+/// Implements [`Encrypt`] for vectors of `$width` blocks. `$join` combines blocks into a vector,
+/// and `$part` splits a vector.
 macro_rules! encrypt_by {
     (
         $kernel:ident, $features:literal, $lanes:literal, $width:literal,
@@ -67,7 +69,8 @@ macro_rules! encrypt_by {
                     for at in 0..VECTORS {
                         let mut plain = [_mm_setzero_si128(); $width];
                         for (plain, next) in plain.iter_mut().zip(next[at]) {
-                            // SAFETY: the caller says that there are so many blocks.
+                            // SAFETY: the caller guarantees that each pointer is valid for `count`
+                            // blocks.
                             *plain = load(unsafe { &*next.wrapping_add(number) });
                         }
                         let keys = if SAME { same } else { $join(table[0].as_chunks().0[at]) };
@@ -110,13 +113,13 @@ encrypt_by! {
     Pairs, "avx2,aes,vaes", 16, 2, pair, halves, _mm256_xor_si256, _mm256_aesenc_epi128, _mm256_aesenclast_epi128
 }
 
-/// A packet on its way.
+/// The progress of the packet in one lane.
 struct Packet<'a> {
     job: usize,
     octets: &'a mut [u8],
-    /// Where its next block is.
+    /// The offset of the next block.
     at: usize,
-    /// Blocks left; none when the lane has nothing to do.
+    /// The number of blocks left, or zero if the lane is idle.
     left: usize,
 }
 
@@ -130,7 +133,7 @@ impl Packet<'_> {
     }
 }
 
-/// Writes the IVs of all packets and encrypts them, whose keys have so many rounds.
+/// Writes the IVs of all packets and encrypts the packets. Their keys must have `ROUNDS` rounds.
 #[target_feature(enable = "avx2,aes")]
 pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const LANES: usize>(
     packets: &mut Packets<'_, '_, K>,
@@ -151,7 +154,7 @@ pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const 
     loop {
         let mut count = usize::MAX;
         for (lane, packet) in under_way.iter_mut().enumerate() {
-            // Again when a packet has no data.
+            // Loop, because a packet may have no data.
             while packet.left == 0 {
                 packets.give_back(packet.job, mem::take(&mut packet.octets));
                 let Some(job) = packets.at(next) else { break };
@@ -177,7 +180,7 @@ pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const 
             }
         }
         for (lane, packet) in under_way.iter().enumerate() {
-            // Where there was nothing to take.
+            // A lane without a packet duplicates a busy lane.
             if packet.octets.is_empty() {
                 lanes.keys[lane] = lanes.keys[busy];
                 lanes.chains[lane] = lanes.chains[busy];
@@ -185,7 +188,8 @@ pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const 
             }
         }
         if lanes.keys.iter().all(|keys| std::ptr::eq(*keys, lanes.keys[0])) {
-            // SAFETY: a key for this kernel was made, so the instructions are there, and the blocks were just taken.
+            // SAFETY: the key can only be created on a CPU that supports the instructions, and
+            // `count` blocks were just taken from each packet.
             unsafe { E::encrypt::<ROUNDS, true>(&mut lanes, count) };
         } else {
             lanes.fill_table::<ROUNDS>();
@@ -210,7 +214,7 @@ impl<const LANES: usize> Lanes<'_, LANES> {
     }
 }
 
-/// Writes the IVs of all packets: their numbers, encrypted.
+/// Writes each packet's IV, which is its encrypted `number`.
 #[target_feature(enable = "avx2,aes")]
 fn write_ivs<K: Vectors>(packets: &mut Packets<'_, '_, K>) {
     let mut next = 0;

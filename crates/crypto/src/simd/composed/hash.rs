@@ -1,20 +1,21 @@
-//! HMAC (RFC 2104) over many packets: as many side by side as the hash has lanes for, each lane taking the next packet
-//! when it has done with one.
+//! HMAC (RFC 2104) of many packets in parallel, one per lane of the hash kernel. A lane takes the
+//! next packet as soon as it finishes one.
 //!
 //! ```text
-//!   of a packet   body: blocks in place | end: what is left, what is not in the packet, padding | outer hash
+//!   stages   body: blocks hashed in place | end: remainder, `behind` bytes, padding | outer hash
 //! ```
 
 use zeroize::Zeroize;
 
 use super::{Packets, Vectors};
 
-/// Blocks put together beside the packet: a short message has all of its there.
+/// The size in blocks of a lane's buffer for the end of the message. A short message is copied
+/// there entirely.
 const END: usize = 4;
 
 /// A word of a hash's state.
 pub(super) trait Word: Copy + Default + Zeroize {
-    /// Out of a key, which has words of 64 bits.
+    /// Converts a word from the key schedule, which stores all words in 64 bits.
     fn of_key(word: u64) -> Self;
     fn to_key(self) -> u64;
     fn write(self, into: &mut [u8]);
@@ -58,31 +59,31 @@ impl Word for u64 {
     }
 }
 
-/// A hash whose kernel works on `LANES` messages side by side, in blocks of `BLOCK` octets.
+/// A hash kernel that processes `LANES` messages in parallel, in blocks of `BLOCK` bytes.
 pub(super) trait Hash<const LANES: usize, const BLOCK: usize> {
     type Word: Word;
-    /// The state it begins with.
+    /// The initial state.
     const INITIAL: [Self::Word; 8];
-    /// Octets that come out.
+    /// The digest length in bytes.
     const OUTPUT_LEN: usize;
 
-    /// Takes so many blocks of each message; all have as many at least.
+    /// Absorbs `count` blocks of each message. Every message must have at least that many.
     ///
     /// # Safety
-    /// The instructions must be there.
+    /// The CPU must support the instructions that the kernel uses.
     unsafe fn compress(
         states: &mut [[Self::Word; 8]; LANES],
         blocks: [&[[u8; BLOCK]]; LANES],
         count: usize,
     );
 
-    /// Takes so many blocks of one message.
+    /// Absorbs `count` blocks of a single message.
     ///
     /// # Safety
-    /// The instructions must be there.
+    /// The CPU must support the instructions that the kernel uses.
     unsafe fn compress_one(state: &mut [Self::Word; 8], blocks: &[[u8; BLOCK]], count: usize) {
         let mut states = [*state; LANES];
-        // SAFETY: the caller says that they are.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { Self::compress(&mut states, [blocks; LANES], count) };
         if let Some(first) = states.first() {
             *state = *first;
@@ -90,7 +91,7 @@ pub(super) trait Hash<const LANES: usize, const BLOCK: usize> {
     }
 }
 
-/// What a lane is doing.
+/// The part of the HMAC that a lane is computing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Body,
@@ -98,24 +99,24 @@ enum Stage {
     Outer,
 }
 
-/// Blocks left of a lane that has nothing to do.
+/// The value of `Lane::left` for an idle lane.
 const IDLE: usize = usize::MAX;
 
-/// A packet on its way.
+/// The progress of the packet in one lane.
 struct Lane<const BLOCK: usize> {
     job: usize,
     stage: Stage,
-    /// Octets taken of the packet.
+    /// The number of packet bytes hashed in place so far.
     taken: usize,
-    /// Blocks left of this stage.
+    /// The number of blocks left in this stage.
     left: usize,
     end: [[u8; BLOCK]; END],
-    /// Blocks taken of them.
+    /// The number of blocks of `end` hashed so far.
     end_taken: usize,
 }
 
 impl<const BLOCK: usize> Lane<BLOCK> {
-    /// Octets that say how long the message is.
+    /// The size in bytes of the length field in the padding.
     const LENGTH_LEN: usize = BLOCK / 8;
     const IDLE: Self = Self {
         job: 0,
@@ -126,7 +127,7 @@ impl<const BLOCK: usize> Lane<BLOCK> {
         end_taken: 0,
     };
 
-    /// The blocks that come next, at least as many as are left of this stage.
+    /// Returns the next blocks to hash, at least as many as are left in this stage.
     #[inline(always)]
     fn blocks<'a, K: Vectors>(&'a self, packets: &'a Packets<'_, '_, K>) -> &'a [[u8; BLOCK]] {
         if self.stage == Stage::Body {
@@ -137,7 +138,7 @@ impl<const BLOCK: usize> Lane<BLOCK> {
         }
     }
 
-    /// Begins with the hashed part of a packet.
+    /// Starts hashing `message`, the authenticated part of a packet.
     #[inline(always)]
     fn begin(&mut self, job: usize, message: &[u8], behind: Option<[u8; 4]>) {
         (self.job, self.taken) = (job, 0);
@@ -147,7 +148,7 @@ impl<const BLOCK: usize> Lane<BLOCK> {
         (self.stage, self.left) = (Stage::Body, message.len() / BLOCK);
     }
 
-    /// Puts together what follows the blocks taken in place.
+    /// Fills `end` with the rest of the message, the `behind` bytes and the padding.
     #[inline(always)]
     fn put_end_together(&mut self, message: &[u8], behind: Option<[u8; 4]>) {
         let end = self.end.as_flattened_mut();
@@ -167,7 +168,8 @@ impl<const BLOCK: usize> Lane<BLOCK> {
     }
 }
 
-/// Pads a message of which `at` octets are in `end`; gives how many blocks these are.
+/// Appends the hash padding after the first `at` bytes of `end`. Returns the resulting number of
+/// blocks.
 #[inline(always)]
 fn close<const BLOCK: usize>(end: &mut [u8], at: usize, bits: u64) -> usize {
     let blocks = (at + 1 + BLOCK / 8).div_ceil(BLOCK);
@@ -181,7 +183,7 @@ fn close<const BLOCK: usize>(end: &mut [u8], at: usize, bits: u64) -> usize {
     blocks
 }
 
-/// The state after one block of key (RFC 2104), xored with `pad`.
+/// Returns the hash state after one block that consists of the key XOR-ed with `pad` (RFC 2104).
 pub(super) fn keyed<H: Hash<LANES, BLOCK>, const LANES: usize, const BLOCK: usize>(
     key: &[u8],
     pad: u8,
@@ -191,7 +193,7 @@ pub(super) fn keyed<H: Hash<LANES, BLOCK>, const LANES: usize, const BLOCK: usiz
         *octet ^= key;
     }
     let mut states = [H::INITIAL; LANES];
-    // SAFETY: keys are made only where the instructions of their kernels are.
+    // SAFETY: keys are only created on a CPU that supports the instructions of their kernels.
     unsafe { H::compress(&mut states, [&block; LANES], 1) };
     let state = states.first().map_or([0; 8], |state| state.map(Word::to_key));
     block.as_flattened_mut().zeroize();
@@ -199,7 +201,8 @@ pub(super) fn keyed<H: Hash<LANES, BLOCK>, const LANES: usize, const BLOCK: usiz
     state
 }
 
-/// Writes the ICV of each packet, or compares it with the one that came and says so in the packet's `ok`.
+/// Writes each packet's ICV, or verifies the received ICV and stores the result in the packet's
+/// `ok`.
 pub(super) fn run<H, K: Vectors, const SEALS: bool, const LANES: usize, const BLOCK: usize>(
     packets: &mut Packets<'_, '_, K>,
 ) where
@@ -216,10 +219,10 @@ pub(super) fn run<H, K: Vectors, const SEALS: bool, const LANES: usize, const BL
         let mut busy = lanes.iter().zip(&mut states).filter(|(lane, _)| lane.left != IDLE);
         let Some((one, state)) = busy.next() else { return };
         if busy.next().is_none() {
-            // SAFETY: a key of this kind was made, so the instructions are there.
+            // SAFETY: the key can only be created on a CPU that supports the required instructions.
             unsafe { H::compress_one(state, one.blocks(packets), count) };
         } else {
-            // A lane without a packet does what another does; nobody asks for what comes out.
+            // An idle lane duplicates a busy lane, and its result is ignored.
             let mut blocks = [one.blocks(packets); LANES];
             for (blocks, lane) in blocks.iter_mut().zip(&lanes) {
                 if lane.left != IDLE {
@@ -278,7 +281,7 @@ fn next_stage<H: Hash<LANES, BLOCK>, K, const SEALS: bool, const LANES: usize, c
     }
 }
 
-/// Has a lane begin with the next packet, if there is one.
+/// Assigns the next packet to a lane, or marks the lane as idle.
 #[inline(always)]
 fn take_next<H: Hash<LANES, BLOCK>, K: Vectors, const LANES: usize, const BLOCK: usize>(
     lane: &mut Lane<BLOCK>,
@@ -297,7 +300,7 @@ fn take_next<H: Hash<LANES, BLOCK>, K: Vectors, const LANES: usize, const BLOCK:
     }
 }
 
-/// The inner and the outer state of a key (RFC 2104).
+/// Returns the inner and outer HMAC states for a key (RFC 2104).
 pub(super) fn states<H: Hash<LANES, BLOCK>, const LANES: usize, const BLOCK: usize>(
     key: &[u8],
 ) -> [[u64; 8]; 2] {

@@ -1,17 +1,18 @@
-//! AES-CBC and HMAC over bursts: several packets side by side, whatever keys and lengths they have.
+//! AES-CBC with HMAC for bursts. Several packets are processed in parallel, even with different
+//! keys and lengths.
 //!
 //! ```text
-//!   jobs ─ parts that fit the first cache ─ packets of one kind, the longest first
-//!     to seal   IVs ─ encrypt ─ hash
-//!     to open   hash ─ those that are authentic ─ decrypt
+//!   jobs ─ batches that fit the L1 cache ─ grouped by algorithm, longest packet first
+//!     seal   write IVs ─ encrypt ─ compute HMAC
+//!     open   verify HMAC ─ drop forged packets ─ decrypt
 //! ```
 //!
-//! | hash | messages side by side | by |
+//! | Hash | Messages in parallel | Instructions |
 //! |---|---|---|
 //! | SHA-1, SHA-256 | 4 | SHA-NI |
-//! | the same | 8 | AVX2 |
+//! | SHA-1, SHA-256 | 8 | AVX2 |
 //! | SHA-384, SHA-512 | 4 | AVX2 |
-//! | all, where enough packets are of about one length | 16, or 8 | AVX-512 |
+//! | All, given enough packets of similar length | 16 or 8 | AVX-512 |
 
 mod decrypt;
 mod encrypt;
@@ -43,8 +44,8 @@ use sha512::{Sha384Lanes, Sha512Lanes};
 use short_lanes::{Sha1Lanes, Sha256Lanes};
 use wide_cbc::Fours;
 
-/// Repeats a block with a constant in it, written out: as a loop it is not always unrolled, and then vectors do not
-/// stay in registers.
+/// Repeats `$body` once for each value of the constant `$name`. The compiler does not always unroll
+/// a loop, and then vectors do not stay in registers.
 macro_rules! unrolled {
     ($name:ident in $($number:literal)* => $body:block) => {
         $({
@@ -55,28 +56,30 @@ macro_rules! unrolled {
 }
 pub(super) use unrolled;
 
-/// Packets that are worked on together at most.
+/// The maximum number of packets in a batch.
 const PART: usize = 64;
-/// They are taken so many at a time, so that all lanes are full when the packets have one length.
+/// The number of packets by which a batch grows, so that equal-length packets fill all lanes.
 const STEP: usize = 16;
-/// Octets that packets and keys have together when more are taken, at most: the first cache has to keep them.
+/// The size in bytes of packets and keys beyond which a batch stops growing, so that it fits the L1
+/// cache.
 const PART_LEN: usize = 24 * 1024;
 
 #[inline]
 #[target_feature(enable = "avx2")]
 fn load(from: &[u8; 16]) -> __m128i {
-    // SAFETY: the reference covers the 16 octets read, and the load takes any alignment.
+    // SAFETY: the reference covers the 16 bytes read, and the load needs no alignment.
     unsafe { _mm_loadu_si128(from.as_ptr().cast()) }
 }
 
 #[inline]
 #[target_feature(enable = "avx2")]
 fn store(into: &mut [u8; 16], block: __m128i) {
-    // SAFETY: the reference covers the 16 octets written, and the store takes any alignment.
+    // SAFETY: the reference covers the 16 bytes written, and the store needs no alignment.
     unsafe { _mm_storeu_si128(into.as_mut_ptr().cast(), block) }
 }
 
-/// One block as a vector, and the other way round, as [`pair`] and [`halves`] do it with two.
+/// Converts one block to a vector. With [`single`], this is the one-block counterpart of [`pair`]
+/// and [`halves`].
 #[inline]
 #[target_feature(enable = "avx2")]
 fn whole([block]: [__m128i; 1]) -> __m128i {
@@ -111,33 +114,33 @@ fn load_words(from: &[u32; 4]) -> __m128i {
 #[inline]
 #[target_feature(enable = "avx2")]
 fn load_wide(from: &[u8; 32]) -> __m256i {
-    // SAFETY: the reference covers the 32 octets read, and the load takes any alignment.
+    // SAFETY: the reference covers the 32 bytes read, and the load needs no alignment.
     unsafe { _mm256_loadu_si256(from.as_ptr().cast()) }
 }
 
 #[inline]
 #[target_feature(enable = "avx2")]
 fn store_wide(into: &mut [u8; 32], block: __m256i) {
-    // SAFETY: the reference covers the 32 octets written, and the store takes any alignment.
+    // SAFETY: the reference covers the 32 bytes written, and the store needs no alignment.
     unsafe { _mm256_storeu_si256(into.as_mut_ptr().cast(), block) }
 }
 
-/// Whether this processor has what [`CbcHmac`] takes at least.
+/// Returns whether the CPU has the minimum instruction set for [`CbcHmac`].
 fn is_available() -> bool {
     std::arch::is_x86_feature_detected!("avx2")
         && std::arch::is_x86_feature_detected!("aes")
         && std::arch::is_x86_feature_detected!("pclmulqdq")
 }
 
-/// Keys as the kernels take them, wiped when dropped.
+/// The expanded AES and HMAC keys in the kernels' layout, wiped when dropped.
 #[repr(C, align(64))]
 #[derive(Zeroize, ZeroizeOnDrop)]
 struct Schedule {
-    // What opening reads comes first, then what both do, then what sealing does.
+    // Field order: keys for decryption only, then for both directions, then for encryption only.
     decrypt: RoundKeys,
-    /// So that the hashes' states have cache lines of their own.
+    /// Padding that aligns the HMAC states to cache lines.
     gap: [u8; 16],
-    /// The hash's state behind the key, for the message and for the hash around it (RFC 2104).
+    /// The inner and outer HMAC states after hashing the key block (RFC 2104).
     inner: [u64; 8],
     outer: [u64; 8],
     iv: [[u8; 16]; 11],
@@ -146,24 +149,25 @@ struct Schedule {
 
 const _: () = assert!(std::mem::offset_of!(Schedule, inner) == 256);
 
-/// Expanded keys, and the proof that this processor has the instructions of their kernels.
+/// Expanded keys for AES-CBC with HMAC. They can only be created on a CPU that supports their
+/// kernels.
 pub(crate) struct CbcHmac {
     schedule: Box<Schedule>,
     kind: Kind,
 }
 
-/// What packets have in common that are worked on together.
+/// The algorithms and kernels for a packet. Only packets of the same kind are processed together.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Kind {
     composition: Composition,
     lanes: Lanes,
-    /// Whether SHA-1 and SHA-256 have instructions of their own (SHA-NI).
+    /// Whether the CPU has the SHA-1 and SHA-256 instructions (SHA-NI).
     has_sha: bool,
 }
 
 impl CbcHmac {
-    /// Expands the keys of AES-CBC, of HMAC and for the IVs, the last one of 16 octets; `None` for another mode, and
-    /// without the instructions.
+    /// Expands the AES-CBC key, the HMAC key and the 16-byte key that generates IVs. Returns `None`
+    /// for AES-CTR, for a wrong key length, or if the CPU lacks the instructions.
     pub(crate) fn new(
         level: Level,
         composition: Composition,
@@ -176,7 +180,7 @@ impl CbcHmac {
         if mode.is_ctr() || !is_right || !is_available() {
             return None;
         }
-        // In its place from the beginning: a move would leave a copy behind.
+        // The key is written directly to the heap, because a move would leave an unwiped copy.
         let mut schedule = Box::new(Schedule {
             decrypt: [[0; 16]; 15],
             gap: [0; 16],
@@ -186,13 +190,13 @@ impl CbcHmac {
             encrypt: [[0; 16]; 15],
         });
         [schedule.inner, schedule.outer] = match integrity {
-            // The same states whichever kernel gives them.
+            // All kernels for a hash compute the same states.
             IntegrityAlgorithm::HmacSha1_96 => states::<Sha1Lanes, _, _>(integrity_key),
             IntegrityAlgorithm::HmacSha256_128 => states::<Sha256Lanes, _, _>(integrity_key),
             IntegrityAlgorithm::HmacSha384_192 => states::<Sha384Lanes, _, _>(integrity_key),
             IntegrityAlgorithm::HmacSha512_256 => states::<Sha512Lanes, _, _>(integrity_key),
         };
-        // SAFETY: the instructions were just found to be there.
+        // SAFETY: CPU support for the instructions was checked above.
         unsafe { schedule.expand_round_keys(cipher_key, iv_key) };
         let lanes = match level {
             Level::Vaes512 if Wide::is_available() => Lanes::Wide,
@@ -203,7 +207,7 @@ impl CbcHmac {
         Some(Self { schedule, kind })
     }
 
-    /// Makes it as it is on processors without SHA-NI.
+    /// Makes the key behave as on a CPU without SHA-NI.
     #[cfg(test)]
     pub(crate) const fn forget_sha(&mut self) {
         self.kind.has_sha = false;
@@ -216,7 +220,8 @@ impl Schedule {
         let rounds = cipher_key.len() / 4 + 6;
         expand(cipher_key, rounds, &mut self.encrypt);
         expand(iv_key, 10, &mut self.iv);
-        // The other way round, through the inverse of the columns' mixing but for the outermost (FIPS 197, 5.3.5).
+        // Decryption uses the round keys in reverse order, with `InvMixColumns` applied to all but
+        // the first and last (FIPS 197, 5.3.5).
         for (at, key) in self.decrypt.iter_mut().take(rounds + 1).enumerate() {
             let forward = load(&self.encrypt[rounds - at]);
             let is_outermost = at == 0 || at == rounds;
@@ -227,23 +232,23 @@ impl Schedule {
 
 /// A key that may have been expanded for these kernels.
 pub(crate) trait Vectors: Sized {
-    /// What the kernels take, if it was.
+    /// Returns the expanded keys, or `None` if the key is not for these kernels.
     fn vectors(&self) -> Option<&CbcHmac>;
-    /// Seals or opens one packet without them.
+    /// Encrypts or decrypts one packet with portable code.
     fn run_alone(packet: &mut ComposedPacket<'_, Self>, seals: bool);
 }
 
-/// Packets of one kind: with one length of AES's key and one hash.
+/// The packets of a batch that have the same AES key size and hash.
 struct Packets<'p, 'a, K> {
     jobs: &'p mut [ComposedPacket<'a, K>],
     kind: Kind,
-    /// Which of the jobs these are, the longest first.
+    /// The indices of these packets in `jobs`, longest packet first.
     order: [u16; PART],
     count: usize,
 }
 
 impl<'a, K: Vectors> Packets<'_, 'a, K> {
-    /// Which job is so far behind in the order.
+    /// Returns the job index at position `place` of the order.
     #[inline(always)]
     fn at(&self, place: usize) -> Option<usize> {
         self.order.get(..self.count)?.get(place).map(|job| usize::from(*job))
@@ -269,14 +274,15 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         self.jobs.get(job).map_or(0, |job| job.iv_at)
     }
 
-    /// Where the IV of a packet goes.
+    /// Returns the packet's IV field.
     #[inline(always)]
     fn iv_mut(&mut self, job: usize) -> Option<&mut [u8; 16]> {
         let job = self.jobs.get_mut(job)?;
         job.octets.get_mut(job.iv_at..)?.first_chunk_mut()
     }
 
-    /// What is hashed of a packet: what is in it, and what is not.
+    /// Returns the HMAC input of a packet: everything before the ICV, and the `behind` bytes that
+    /// are not in the packet.
     #[inline(always)]
     fn message(&self, job: usize) -> (&[u8], Option<[u8; 4]>) {
         let Some(job) = self.jobs.get(job) else { return (&[], None) };
@@ -284,7 +290,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         (job.octets.get(..hashed).unwrap_or_default(), job.behind)
     }
 
-    /// Writes the ICV, which is the beginning of what the hash gave, or compares it.
+    /// Writes the ICV, which is a prefix of the HMAC `output`, or verifies the received ICV.
     #[inline(always)]
     fn finish<const SEALS: bool>(&mut self, job: usize, output: &[u8; 64]) {
         let Some(job) = self.jobs.get_mut(job) else { return };
@@ -304,7 +310,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         }
     }
 
-    /// Takes a packet's octets out of its job, and says how many blocks of data they have.
+    /// Moves a packet's buffer out of its job. Returns the buffer and its number of data blocks.
     #[inline(always)]
     fn take(&mut self, job: usize) -> (&'a mut [u8], usize) {
         let Some(job) = self.jobs.get_mut(job) else { return (&mut [], 0) };
@@ -321,7 +327,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         }
     }
 
-    /// Leaves out those that are not authentic, and wipes them.
+    /// Wipes the packets that failed authentication and removes them from the order.
     fn refuse_forged(&mut self) {
         let mut kept = 0;
         for place in 0..self.count {
@@ -342,7 +348,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         let Self { kind, order, count, .. } = *self;
         let mut left = Packets { jobs: self.jobs, kind, order, count };
         if kind.lanes == Lanes::Wide {
-            // SAFETY: the instructions were found to be there when the keys were made.
+            // SAFETY: CPU support for the instructions was checked when the keys were created.
             unsafe { wide_hash::run::<K, SEALS>(&mut left) };
         }
         if left.count > 0 {
@@ -350,7 +356,8 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         }
     }
 
-    /// By the kernels whose lanes take the next packet as soon as they have done with one.
+    /// Computes the HMACs with the kernels whose lanes take the next packet as soon as they finish
+    /// one.
     fn hash_in_turns<const SEALS: bool>(&mut self) {
         use IntegrityAlgorithm::{HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256};
         match (self.kind.composition.integrity, self.kind.has_sha) {
@@ -363,12 +370,12 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         }
     }
 
-    /// Seals or opens all, whose keys have so many rounds.
+    /// Encrypts or decrypts all packets. Their keys must have `ROUNDS` rounds.
     #[target_feature(enable = "avx2,aes")]
     fn run<const ROUNDS: usize>(&mut self, seals: bool) {
         if seals {
             match self.kind.lanes {
-                // SAFETY: the instructions were found to be there when the keys were made.
+                // SAFETY: CPU support for the instructions was checked when the keys were created.
                 Lanes::Wide => unsafe { wide_cbc::encrypt::<K, ROUNDS>(self) },
                 Lanes::Narrow => encrypt::<Pairs, K, ROUNDS, _>(self),
                 Lanes::Single => encrypt::<Singles, K, ROUNDS, _>(self),
@@ -397,7 +404,7 @@ pub(crate) fn run<K: Vectors>(mut packets: &mut [ComposedPacket<'_, K>], seals: 
         });
         let count = STEP * steps.count();
         let (part, rest) = packets.split_at_mut(count.min(packets.len()));
-        // These come while the packets in front of them are worked on.
+        // These keys arrive while the earlier packets are processed.
         approach(part.get(STEP..).unwrap_or_default(), seals);
         approach(rest.get(..STEP).unwrap_or(rest), seals);
         run_part(part, seals);
@@ -405,13 +412,13 @@ pub(crate) fn run<K: Vectors>(mut packets: &mut [ComposedPacket<'_, K>], seals: 
     }
 }
 
-/// Octets of packets, and of keys where they change.
+/// Returns the total size in bytes of the packets, plus one key schedule for each change of key.
 fn len_of<K: Vectors>(packets: &[ComposedPacket<'_, K>]) -> usize {
     let keys = 1 + packets.windows(2).filter(|two| !std::ptr::eq(two[0].key, two[1].key)).count();
     packets.iter().map(|packet| packet.octets.len()).sum::<usize>() + keys * size_of::<Schedule>()
 }
 
-/// Asks for the keys of packets, so that the misses of many SAs overlap.
+/// Prefetches the packets' keys, so that the cache misses for many SAs overlap.
 fn approach<K: Vectors>(packets: &[ComposedPacket<'_, K>], seals: bool) {
     let mut last = std::ptr::null();
     for packet in packets {
@@ -427,7 +434,7 @@ fn approach<K: Vectors>(packets: &[ComposedPacket<'_, K>], seals: bool) {
     }
 }
 
-/// Runs the packets of each kind together.
+/// Groups a batch by [`Kind`] and processes each group.
 fn run_part<K: Vectors>(jobs: &mut [ComposedPacket<'_, K>], seals: bool) {
     let mut done = 0_u64;
     for first in 0..jobs.len() {
@@ -459,12 +466,13 @@ fn run_part<K: Vectors>(jobs: &mut [ComposedPacket<'_, K>], seals: bool) {
             24 => Packets::run::<12>,
             _ => Packets::run::<14>,
         };
-        // SAFETY: there is a key for these kernels, so the instructions are there.
+        // SAFETY: the key can only be created on a CPU that supports the required instructions.
         unsafe { run(&mut packets, seals) };
     }
 }
 
-/// What is to be done for a packet, if its key is for these kernels and its length right.
+/// Returns the packet's kind, or `None` if its key is not for these kernels or its length is
+/// invalid.
 #[inline(always)]
 fn kind_of<K: Vectors>(job: &ComposedPacket<'_, K>) -> Option<Kind> {
     let kind = job.key.vectors()?.kind;

@@ -1,13 +1,14 @@
-//! The rounds of SHA-1 and SHA-2 (FIPS 180-4, section 6) over several messages side by side: a word of each in one
-//! vector, of any width. With AVX-512 the compiler makes one instruction of each rotation and each function of three
-//! words.
+//! The rounds of SHA-1 and SHA-2 (FIPS 180-4, section 6) on several messages in parallel, for any
+//! vector width. Each vector holds one word of every message. With AVX-512, each rotation and each
+//! three-input function compiles to one instruction.
 
-/// The value, worked out here: left to itself the compiler makes all words of a block first and keeps them in memory, and
-/// moves summands that could be ready early behind those that a round waits for.
+/// Forces the compiler to evaluate `$value` at this point. Otherwise it computes the whole message
+/// schedule first and spills it to memory, and it moves additions that could run early onto a
+/// round's critical path.
 macro_rules! here {
     ($registers:ident, $value:expr) => {{
         let mut value = $value;
-        // SAFETY: no instruction.
+        // SAFETY: the assembly contains no instruction.
         unsafe {
             std::arch::asm!(
                 "/* {0} */", inout($registers) value, options(nomem, nostack, preserves_flags)
@@ -18,7 +19,8 @@ macro_rules! here {
 }
 pub(super) use here;
 
-/// Defines `$name`, which takes one block of each message into the states: for SHA-256 or for SHA-512.
+/// Defines the compression function `$name` for SHA-256 or SHA-512, which absorbs one block of each
+/// message.
 macro_rules! sha2_rounds {
     (sha256 $($rest:tt)*) => {
         super::rounds::sha2_rounds! {
@@ -55,7 +57,8 @@ macro_rules! sha2_rounds {
             let mut now = *states;
             macro_rules! round {
                 ($key:ident, $round:ident) => {
-                    // Letters move by one place in each round; here the places move instead.
+                    // The working variables shift by one in each round. Rotate their indices
+                    // instead of moving them.
                     let at = |letter: usize| (letter + 16 - $round) % 8;
                     let [a, b, c] = [now[at(0)], now[at(1)], now[at(2)]];
                     let [e, f, g] = [now[at(4)], now[at(5)], now[at(6)]];
@@ -74,7 +77,7 @@ macro_rules! sha2_rounds {
             for constants in others {
                 super::unrolled!(ROUND in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 => {
                     round!(constants, ROUND);
-                    // The word of sixteen rounds later.
+                    // Compute the schedule word that is needed sixteen rounds later.
                     let (early, late) = (words[(ROUND + 1) % 16], words[(ROUND + 14) % 16]);
                     let low = mixed!(
                         rotated!(early, $l1), rotated!(early, $l2), $right::<$l3>(early));
@@ -95,7 +98,7 @@ macro_rules! sha2_rounds {
 }
 pub(super) use sha2_rounds;
 
-/// Defines the same for SHA-1, whose state is the first five words.
+/// Defines the compression function `$name` for SHA-1, which uses only the first five state words.
 macro_rules! sha1_rounds {
     (
         $name:ident, $features:literal, $vector:ty, $registers:ident,
@@ -110,12 +113,13 @@ macro_rules! sha1_rounds {
                 };
             }
             let mut now = *states;
-            /// Twenty rounds with one function of three words.
+            /// Runs twenty rounds that share a round function and constant.
             macro_rules! twenty {
                 ($first:literal, $constant:literal, |$b:ident, $c:ident, $d:ident| $mixed:expr) => {
                     let constant = $set(u32::cast_signed($constant));
                     super::unrolled!(ROUND in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 => {
-                        // Letters move by one place in each round; here the places move instead.
+                        // The working variables shift by one in each round. Rotate their indices
+                        // instead of moving them.
                         let at = |letter: usize| (letter + 80 - $first - ROUND) % 5;
                         if $first + ROUND >= 16 {
                             let before = |rounds: usize| words[($first + ROUND - rounds) % 16];
@@ -144,8 +148,9 @@ macro_rules! sha1_rounds {
 }
 pub(super) use sha1_rounds;
 
-/// Defines `$name`, which takes so many blocks of each message by `$rounds`, in vectors of 256 bits. Where it stands are
-/// `words_of`, which gives the words of a block of each message, `to_vectors` and `from_vectors`.
+/// Defines `$name`, which absorbs `count` blocks of each message with `$rounds`, in 256-bit
+/// vectors. The calling module must define `words_of`, which loads one block of each message, as
+/// well as `to_vectors` and `from_vectors`.
 macro_rules! compress_by {
     ($name:ident, $rounds:ident, $word:ty, $lanes:literal, $block_len:literal) => {
         #[target_feature(enable = "avx2")]

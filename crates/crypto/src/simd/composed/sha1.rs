@@ -1,15 +1,16 @@
-//! SHA-1 (FIPS 180-4) by SHA-NI: messages in turns, because each instruction waits for the one before it.
+//! SHA-1 (FIPS 180-4) with SHA-NI. Messages are interleaved, because each instruction depends on
+//! the previous one.
 
 use std::arch::x86_64::*;
 
 use super::hash::Hash;
 use super::unrolled;
 
-/// Of SHA-1 (FIPS 180-4, section 5.3.1); the last three words are not used.
+/// The initial state of SHA-1 (FIPS 180-4, section 5.3.1). The last three words are unused.
 pub(super) const INITIAL: [u32; 8] =
     [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0xc3d2_e1f0, 0, 0, 0];
 
-/// SHA-1 by SHA-NI.
+/// The SHA-NI kernel for SHA-1.
 pub(super) struct Sha1Ni;
 
 impl Hash<4, 64> for Sha1Ni {
@@ -18,7 +19,7 @@ impl Hash<4, 64> for Sha1Ni {
     const OUTPUT_LEN: usize = 20;
 
     unsafe fn compress(states: &mut [[u32; 8]; 4], blocks: [&[[u8; 64]]; 4], count: usize) {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { compress(states, blocks, count) }
     }
 
@@ -31,7 +32,7 @@ impl Hash<4, 64> for Sha1Ni {
 #[target_feature(enable = "avx2,sha")]
 fn compress<const N: usize>(states: &mut [[u32; 8]; N], blocks: [&[[u8; 64]]; N], count: usize) {
     let order = _mm_set_epi64x(0x0001_0203_0405_0607, 0x0809_0A0B_0C0D_0E0F);
-    // The first word is the uppermost.
+    // The first state word goes into the highest element.
     let mut now = std::array::from_fn::<_, N, _>(|lane| {
         let [a, b, c, d, e, ..] = states[lane].map(u32::cast_signed);
         [_mm_set_epi32(a, b, c, d), _mm_set_epi32(e, 0, 0, 0)]

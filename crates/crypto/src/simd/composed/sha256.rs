@@ -1,12 +1,12 @@
-//! SHA-256 (FIPS 180-4) by SHA-NI: messages in turns, because each instruction waits for the one before it. Without
-//! SHA-NI eight messages lie [side by side](super::short_lanes).
+//! SHA-256 (FIPS 180-4) with SHA-NI. Messages are interleaved, because each instruction depends on
+//! the previous one. CPUs without SHA-NI use the [eight-lane AVX2 kernel](super::short_lanes).
 
 use std::arch::x86_64::*;
 
 use super::hash::Hash;
 use super::unrolled;
 
-/// Constants of the rounds (FIPS 180-4, section 4.2.2), four at a time.
+/// The round constants (FIPS 180-4, section 4.2.2), in groups of four.
 #[repr(align(64))]
 pub(super) struct Constants(pub(super) [[u32; 4]; 16]);
 
@@ -29,7 +29,7 @@ pub(super) static CONSTANTS: Constants = Constants([
     [0x90be_fffa, 0xa450_6ceb, 0xbef9_a3f7, 0xc671_78f2],
 ]);
 
-/// Of SHA-256 (FIPS 180-4, section 5.3.3).
+/// The initial state of SHA-256 (FIPS 180-4, section 5.3.3).
 pub(super) const INITIAL: [u32; 8] = [
     0x6a09_e667,
     0xbb67_ae85,
@@ -41,7 +41,7 @@ pub(super) const INITIAL: [u32; 8] = [
     0x5be0_cd19,
 ];
 
-/// SHA-256 by SHA-NI.
+/// The SHA-NI kernel for SHA-256.
 pub(super) struct Sha256Ni;
 
 impl Hash<4, 64> for Sha256Ni {
@@ -50,7 +50,7 @@ impl Hash<4, 64> for Sha256Ni {
     const OUTPUT_LEN: usize = 32;
 
     unsafe fn compress(states: &mut [[u32; 8]; 4], blocks: [&[[u8; 64]]; 4], count: usize) {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { compress(states, blocks, count) }
     }
 
@@ -60,7 +60,8 @@ impl Hash<4, 64> for Sha256Ni {
     }
 }
 
-/// Word order that the instructions have: A, B, E, F and C, D, G, H, each from the top.
+/// Arranges the state as SHA-NI expects: A, B, E, F and C, D, G, H, each from the highest element
+/// down.
 #[inline]
 #[target_feature(enable = "avx2,sha")]
 fn pack(state: &[u32; 8]) -> [__m128i; 2] {

@@ -1,4 +1,4 @@
-//! SHA-512 and SHA-384 (FIPS 180-4): four messages side by side.
+//! SHA-512 and SHA-384 (FIPS 180-4) on four messages in parallel.
 
 use std::arch::x86_64::*;
 
@@ -6,10 +6,10 @@ use super::hash::Hash;
 use super::rounds::{compress_by, sha2_rounds};
 use super::{load_wide, store_wide};
 
-/// Messages side by side.
+/// The number of messages hashed in parallel.
 const LANES: usize = 4;
 
-/// Constants of the rounds (FIPS 180-4, section 4.2.3).
+/// The round constants (FIPS 180-4, section 4.2.3).
 pub(super) static CONSTANTS: [u64; 80] = [
     0x428a_2f98_d728_ae22,
     0x7137_4491_23ef_65cd,
@@ -93,7 +93,7 @@ pub(super) static CONSTANTS: [u64; 80] = [
     0x6c44_198c_4a47_5817,
 ];
 
-/// Of SHA-512 (FIPS 180-4, section 5.3.5).
+/// The initial state of SHA-512 (FIPS 180-4, section 5.3.5).
 const INITIAL_512: [u64; 8] = [
     0x6a09_e667_f3bc_c908,
     0xbb67_ae85_84ca_a73b,
@@ -105,7 +105,7 @@ const INITIAL_512: [u64; 8] = [
     0x5be0_cd19_137e_2179,
 ];
 
-/// Of SHA-384 (FIPS 180-4, section 5.3.4).
+/// The initial state of SHA-384 (FIPS 180-4, section 5.3.4).
 const INITIAL_384: [u64; 8] = [
     0xcbbb_9d5d_c105_9ed8,
     0x629a_292a_367c_d507,
@@ -117,10 +117,10 @@ const INITIAL_384: [u64; 8] = [
     0x47b5_481d_befa_4fa4,
 ];
 
-/// SHA-512.
+/// The AVX2 kernel for SHA-512.
 pub(super) struct Sha512Lanes;
 
-/// SHA-384.
+/// The AVX2 kernel for SHA-384.
 pub(super) struct Sha384Lanes;
 
 impl Hash<LANES, 128> for Sha512Lanes {
@@ -133,7 +133,7 @@ impl Hash<LANES, 128> for Sha512Lanes {
         blocks: [&[[u8; 128]]; LANES],
         count: usize,
     ) {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { compress(states, blocks, count) }
     }
 }
@@ -159,7 +159,7 @@ sha2_rounds! {
 }
 compress_by!(compress, rounds, u64, 4, 128);
 
-/// Rows become columns.
+/// Transposes a 4×4 matrix of 64-bit words.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn transpose([a, b, c, d]: [__m256i; 4]) -> [__m256i; 4] {
@@ -173,7 +173,7 @@ fn transpose([a, b, c, d]: [__m256i; 4]) -> [__m256i; 4] {
     ]
 }
 
-/// The words of a block of each message.
+/// Loads block `number` of each message, so that each vector holds one word of all messages.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn words_of(blocks: &[&[[u8; 128]]; LANES], number: usize) -> Option<[__m256i; 16]> {

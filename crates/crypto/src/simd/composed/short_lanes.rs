@@ -1,4 +1,5 @@
-//! SHA-256 and SHA-1 (FIPS 180-4) without SHA-NI: eight messages side by side, a word of each in one vector.
+//! SHA-256 and SHA-1 (FIPS 180-4) without SHA-NI, on eight messages in parallel. Each vector holds
+//! one word of every message.
 
 use std::arch::x86_64::*;
 
@@ -7,13 +8,13 @@ use super::rounds::{compress_by, sha1_rounds, sha2_rounds};
 use super::{load_wide, sha1, sha256};
 use crate::simd::words::{load_words, store_words, transpose};
 
-/// Messages side by side.
+/// The number of messages hashed in parallel.
 const LANES: usize = 8;
 
-/// SHA-256.
+/// The AVX2 kernel for SHA-256.
 pub(super) struct Sha256Lanes;
 
-/// SHA-1.
+/// The AVX2 kernel for SHA-1.
 pub(super) struct Sha1Lanes;
 
 impl Hash<LANES, 64> for Sha256Lanes {
@@ -22,7 +23,7 @@ impl Hash<LANES, 64> for Sha256Lanes {
     const OUTPUT_LEN: usize = 32;
 
     unsafe fn compress(states: &mut [[u32; 8]; LANES], blocks: [&[[u8; 64]]; LANES], count: usize) {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { compress(states, blocks, count) }
     }
 }
@@ -50,7 +51,7 @@ sha1_rounds! {
 }
 compress_by!(compress_sha1, rounds_sha1, u32, 8, 64);
 
-/// The words of a block of each message.
+/// Loads block `number` of each message, so that each vector holds one word of all messages.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn words_of(blocks: &[&[[u8; 64]]; LANES], number: usize) -> Option<[__m256i; 16]> {

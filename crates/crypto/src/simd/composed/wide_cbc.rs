@@ -1,5 +1,6 @@
-//! AES-CBC (RFC 3602) in vectors of 512 bits: to encrypt, sixteen packets [abreast](crate::simd::abreast), a block of
-//! four of them in each vector; to decrypt, four blocks of one packet in each.
+//! AES-CBC (RFC 3602) in 512-bit vectors. Encryption processes sixteen packets [in
+//! parallel](crate::simd::abreast), and each vector holds one block of four packets. In decryption,
+//! each vector holds four blocks of one packet.
 
 use std::arch::x86_64::*;
 
@@ -12,20 +13,22 @@ use crate::simd::blocks::read_anew;
 use crate::simd::schedule::RoundKeys;
 use crate::simd::wide::vector::{VECTOR, broadcast, load, load_part, store, store_part};
 
-/// Packets side by side.
+/// The number of packets encrypted in parallel.
 const LANES: usize = 16;
-/// Vectors that AES works on side by side.
+/// The number of vectors in flight through AES.
 const VECTORS: usize = 4;
 const BLOCK_LEN: usize = 16;
-/// Rounds of the AES that makes IVs.
+/// The number of rounds of the AES-128 that generates IVs.
 const IV_ROUNDS: usize = 10;
-/// Rounds whose keys stay in registers: with all of them in memory the loads take longer than AES.
+/// The number of round keys kept in registers. With all keys in memory, the loads would take longer
+/// than AES.
 const HELD: usize = 5;
 
-/// A block of each of sixteen packets.
+/// One block of each of sixteen packets.
 type Blocks = [__m512i; VECTORS];
 
-/// Blocks in a row at most, and so of the place that lanes without a packet work on.
+/// The maximum number of blocks per lane in one pass, and so the size of the scratch buffer for
+/// idle lanes.
 const STRETCH: usize = 32;
 
 #[inline]
@@ -46,7 +49,7 @@ fn parted(vector: __m512i) -> [__m128i; 4] {
     ]
 }
 
-/// Copies of the lanes' keys, round by round; wiped when dropped.
+/// Copies of the lanes' round keys, grouped by round and wiped when dropped.
 struct Table([Blocks; 16]);
 
 impl Table {
@@ -65,14 +68,15 @@ impl Table {
         }
     }
 
-    /// The keys of the first rounds.
+    /// Returns the keys of the first [`HELD`] rounds.
     #[inline(always)]
     const fn first(&self) -> [Blocks; HELD] {
         let [a, b, c, d, e, ..] = self.0;
         [a, b, c, d, e]
     }
 
-    /// The sum of two blocks of each lane, encrypted; with its [`first`](Self::first) keys at hand.
+    /// Encrypts `state` XOR `plain` in each lane. `first` holds the round keys from
+    /// [`first`](Self::first).
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn encrypt<const ROUNDS: usize>(
@@ -104,8 +108,9 @@ impl Drop for Table {
     }
 }
 
-/// Writes the IVs of all packets, whose keys have so many rounds, and encrypts them. They come the longest first, so that
-/// all in all lanes idle no longer than the first packet takes.
+/// Writes the IVs of all packets and encrypts the packets, whose keys must have `ROUNDS` rounds.
+/// The packets are sorted longest first, so a lane's total idle time is at most the time for the
+/// first packet.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn encrypt<K: Vectors, const ROUNDS: usize>(packets: &mut Packets<'_, '_, K>) {
     let mut table = Table([[_mm512_setzero_si512(); VECTORS]; 16]);
@@ -133,7 +138,8 @@ pub(super) fn encrypt<K: Vectors, const ROUNDS: usize>(packets: &mut Packets<'_,
     }
 }
 
-/// Makes the first block of each packet its number, encrypted, and encrypts the others.
+/// Writes each packet's encrypted number into its first block as the IV, and encrypts the remaining
+/// blocks.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn encrypt_group<const ROUNDS: usize>(
@@ -164,15 +170,17 @@ fn encrypt_group<const ROUNDS: usize>(
         for (next, packet) in next.iter_mut().zip(packets.iter_mut()) {
             *next = packet.split_off_mut(..count).map_or(idle, <[_]>::as_mut_ptr);
         }
-        // SAFETY: so many blocks were just taken of each packet, and the idle place has as many.
+        // SAFETY: `count` blocks were just taken from each packet, and the scratch buffer has at
+        // least as many.
         unsafe { encrypt_stretch::<ROUNDS>(table, &mut chains, &next, count) };
     }
 }
 
-/// Encrypts `count` blocks of each lane behind those in `chains`.
+/// Encrypts `count` blocks in each lane, chaining from the ciphertext blocks in `chains`.
 ///
 /// # Safety
-/// So many blocks must be where each lane's next one is, for nobody but these lanes to read or write.
+/// Each pointer in `next` must be valid for `count` blocks, and only these lanes may access the
+/// blocks.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 unsafe fn encrypt_stretch<const ROUNDS: usize>(
@@ -187,7 +195,7 @@ unsafe fn encrypt_stretch<const ROUNDS: usize>(
         for (plain, four) in plain.iter_mut().zip(next) {
             let mut blocks = [_mm_setzero_si128(); 4];
             for (block, next) in blocks.iter_mut().zip(four) {
-                // SAFETY: the caller says that there are so many blocks.
+                // SAFETY: the caller guarantees that each pointer is valid for `count` blocks.
                 *block = load_block(unsafe { &*next.wrapping_add(number) });
             }
             *plain = joined(blocks);
@@ -198,7 +206,7 @@ unsafe fn encrypt_stretch<const ROUNDS: usize>(
     let (first, mut plain) = (table.first(), read(0));
     for number in 0..count {
         *chains = read_anew(table).encrypt::<ROUNDS>(&first, *chains, &plain);
-        // The chains wait for these, and nothing for the stores: so these come first.
+        // Load before storing: the next iteration depends on the loads, but not on the stores.
         plain = read(last.min(number + 1));
         for (sealed, four) in chains.iter().zip(next) {
             for (block, next) in parted(*sealed).into_iter().zip(four) {
@@ -209,7 +217,7 @@ unsafe fn encrypt_stretch<const ROUNDS: usize>(
     }
 }
 
-/// Four blocks in each vector.
+/// The 512-bit decryption kernel, with four blocks per vector.
 pub(super) struct Fours;
 
 impl Decrypt for Fours {
@@ -235,7 +243,8 @@ impl Decrypt for Fours {
     }
 }
 
-/// Decrypts vectors that follow the one `before`, and leaves the last of them there.
+/// Decrypts consecutive vectors. `before` holds the preceding ciphertext vector, and is updated to
+/// the last vector of `sealed`.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn decrypted<const ROUNDS: usize, const COUNT: usize>(

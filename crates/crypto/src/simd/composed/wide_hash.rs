@@ -1,8 +1,8 @@
-//! HMAC (RFC 2104) of packets [abreast](crate::simd::abreast): sixteen with SHA-1 and SHA-256, eight with SHA-384 and
-//! SHA-512.
+//! HMAC (RFC 2104) of packets [in parallel](crate::simd::abreast): sixteen with SHA-1 and SHA-256,
+//! and eight with SHA-384 and SHA-512.
 //!
-//! Nothing is copied and no state leaves its vectors: padding is put into the last rows as they are read, and the
-//! columns that the inner hash ends with are the words of the outer one's block.
+//! No data is copied and the state stays in vectors. Padding is inserted into the last 64-byte rows
+//! as they are loaded, and the inner hash's final state directly forms the outer hash's block.
 
 use std::arch::x86_64::*;
 use std::cmp::Ordering;
@@ -32,18 +32,20 @@ sha2_rounds! {
     _mm512_srli_epi64, _mm512_slli_epi64, _mm512_or_si512, _mm512_xor_si512, _mm512_and_si512
 }
 
-/// Lanes of the hashes whose words have 32 bits; the others have half as many.
+/// The number of lanes for hashes with 32-bit words. Hashes with 64-bit words have half as many.
 const LANES_MAX: usize = 16;
 
-/// A message with its padding (FIPS 180-4, section 5.1), whose length is a multiple of eight octets, as in ESP.
+/// A message with its padding (FIPS 180-4, section 5.1). The message length must be a multiple of
+/// eight bytes, as in ESP.
 #[derive(Clone, Copy, Default)]
 struct Padded<'a> {
     octets: &'a [u8],
-    /// The eight octets behind these: what is hashed and not in the packet, and the bit that ends a message.
+    /// The eight bytes after the message: any authenticated bytes that are not in the packet, then
+    /// the first padding bit.
     end: [u8; 8],
-    /// The last eight octets of all: how many bits were hashed, the key's block among them.
+    /// The last eight bytes of the padding: the number of bits hashed, including the key block.
     length: [u8; 8],
-    /// Rows of all this.
+    /// The length of the padded message in 64-byte rows.
     rows: usize,
 }
 
@@ -59,7 +61,7 @@ impl<'a> Padded<'a> {
         Self { octets, end, length, rows }
     }
 
-    /// The row of this number; behind the last one it is of no use.
+    /// Loads row `number` of the padded message. The result is meaningless beyond the last row.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn row(&self, number: usize) -> __m512i {
@@ -76,7 +78,7 @@ impl<'a> Padded<'a> {
     }
 }
 
-/// A hash as it lies in lanes: in sixteen, or with `LONG` words in eight.
+/// A hash kernel with sixteen lanes of 32-bit words or, if `LONG`, eight lanes of 64-bit words.
 #[derive(Clone, Copy)]
 struct Hash<const LONG: bool>(IntegrityAlgorithm);
 
@@ -84,13 +86,13 @@ impl<const LONG: bool> Hash<LONG> {
     const LANES: usize = if LONG { LANES_MAX / 2 } else { LANES_MAX };
     const WORD_LEN: usize = VECTOR / Self::LANES;
     const BLOCK_LEN: usize = 16 * Self::WORD_LEN;
-    /// Rows of each message that a block is.
+    /// The number of 64-byte rows per block.
     const ROWS: usize = Self::BLOCK_LEN / VECTOR;
-    /// Octets from a row to the last line of the one in its place in the next block: the processor does not follow so
-    /// many messages by itself.
+    /// The prefetch distance in bytes, from a row to the last cache line of the same row in the
+    /// next block. The hardware prefetcher cannot track this many messages.
     const AHEAD_LEN: usize = Self::BLOCK_LEN + VECTOR;
 
-    /// Words that come out.
+    /// Returns the digest length in words.
     const fn output_words(self) -> usize {
         match self.0 {
             HmacSha1_96 => 5,
@@ -99,7 +101,8 @@ impl<const LONG: bool> Hash<LONG> {
         }
     }
 
-    /// With fewer lanes busy the narrower kernels are faster: SHA-NI above all, of which SHA-256 has the most.
+    /// Returns the average number of busy lanes below which the narrower kernels are faster. It is
+    /// highest for SHA-256, which gains the most from SHA-NI.
     const fn busy_lanes_min(self) -> usize {
         match self.0 {
             HmacSha1_96 => 4,
@@ -108,7 +111,8 @@ impl<const LONG: bool> Hash<LONG> {
         }
     }
 
-    /// Rows become columns; of long words the first eight rows and the others each by themselves.
+    /// Transposes rows into columns. With 64-bit words, each group of eight rows is transposed
+    /// separately.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn transpose(rows: &[__m512i; 16]) -> [__m512i; 16] {
@@ -122,7 +126,7 @@ impl<const LONG: bool> Hash<LONG> {
         columns
     }
 
-    /// The same words with their octets the other way round.
+    /// Reverses the byte order of each word.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn swapped(words: __m512i) -> __m512i {
@@ -139,7 +143,7 @@ impl<const LONG: bool> Hash<LONG> {
         if LONG { _mm512_set1_epi64(word.cast_signed()) } else { _mm512_set1_epi32(word as i32) }
     }
 
-    /// The states behind the keys, for the message and for the hash around it.
+    /// Loads the inner and outer HMAC states of each job's key.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn keyed<K: Vectors>(packets: &Packets<'_, '_, K>, jobs: &[u16]) -> [[__m512i; 8]; 2] {
@@ -158,7 +162,8 @@ impl<const LONG: bool> Hash<LONG> {
         [[a, b, c, d, e, f, g, h], outer]
     }
 
-    /// The rows of a block in which messages end or have ended, and the lanes that have it.
+    /// Loads the block that starts at row `first`, for use once some messages are ending or have
+    /// ended. Returns the rows and a mask of the lanes that still have this block.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn late_block(messages: &[Padded<'_>; LANES_MAX], first: usize) -> ([__m512i; 16], u16) {
@@ -173,7 +178,8 @@ impl<const LONG: bool> Hash<LONG> {
         (rows, busy)
     }
 
-    /// The words of the outer hash's block: so many of the inner one's state, and padding.
+    /// Builds the outer hash's block from the first `output` words of the inner state, followed by
+    /// padding.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn outer_block(inner: &[__m512i; 8], output: usize) -> [__m512i; 16] {
@@ -189,8 +195,8 @@ impl<const LONG: bool> Hash<LONG> {
         words
     }
 
-    /// The HMAC of each message, in its lane of the states. All blocks go through one loop, so that the rounds are
-    /// written out in it: called, they would get their words through memory.
+    /// Computes the HMAC of each message in its lane. One loop handles all blocks, so that the
+    /// rounds are inlined. A function call would pass the words through memory.
     #[inline(never)]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn authenticate<const SHA1: bool>(
@@ -205,7 +211,7 @@ impl<const LONG: bool> Hash<LONG> {
         let (mut states, mut first) = (*inner, 0);
         while first <= longest {
             let (words, busy) = if first < common {
-                // No lane needs a look of its own.
+                // Every lane has a whole block, so no per-lane checks are needed.
                 let mut rows = [_mm512_setzero_si512(); 16];
                 unrolled!(AT in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 => {
                     let whole = read_anew(messages)[AT % Self::LANES].octets.as_chunks().0;
@@ -242,7 +248,7 @@ impl<const LONG: bool> Hash<LONG> {
         states
     }
 
-    /// Writes or compares the ICVs of as many packets as there are lanes, or of fewer.
+    /// Writes or verifies the ICVs of at most one packet per lane.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn run_group<K: Vectors, const SEALS: bool>(
         self,
@@ -251,7 +257,7 @@ impl<const LONG: bool> Hash<LONG> {
     ) {
         let keyed = Self::keyed(packets, jobs);
         let mut messages = [Padded::default(); LANES_MAX];
-        // A lane without a packet does what another does; nobody asks for what comes out.
+        // An idle lane duplicates a busy lane, and its result is ignored.
         for (message, job) in messages.iter_mut().zip(jobs.iter().cycle()).take(Self::LANES) {
             *message = Padded::new(packets.message(usize::from(*job)), Self::BLOCK_LEN);
         }
@@ -272,7 +278,8 @@ impl<const LONG: bool> Hash<LONG> {
         }
     }
 
-    /// Does the packets that are worth it, and leaves the others in the order.
+    /// Processes the packets that can keep enough lanes busy, and leaves the other packets in
+    /// `packets.order`.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn run<K: Vectors, const SEALS: bool>(self, packets: &mut Packets<'_, '_, K>) {
         let order: [u16; PART] = packets.order;
@@ -280,7 +287,7 @@ impl<const LONG: bool> Hash<LONG> {
         while let Some((longest, shorter)) = rest.split_first() {
             let (group, behind) = rest.split_at(rest.len().min(Self::LANES));
             let lens = || group.iter().map(|job| packets.message(usize::from(*job)).0.len());
-            // One more block for the end, and one for the outer hash.
+            // Count one more block for the padding, and one for the outer hash.
             let steps = lens().map(|len| len / Self::BLOCK_LEN + 2);
             if keep_lanes_busy(steps, self.busy_lanes_min()) && lens().all(|len| len % 8 == 0) {
                 self.run_group::<K, SEALS>(packets, group);
@@ -294,8 +301,8 @@ impl<const LONG: bool> Hash<LONG> {
     }
 }
 
-/// Writes the ICVs of packets, or compares them and says so in their `ok`. Leaves those in the order that the narrower
-/// kernels are to do.
+/// Writes the packets' ICVs, or verifies them and stores the result in `ok`. Packets that are
+/// better suited to the narrower kernels remain in `packets.order`.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<K: Vectors, const SEALS: bool>(packets: &mut Packets<'_, '_, K>) {
     match packets.kind.composition.integrity {

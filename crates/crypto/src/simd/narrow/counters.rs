@@ -1,4 +1,4 @@
-//! Counter blocks for AES, two in a vector.
+//! GCM counter blocks, two per vector.
 
 use std::arch::x86_64::*;
 
@@ -6,16 +6,17 @@ use super::vector::{broadcast, join_words, load_blocks};
 use crate::simd::counters::{SPAN, last_octets};
 use crate::simd::schedule::Schedule;
 
-/// Vectors that all calls but the last of a packet ask for.
+/// The number of vectors in a group. Only a packet's last group may have fewer.
 pub(super) const GROUP: usize = 4;
 
-/// Makes the counter blocks of a packet, from 1 on, each already combined with the first round key.
+/// A generator of a packet's counter blocks, starting at 1. Each block is already XOR-ed with the
+/// first round key.
 pub(super) struct Counters {
-    /// Nonce and first round key, in each place.
+    /// The nonce XOR-ed with the first round key, in every block.
     nonce: __m256i,
-    /// `nonce` with the upper three octets of the counter.
+    /// `nonce` with the upper three bytes of the counter.
     span: __m256i,
-    /// How many blocks were made, a multiple of those of a group.
+    /// The number of blocks generated so far, a multiple of the blocks per group.
     made: usize,
 }
 
@@ -27,7 +28,7 @@ impl Counters {
         Self { nonce, span: nonce, made: 0 }
     }
 
-    /// The next vectors.
+    /// Returns the next `VECTORS` vectors of counter blocks.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn next<const VECTORS: usize>(&mut self) -> [__m256i; VECTORS] {
@@ -38,7 +39,7 @@ impl Counters {
         }
         self.made += 2 * GROUP;
         if VECTORS == GROUP && at == SPAN - 2 * GROUP {
-            // The last counter is the first of the next span.
+            // The last counter of this group carries into the upper three bytes.
             let upper = (self.made as u32).swap_bytes().cast_signed();
             let next = _mm256_set_epi32(upper, 0, 0, 0, upper, 0, 0, 0);
             let next = _mm256_xor_si256(self.nonce, next);
@@ -53,7 +54,7 @@ impl Counters {
     }
 }
 
-/// A nonce in both places; the counter behind it is zero.
+/// Loads the nonce, followed by a zero counter, into both blocks of a vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn load_nonce(from: &[u8; 12]) -> __m256i {

@@ -1,4 +1,4 @@
-//! The keys of four packets in lockstep, two of which share vectors.
+//! The keys of four packets that run in lockstep, as two pairs that each share vectors.
 
 use std::arch::x86_64::*;
 
@@ -12,7 +12,8 @@ use crate::simd::width::Narrow;
 pub(super) type Keys<'a, const SAME: bool> = crate::simd::keys::Keys<'a, __m256i, SAME>;
 
 impl<'a> Keys<'a, true> {
-    /// The key of packets that are alike, if it is for these kernels.
+    /// Returns the keys for a run of similar packets of one SA, or `None` if their key is not for
+    /// these kernels.
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn same(alike: &Alike<'a, impl Expanded>) -> Option<Self> {
         let key = alike.key::<Narrow>()?;
@@ -23,7 +24,7 @@ impl<'a> Keys<'a, true> {
 }
 
 impl<'a> Keys<'a, false> {
-    /// A key for each packet.
+    /// Returns the keys for four packets that each have their own key.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn each(keys: burst::Keys<'a>) -> Self {
@@ -32,8 +33,8 @@ impl<'a> Keys<'a, false> {
 }
 
 impl<const SAME: bool> Keys<'_, SAME> {
-    /// A round key for the vectors of a pair's first packet, for those of its second, and for those that
-    /// they share.
+    /// Returns a round key for three kinds of vector: those of the pair's first packet, those of
+    /// its second packet, and the shared vectors.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn round<const PAIR: usize>(&self, round: usize) -> [__m256i; 3] {
@@ -45,14 +46,15 @@ impl<const SAME: bool> Keys<'_, SAME> {
         [a, b, _mm256_blend_epi32::<0xF0>(a, b)]
     }
 
-    /// The last round key for the mask of a pair's tags.
+    /// Returns the last round key for a pair's tag masks. With `SAME`, it includes the constant
+    /// part of the tags.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn last_of_mask(&self, last: __m256i) -> __m256i {
         if SAME { _mm256_xor_si256(last, self.tag) } else { last }
     }
 
-    /// A power of H for blocks that share a vector.
+    /// Returns H^`exponent` for both packets of a pair, to multiply a shared vector.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn power<const PAIR: usize>(&self, exponent: usize) -> __m256i {

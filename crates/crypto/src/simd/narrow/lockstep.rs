@@ -1,15 +1,17 @@
-//! Four short packets in lockstep, two pairs. A packet has its whole vectors of data to itself. What is left,
-//! up to two blocks, shares vectors with the same part of the other packet of its pair, and so do AAD,
-//! lengths and the mask of the tag: then nothing is to be moved from one half of a vector to the other.
+//! AES-GCM on four short packets in lockstep, as two pairs.
+//!
+//! Each packet's whole vectors of data are its "own" vectors. The remaining blocks, at most two,
+//! share vectors with the same blocks of the other packet in the pair. So do the AAD, the lengths
+//! and the tag mask, which avoids moving data between the halves of a vector.
 //!
 //! ```text
 //!   packet a    | 1 2 | 3 4 |    shared    | 5a 5b |   | AAD a  AAD b |   | tag a  tag b |
 //!   packet b    | 1 2 | 3 4 |
 //! ```
 //!
-//! The last block, which may be short, is read and written as the last 16 octets of the packet. What of those
-//! belongs to the block before is written anew behind it. Nothing is read where something was just written:
-//! the processor would wait until that has left for the cache.
+//! The last block, which may be partial, is loaded and stored as the last 16 bytes of the packet.
+//! The overlapping bytes of the previous block are stored again afterward. No load follows a store
+//! to the same bytes, because the CPU would stall until the store reaches the cache.
 
 use std::arch::x86_64::*;
 
@@ -25,7 +27,7 @@ use crate::simd::header::lengths;
 use crate::simd::job::Job;
 use crate::simd::schedule::Schedule;
 
-/// Two counters, behind twelve octets of zero each.
+/// Returns two blocks that each consist of twelve zero bytes and a counter.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn counters(first: usize, second: usize) -> __m256i {
@@ -33,15 +35,15 @@ fn counters(first: usize, second: usize) -> __m256i {
     _mm256_set_epi32(octets(second), 0, 0, 0, octets(first), 0, 0, 0)
 }
 
-/// AES's states of pair number `PAIR`: `OWN` vectors for each packet, and `SHARED` ones, the last of which
-/// is for the mask of the tags.
+/// The AES states of pair number `PAIR`: `OWN` vectors per packet, and `SHARED` shared vectors. The
+/// last shared vector is for the tag masks.
 struct Pair<const PAIR: usize, const OWN: usize, const SHARED: usize> {
     own: [[__m256i; OWN]; 2],
     shared: [__m256i; SHARED],
 }
 
 impl<const PAIR: usize, const OWN: usize, const SHARED: usize> Pair<PAIR, OWN, SHARED> {
-    /// The counter blocks, combined with the first round key.
+    /// Creates the counter blocks, XOR-ed with the first round key.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn new<const SAME: bool>(keys: &Keys<'_, SAME>, nonces: [&[u8; 12]; 2]) -> Self {
@@ -77,7 +79,8 @@ impl<const PAIR: usize, const OWN: usize, const SHARED: usize> Pair<PAIR, OWN, S
         }
     }
 
-    /// The last round, counter mode, GHASH and what becomes of the tags.
+    /// Runs the last AES round, applies the key stream, computes GHASH, and writes or verifies the
+    /// tags.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn finish<J: Job, const SAME: bool>(self, keys: &Keys<'_, SAME>, [a, b]: [&mut J; 2]) {
@@ -86,7 +89,7 @@ impl<const PAIR: usize, const OWN: usize, const SHARED: usize> Pair<PAIR, OWN, S
         let inputs = [read::<J, OWN>(a), read::<J, OWN>(b)];
         let shared = cipher_shared::<J, OWN, SHARED>([&mut *a, &mut *b], self.shared, last_both);
         let [own_a, own_b] = self.own;
-        // Behind the AAD, whose power is one more.
+        // The power of H for the first data block. The AAD's power is one higher.
         let power = 2 * OWN + SHARED;
         let hashed_a = cipher_own::<J, OWN>(a, own_a, last_a, inputs[0]);
         let products_a = products(hashed_a, keys.schedule(2 * PAIR), power);
@@ -106,8 +109,8 @@ impl<const PAIR: usize, const OWN: usize, const SHARED: usize> Pair<PAIR, OWN, S
     }
 }
 
-/// Seals or opens four packets with `OWN` whole vectors of data and `SHARED` - 1 blocks in the rest, 17 octets
-/// at least.
+/// Encrypts or decrypts four packets. Each has `OWN` whole vectors of data followed by `SHARED` - 1
+/// blocks, and at least 17 bytes in total.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<J: Job, const SAME: bool, const OWN: usize, const SHARED: usize>(
@@ -116,7 +119,7 @@ pub(super) fn run<J: Job, const SAME: bool, const OWN: usize, const SHARED: usiz
 ) {
     let mut ab = Pair::<0, OWN, SHARED>::new(keys, [a.nonce(), b.nonce()]);
     let mut cd = Pair::<1, OWN, SHARED>::new(keys, [c.nonce(), d.nonce()]);
-    // Written out, as loops are not always unrolled.
+    // Unrolled by a macro, because the compiler does not always unroll loops.
     macro_rules! inner_rounds {
         ($($round:literal)*) => {$(
             ab.inner_round(keys, $round);
@@ -134,8 +137,8 @@ pub(super) fn run<J: Job, const SAME: bool, const OWN: usize, const SHARED: usiz
     cd.finish(keys, [c, d]);
 }
 
-// The functions below do without closures: those that are called by code without these instructions, as
-// `map` is, are not put in their place.
+// The functions below avoid closures. A closure is not inlined if its caller, such as `map`, lacks
+// these target features.
 
 /// Reads a packet's own vectors.
 #[inline]
@@ -149,7 +152,7 @@ fn read<J: Job, const OWN: usize>(job: &J) -> [__m256i; OWN] {
     vectors
 }
 
-/// Writes a packet's own vectors; gives what is to be hashed.
+/// Encrypts or decrypts a packet's own vectors and stores them. Returns the ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn cipher_own<J: Job, const OWN: usize>(
@@ -163,7 +166,7 @@ fn cipher_own<J: Job, const OWN: usize>(
     };
     for index in 0..OWN {
         let input = vectors[index];
-        // Counter mode's addition is done with the round: the data goes in with the round key.
+        // The data is XOR-ed into the round key, so the last round also applies the key stream.
         let output = _mm256_aesenclast_epi128(states[index], _mm256_xor_si256(last_key, input));
         store(&mut own[index], output);
         vectors[index] = reverse(if J::SEALS { output } else { input });
@@ -171,7 +174,7 @@ fn cipher_own<J: Job, const OWN: usize>(
     vectors
 }
 
-/// The products of a packet's own vectors with falling powers of H from this one on.
+/// Multiplies a packet's own vectors by descending powers of H, starting at H^`power`.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn products<const OWN: usize>(hashed: [__m256i; OWN], key: &Schedule, power: usize) -> Products {
@@ -187,7 +190,7 @@ fn products<const OWN: usize>(hashed: [__m256i; OWN], key: &Schedule, power: usi
     products
 }
 
-/// Reads and writes the blocks behind a pair's own vectors; gives what is to be hashed.
+/// Encrypts or decrypts the blocks after a pair's own vectors. Returns the ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn cipher_shared<J: Job, const OWN: usize, const SHARED: usize>(
@@ -216,7 +219,8 @@ fn cipher_shared<J: Job, const OWN: usize, const SHARED: usize>(
     states
 }
 
-/// Reads the blocks behind a pair's own vectors, if more follow.
+/// Loads the whole block after each packet's own vectors, for layouts in which another block
+/// follows.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn read_full<const OWN: usize>(a: &[u8], b: &[u8]) -> __m256i {
@@ -228,7 +232,7 @@ fn read_full<const OWN: usize>(a: &[u8], b: &[u8]) -> __m256i {
     join(load_block(a), load_block(b))
 }
 
-/// Reads and writes a pair's last blocks; gives what is to be hashed.
+/// Encrypts or decrypts the last block of both packets. Returns the ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn cipher_last<J: Job>(a: &mut [u8], b: &mut [u8], stream: __m256i) -> __m256i {
@@ -243,7 +247,7 @@ fn cipher_last<J: Job>(a: &mut [u8], b: &mut [u8], stream: __m256i) -> __m256i {
     _mm256_shuffle_epi8(if J::SEALS { output } else { input }, down)
 }
 
-/// Adds the products of a pair's AAD with this power of H, and those of its lengths.
+/// Adds the GHASH terms for a pair's AADs, multiplied by H^`power`, and for its lengths blocks.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn add_aad<J: Job, const SAME: bool, const PAIR: usize>(
@@ -266,7 +270,7 @@ fn add_aad<J: Job, const SAME: bool, const PAIR: usize>(
     products.add_two([aads, lengths], [keys.power::<PAIR>(power), keys.power::<PAIR>(1)]);
 }
 
-/// AAD of no more than a block: of ESP's 8 or 12 octets, as a rule.
+/// Loads an AAD of at most one block, usually ESP's 8 or 12 bytes.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn aad_block(aad: &[u8]) -> __m128i {
@@ -276,7 +280,7 @@ fn aad_block(aad: &[u8]) -> __m128i {
     }
 }
 
-/// Writes or compares a pair's tags.
+/// Writes or verifies a pair's tags.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn hand_over<J: Job>([a, b]: [&mut J; 2], tags: __m256i) {

@@ -1,5 +1,5 @@
-//! Packets of more than four vectors, one after the other: AES of one group of vectors stitched with
-//! GHASH of the group before.
+//! AES-GCM on a single packet of more than four vectors. The AES rounds of each group of vectors
+//! are interleaved with the GHASH of the previous group.
 
 use std::arch::x86_64::*;
 
@@ -13,10 +13,10 @@ use super::vector::{
 use crate::simd::blocks::{load_block, reverse_block, store_block};
 use crate::simd::schedule::{Schedule, power_of_next};
 
-/// Blocks of a group.
+/// The number of blocks in a group.
 const GROUP_BLOCKS: usize = 2 * GROUP;
 
-/// Seals or opens a packet in place; gives the tag.
+/// Encrypts or decrypts a packet in place, and returns the computed tag.
 #[inline(never)]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<const ROUNDS: usize, const SEALS: bool>(packet: &mut Packet<'_>) -> __m128i {
@@ -31,7 +31,7 @@ pub(super) fn run<const ROUNDS: usize, const SEALS: bool>(packet: &mut Packet<'_
     let Some((head, rest)) = packet.data.split_first_chunk_mut() else {
         return _mm_setzero_si128();
     };
-    // The last vector has 1 to 32 octets.
+    // The last vector has 1 to 32 bytes.
     let tail_len = rest.len().wrapping_sub(1) % VECTOR + 1;
     let (full, tail) = rest.split_at_mut(rest.len().saturating_sub(tail_len));
     let Some((start, full)) = full.as_chunks_mut::<VECTOR>().0.split_first_chunk_mut() else {
@@ -58,14 +58,14 @@ struct Stream<'a, const ROUNDS: usize, const SEALS: bool> {
     key: &'a Schedule,
     counters: Counters,
     sum: Products,
-    /// Power of H for the first block that waits to be hashed.
+    /// The power of H for the first block that is waiting to be hashed.
     power: usize,
-    /// How many blocks there are to hash from the next group on.
+    /// The number of blocks to hash from the next group on.
     blocks: usize,
 }
 
 impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
-    /// The first group; gives the mask of the tag and what to hash.
+    /// Processes the first group. Returns the tag mask and the vectors to hash.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn first(
@@ -95,7 +95,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         (first(output[0]), reverse_all(hashed))
     }
 
-    /// A group between the first and the last.
+    /// Processes a middle group while hashing `pending`. Returns this group's vectors to hash.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn next(
@@ -116,7 +116,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         hashed
     }
 
-    /// The last of more than one group.
+    /// Processes the last group, which has `N` vectors, and adds all remaining GHASH terms.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn last<const N: usize>(
@@ -146,8 +146,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         self.sum.add_last(self.key, hashed, lengths, self.blocks);
     }
 
-    /// Counter mode over a group, and between its rounds the products of the one before. `CALLER` makes
-    /// each caller's copy its own, which the compiler then puts in its place.
+    /// Runs AES-CTR on a group, interleaved with the GHASH products of the previous group. `CALLER`
+    /// gives each caller its own instance, which the compiler then inlines.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn cipher_and_hash<const CALLER: usize>(
@@ -171,8 +171,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         self.last_rounds(state, input)
     }
 
-    /// Rounds 7 and on. Counter mode's addition is done with the last: the data goes in with the round
-    /// key.
+    /// Runs the AES rounds from 7 on. The data is XOR-ed into the last round key, so that round
+    /// also applies the key stream.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn last_rounds(
@@ -199,7 +199,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         state
     }
 
-    /// When the powers are used up, reduces the sum, adds it to the next vector and begins anew.
+    /// If the powers of H are used up, reduces the sum, adds it to the next vector and starts a new
+    /// sum.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn carry(&mut self, next: &mut __m256i) {

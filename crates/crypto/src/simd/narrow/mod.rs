@@ -1,6 +1,7 @@
-//! Two blocks an instruction: 256-bit vectors of AVX2, for processors without AVX-512.
+//! AES-GCM with two blocks per instruction, in 256-bit AVX2 vectors, for CPUs without AVX-512.
 //!
-//! Packets by themselves, `short` and `long`, are streams of blocks that begin one block in front of the data:
+//! The single-packet kernels, `short` and `long`, treat a packet as a stream of blocks that starts
+//! one block before the data:
 //!
 //! ```text
 //!   block    0     1 2 3 ... n        n+1
@@ -9,8 +10,8 @@
 //!   times    H^n+2 H^n+1 ...    H^2   H^1
 //! ```
 //!
-//! so that the tag's mask and the AAD cost no vector of their own. In `lockstep` two packets share vectors for
-//! them.
+//! This way, the tag mask and the AAD need no vector of their own. In `lockstep`, two packets share
+//! vectors for them.
 
 mod counters;
 mod keys;
@@ -52,7 +53,7 @@ impl Width for Narrow {
         data: &mut [u8],
     ) -> [u8; TAG_LEN] {
         if seals {
-            // SAFETY: the caller says that the instructions are there.
+            // SAFETY: the caller guarantees that the CPU supports the required instructions.
             unsafe { one::<true>(key, nonce, aad, data) }
         } else {
             // SAFETY: as above.
@@ -61,7 +62,8 @@ impl Width for Narrow {
     }
 }
 
-/// Runs a function for the whole vectors and the blocks behind them, one more, of a layout.
+/// Calls `$run` with the `OWN` and `SHARED` parameters of a layout: the number of whole vectors,
+/// and the number of remaining blocks plus one.
 macro_rules! for_layout {
     ($layout:expr, $run:ident::<$($type:ty),*>($($argument:expr),*)) => {
         match $layout {
@@ -75,39 +77,39 @@ macro_rules! for_layout {
     };
 }
 
-/// Layouts of packets in lockstep; with longer ones the registers do not hold four.
+/// The number of lockstep layouts. Four longer packets would not fit in the registers.
 const LAYOUTS: usize = 6;
 
 /// Runs every job, in any order.
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<'k, J: Keyed<'k>>(jobs: &mut [J]) {
-    // SAFETY: the instructions are those of this function.
+    // SAFETY: this function enables the required target features.
     unsafe { burst::run::<Narrow, J>(jobs) }
 }
 
 impl Lockstep for Narrow {
     #[inline(always)]
     fn layout(data_len: usize) -> Option<u8> {
-        // From two blocks on.
+        // Layout 0 is for packets of two blocks.
         let layout = (data_len / 32 * 3 + (data_len % 32).div_ceil(16)).wrapping_sub(2);
         (layout < LAYOUTS).then_some(layout as u8)
     }
 
     #[inline(always)]
     unsafe fn run_alike<J: Job>(alike: &Alike<'_, J::Key>, layout: u8, jobs: &mut [J]) -> usize {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { for_layout!(layout, run_alike::<J>(alike, jobs)) }
     }
 
     #[inline(always)]
     unsafe fn run_four<J: Job>(keys: burst::Keys<'_>, layout: u8, jobs: [&mut J; LOCKSTEP]) {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { for_layout!(layout, run_four::<J>(keys, jobs)) };
     }
 
     #[inline(always)]
     unsafe fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { run_one(job, upcoming) };
     }
 }
@@ -163,7 +165,7 @@ fn one<const SEALS: bool>(
     tag
 }
 
-/// One packet by itself; gives its tag.
+/// Processes a single packet with the kernel for its key size, and returns the computed tag.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn dispatch<const SEALS: bool>(size: Size, packet: &mut Packet<'_>) -> __m128i {

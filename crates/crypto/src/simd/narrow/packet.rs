@@ -1,4 +1,4 @@
-//! One packet as the kernels of this width take it.
+//! The input of the 256-bit single-packet kernels.
 
 use std::arch::x86_64::*;
 
@@ -7,7 +7,7 @@ use crate::simd::header::{last_aad_block, lengths};
 use crate::simd::schedule::Schedule;
 use crate::simd::upcoming::Upcoming;
 
-/// A packet that is to be sealed or opened in place.
+/// A packet to encrypt or decrypt in place.
 pub(super) struct Packet<'a> {
     pub(super) key: &'a Schedule,
     pub(super) nonce: &'a [u8; NONCE_LEN],
@@ -17,13 +17,13 @@ pub(super) struct Packet<'a> {
 }
 
 impl Packet<'_> {
-    /// Blocks to hash: AAD, data and lengths.
+    /// Returns the number of GHASH blocks: the last AAD block, the data and the lengths.
     #[inline]
     pub(super) fn blocks(&self) -> usize {
         self.data.len().div_ceil(16) + 2
     }
 
-    /// GHASH's last block, octets reversed.
+    /// Returns GHASH's final lengths block, byte-reversed.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn lengths(&self) -> __m128i {

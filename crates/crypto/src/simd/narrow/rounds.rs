@@ -1,4 +1,4 @@
-//! AES's rounds on two blocks in a vector; see `assembly`.
+//! AES rounds on vectors of two blocks. See the `assembly` module for why they use inline assembly.
 
 use std::arch::asm;
 use std::arch::x86_64::*;
@@ -6,7 +6,7 @@ use std::arch::x86_64::*;
 use crate::simd::assembly::{inner_round, inner_round_and_products};
 use crate::simd::schedule::RoundKeys;
 
-/// Inner round number `ROUND` on one to four vectors.
+/// Runs inner round `ROUND` on one to four vectors.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn inner<const ROUND: usize, const N: usize>(
@@ -22,11 +22,12 @@ pub(super) fn inner<const ROUND: usize, const N: usize>(
     }
 }
 
-/// An inner round on one vector, for more than four: they are worked on in the order in which it is called.
+/// Runs an inner round on one vector, for kernels with more than four vectors. The compiler keeps
+/// these calls in order.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn inner_one(state: &mut __m256i, key: __m256i) {
-    // SAFETY: the instruction works on these registers alone.
+    // SAFETY: the instruction works only on the named registers.
     unsafe {
         asm!(
             "vaesenc {state}, {state}, {key}",
@@ -37,7 +38,8 @@ pub(super) fn inner_one(state: &mut __m256i, key: __m256i) {
     }
 }
 
-/// An inner round, and the two products that [`multiply`](super::vector::multiply) gives.
+/// Runs an inner round, and returns the two products of [`multiply`](super::vector::multiply) for
+/// `x` and `y`.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn inner_and_multiply<const ROUND: usize>(

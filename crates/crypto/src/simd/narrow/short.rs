@@ -1,7 +1,7 @@
-//! Packets of a few blocks that no others of their size came with.
+//! AES-GCM on a single packet of a few blocks, for packets that do not run in lockstep.
 //!
-//! The last block, which may be short, is read and written as the last 16 octets of the packet. What
-//! of those belongs to the block before is written anew behind it.
+//! The last block, which may be partial, is loaded and stored as the last 16 bytes of the packet.
+//! The overlapping bytes of the previous block are stored again afterward.
 
 use std::arch::x86_64::*;
 
@@ -14,22 +14,22 @@ use super::vector::{
 };
 use crate::simd::blocks::{load_block, order_places_down, order_up, reverse_block, store_block};
 
-/// Moves the octets of a block down by so many places, at most 15.
+/// Shifts a block down by `places` bytes, at most 15.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn move_down(block: __m128i, places: usize) -> __m128i {
     _mm_shuffle_epi8(block, order_places_down(places))
 }
 
-/// Moves them up.
+/// Shifts a block up by `places` bytes, at most 15.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn move_up(block: __m128i, places: usize) -> __m128i {
     _mm_shuffle_epi8(block, order_up(places))
 }
 
-/// Seals or opens a packet of `BLOCKS` blocks of data, two at least, in place; gives the tag. `N` is the
-/// number of vectors, which have the mask of the tag in front.
+/// Encrypts or decrypts a packet of `BLOCKS` data blocks (at least two) in place, and returns the
+/// computed tag. `N` is the number of vectors for the tag mask and the data.
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, const N: usize>(
     packet: &mut Packet<'_>,
@@ -40,10 +40,10 @@ pub(super) fn run<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, c
     _mm_xor_si128(first(stream[0]), reverse_block(products.reduced_sum()))
 }
 
-// What the functions below do not need of their parameters makes each the only one its caller calls,
-// which the compiler then puts in its place.
+// The unused const parameters below give each caller its own instance of a function, which the
+// compiler then inlines.
 
-/// The key stream; its first block is the mask of the tag.
+/// Computes the key stream. Its first block is the tag mask.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn cipher<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, const N: usize>(
@@ -70,7 +70,7 @@ fn cipher<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, const N: 
     state
 }
 
-/// Combines one packet with its key stream and adds up the products of all that is hashed.
+/// Applies the key stream to the packet, and returns the sum of all GHASH products.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn write_and_hash<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, const N: usize>(
@@ -81,7 +81,7 @@ fn write_and_hash<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, c
     let is_odd = !BLOCKS.is_multiple_of(2);
     let (mut output, mut hashed) = ([_mm256_setzero_si256(); N], [_mm256_setzero_si256(); N]);
 
-    // The last block is read and written before what is in front of it is written.
+    // The last block is loaded and stored before the earlier blocks are stored.
     let Some(full) = packet.data.as_chunks::<16>().0.get(..BLOCKS - 1) else {
         return Products::zero();
     };
@@ -126,7 +126,8 @@ fn write_and_hash<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, c
     products
 }
 
-/// The last block, `missing` octets short, of a packet that has more than one; gives what is hashed.
+/// Encrypts or decrypts the last block, which is `missing` bytes short, of a packet with several
+/// blocks. Returns the ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn last_block<const SEALS: bool>(data: &mut [u8], missing: usize, stream: __m128i) -> __m128i {
@@ -139,7 +140,7 @@ fn last_block<const SEALS: bool>(data: &mut [u8], missing: usize, stream: __m128
     move_down(if SEALS { output } else { input }, missing)
 }
 
-/// Seals or opens a packet of no more than a block; gives the tag.
+/// Encrypts or decrypts a packet of at most one block, and returns the computed tag.
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run_tiny<const ROUNDS: usize, const SEALS: bool>(packet: &mut Packet<'_>) -> __m128i {
     let [stream] = cipher::<ROUNDS, SEALS, 1, 1>(packet);

@@ -1,8 +1,8 @@
-//! What the kernels are made of: loads, stores and arithmetic of GHASH on two blocks at a time.
+//! Loads, stores and GHASH arithmetic on vectors of two blocks.
 //!
-//! GHASH's blocks are held as those of the wide kernels: octets reversed, one factor of x more in the
-//! key. There are no masked loads and stores: the end of a packet is read and written in pieces that
-//! overlap.
+//! As in the 512-bit kernels, GHASH blocks are byte-reversed and the hash key includes an extra
+//! factor of x. AVX2 has no byte-masked loads and stores, so the end of a packet is accessed in
+//! overlapping pieces.
 
 use std::arch::x86_64::*;
 
@@ -11,10 +11,11 @@ use crate::simd::blocks::{POLYNOMIAL, SWAP_HALVES, load_block, reversal, store_b
 pub(super) use crate::simd::blocks::{join_words, load_short, store_short};
 use crate::simd::schedule::Schedule;
 
-/// Octets of a vector: two blocks.
+/// The vector size in bytes, which is two blocks.
 pub(super) const VECTOR: usize = 32;
 
-/// As many ones as zeroes behind them: what is read from the middle keeps the first octets.
+/// A vector of `0xFF` bytes followed by a vector of zeroes. The vector at offset `VECTOR - n` is a
+/// mask for the first `n` bytes.
 static KEEP: [u8; 2 * VECTOR] = {
     let mut table = [0; 2 * VECTOR];
     let mut index = 0;
@@ -29,7 +30,7 @@ static KEEP: [u8; 2 * VECTOR] = {
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load(from: &[u8; VECTOR]) -> __m256i {
-    // SAFETY: the reference covers the 32 octets read, and the load takes any alignment.
+    // SAFETY: the reference covers the 32 bytes read, and the load needs no alignment.
     unsafe { _mm256_loadu_si256(from.as_ptr().cast()) }
 }
 
@@ -37,7 +38,7 @@ pub(super) fn load(from: &[u8; VECTOR]) -> __m256i {
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn store(into: &mut [u8; VECTOR], vector: __m256i) {
-    // SAFETY: the reference covers the 32 octets written, and the store takes any alignment.
+    // SAFETY: the reference covers the 32 bytes written, and the store needs no alignment.
     unsafe { _mm256_storeu_si256(into.as_mut_ptr().cast(), vector) }
 }
 
@@ -45,7 +46,7 @@ pub(super) fn store(into: &mut [u8; VECTOR], vector: __m256i) {
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_blocks(from: &[[u8; 16]; 2]) -> __m256i {
-    // SAFETY: the reference covers the 32 octets read, and the load takes any alignment.
+    // SAFETY: the reference covers the 32 bytes read, and the load needs no alignment.
     unsafe { _mm256_loadu_si256(from.as_ptr().cast()) }
 }
 
@@ -53,18 +54,18 @@ pub(super) fn load_blocks(from: &[[u8; 16]; 2]) -> __m256i {
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn store_blocks(into: &mut [[u8; 16]; 2], vector: __m256i) {
-    // SAFETY: the reference covers the 32 octets written, and the store takes any alignment.
+    // SAFETY: the reference covers the 32 bytes written, and the store needs no alignment.
     unsafe { _mm256_storeu_si256(into.as_mut_ptr().cast(), vector) }
 }
 
-/// One block in both places.
+/// Loads one block into both halves of a vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn broadcast(from: &[u8; 16]) -> __m256i {
     _mm256_broadcastsi128_si256(load_block(from))
 }
 
-/// Two blocks as one vector.
+/// Combines two blocks into a vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn join(first: __m128i, second: __m128i) -> __m256i {
@@ -80,21 +81,21 @@ pub(super) fn load_words(from: &[u8; 12]) -> __m128i {
     unsafe { _mm_maskload_epi32(words, mask) }
 }
 
-/// The first block of a vector.
+/// Returns the first block of a vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn first(vector: __m256i) -> __m128i {
     _mm256_castsi256_si128(vector)
 }
 
-/// The second block of a vector.
+/// Returns the second block of a vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn second(vector: __m256i) -> __m128i {
     _mm256_extracti128_si256::<1>(vector)
 }
 
-/// Reads up to a vector; the rest is zero.
+/// Loads up to 32 bytes into a zero-padded vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_part(from: &[u8]) -> __m256i {
@@ -106,7 +107,7 @@ pub(super) fn load_part(from: &[u8]) -> __m256i {
     }
 }
 
-/// Writes the first octets of a vector, as many as fit.
+/// Stores as many leading bytes of `vector` as fit into the slice.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn store_part(into: &mut [u8], vector: __m256i) {
@@ -120,7 +121,7 @@ pub(super) fn store_part(into: &mut [u8], vector: __m256i) {
     }
 }
 
-/// Zeroes all but the first octets of a vector.
+/// Zeroes all but the first `octets` bytes of a vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn keep_part(octets: usize, vector: __m256i) -> __m256i {
@@ -129,14 +130,14 @@ pub(super) fn keep_part(octets: usize, vector: __m256i) -> __m256i {
     _mm256_and_si256(vector, load(mask))
 }
 
-/// The octets of each block in reverse order. The compiler does not see what is done, or it would do
-/// it once more for every half of a block that is moved afterwards.
+/// Reverses the bytes of each block. Inline assembly hides the shuffle from the compiler, which
+/// would otherwise repeat it for every half block that is moved later.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn reverse(vector: __m256i) -> __m256i {
     let order = _mm256_broadcastsi128_si256(reversal());
     let reversed;
-    // SAFETY: the instruction works on these registers alone.
+    // SAFETY: the instruction works only on the named registers.
     unsafe {
         std::arch::asm!(
             "vpshufb {reversed}, {vector}, {order}",
@@ -155,8 +156,8 @@ fn xor3(a: __m256i, b: __m256i, c: __m256i) -> __m256i {
     _mm256_xor_si256(_mm256_xor_si256(a, b), c)
 }
 
-/// Two unreduced products, or sums of such, in the parts that Karatsuba's method finds: `middle` is
-/// the product of the sums of both halves, which has `low` and `high` in it.
+/// Two unreduced GHASH products, or sums of products, in Karatsuba form. `middle` is the product of
+/// the sums of each operand's halves, and so still includes `low` and `high`.
 #[derive(Clone, Copy)]
 pub(super) struct Products {
     low: __m256i,
@@ -184,7 +185,8 @@ impl Products {
         self.middle = _mm256_xor_si256(self.middle, middle);
     }
 
-    /// Adds two products at once, whose halves are summed up side by side in one vector.
+    /// Adds the products of two pairs of vectors. One multiplication step computes both middle
+    /// terms.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_two(&mut self, [a, b]: [__m256i; 2], [c, d]: [__m256i; 2]) {
@@ -196,7 +198,7 @@ impl Products {
         self.add_middle((middle, second_middle));
     }
 
-    /// Adds what [`multiply`] gives for two vectors.
+    /// Adds the result of [`multiply`] for two vectors.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_low_and_high(&mut self, (low, high): (__m256i, __m256i)) {
@@ -204,15 +206,15 @@ impl Products {
         self.high = _mm256_xor_si256(self.high, high);
     }
 
-    /// Adds what [`multiply`] gives for the [`halves`] of two pairs of vectors.
+    /// Adds the result of [`multiply`] for the [`halves`] of two pairs of vectors.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_middle(&mut self, (first, second): (__m256i, __m256i)) {
         self.middle = xor3(self.middle, first, second);
     }
 
-    /// Adds the products of a packet's last vectors, so many blocks in all, the lengths behind them
-    /// included: all that follow one another are multiplied by falling powers.
+    /// Adds the products of a packet's last vectors and its lengths block with descending powers of
+    /// H. `blocks` is the number of these blocks, including the lengths.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_last<const N: usize>(
@@ -226,7 +228,7 @@ impl Products {
         if blocks.is_multiple_of(2) {
             hashed[N - 1] = _mm256_blend_epi32::<0xF0>(hashed[N - 1], lengths);
         } else {
-            // The last vector is full: the lengths stand alone.
+            // The last vector is full, so the lengths block is multiplied separately.
             let h = _mm256_zextsi128_si256(load_block(key.power(1)));
             self.add(lengths, h);
         }
@@ -239,7 +241,8 @@ impl Products {
         }
     }
 
-    /// This one's sum and another's.
+    /// Returns the sum of both products of `self` in the first block, and that of `other` in the
+    /// second block.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn side_by_side(self, other: Self) -> Self {
@@ -250,13 +253,13 @@ impl Products {
         }
     }
 
-    /// Adds the products of two vectors, block by block, in the first of which the lower half of each
-    /// block counts as zero.
+    /// Adds the blockwise products of `a` and `b`, treating the lower half of each block of `a` as
+    /// zero.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_upper(&mut self, a: __m256i, b: __m256i) {
         let (middle, high): (__m256i, __m256i);
-        // SAFETY: the instructions work on these registers alone.
+        // SAFETY: the instructions work only on the named registers.
         unsafe {
             std::arch::asm!(
                 "vpclmulqdq {middle}, {a}, {b}, 0x01",
@@ -272,7 +275,7 @@ impl Products {
         self.middle = xor3(self.middle, middle, high);
     }
 
-    /// Each of the two modulo the field's polynomial.
+    /// Reduces both products modulo the GHASH polynomial.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn reduced(self) -> __m256i {
@@ -284,7 +287,7 @@ impl Products {
         xor3(self.high, _mm256_shuffle_epi32::<SWAP_HALVES>(middle), folded)
     }
 
-    /// The sum of the two modulo the field's polynomial.
+    /// Returns the sum of both products modulo the GHASH polynomial.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn reduced_sum(self) -> __m128i {
@@ -300,7 +303,7 @@ pub(super) fn multiply(a: __m256i, b: __m256i) -> (__m256i, __m256i) {
     multiply_halves!(ymm_reg, a, b)
 }
 
-/// Powers for four vectors.
+/// Loads eight powers of H into four vectors.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn powers(from: &[[u8; 16]; 8]) -> [__m256i; 4] {
@@ -311,14 +314,15 @@ pub(super) fn powers(from: &[[u8; 16]; 8]) -> [__m256i; 4] {
     vectors
 }
 
-/// The sums of both halves of each block: those of `a` in the lower halves, those of `b` above.
+/// Returns the XOR of the two halves of each block, with the results for `a` in the lower halves
+/// and for `b` in the upper halves.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn halves(a: __m256i, b: __m256i) -> __m256i {
     _mm256_xor_si256(_mm256_unpacklo_epi64(a, b), _mm256_unpackhi_epi64(a, b))
 }
 
-/// The sum of the blocks of `a` and that of `b`.
+/// Returns the XOR of the blocks of `a` in the first block, and that of `b` in the second block.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn sums(a: __m256i, b: __m256i) -> __m256i {

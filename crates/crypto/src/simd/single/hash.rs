@@ -1,4 +1,4 @@
-//! GHASH of single blocks: sums of products, reduced at the end.
+//! GHASH on 128-bit registers. Products are summed first and reduced at the end.
 
 use std::arch::x86_64::*;
 
@@ -7,8 +7,8 @@ use crate::simd::assembly::multiply_halves;
 use crate::simd::blocks::{SWAP_HALVES, load_block, reduce};
 use crate::simd::schedule::RoundKeys;
 
-/// Unreduced products in the parts that Karatsuba's method finds: `middle` is that of the sums of both halves, which
-/// has `low` and `high` in it.
+/// A sum of unreduced GHASH products in Karatsuba form. `middle` is the product of the sums of each
+/// operand's halves, and so still includes `low` and `high`.
 #[derive(Clone, Copy)]
 pub(super) struct Products {
     low: __m128i,
@@ -24,7 +24,7 @@ impl Products {
         Self { low: zero, middle: zero, high: zero }
     }
 
-    /// Adds the products of blocks, octets reversed, with powers of H.
+    /// Adds the products of byte-reversed blocks with powers of H.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     pub(super) fn add<const N: usize>(&mut self, blocks: &[__m128i; N], powers: &[[u8; 16]; N]) {
@@ -37,8 +37,8 @@ impl Products {
         }
     }
 
-    /// Adds the products of eight blocks while AES goes through its rounds 1 to 9 on others. `SEALS` and `LAST` make
-    /// each caller's copy its own, which the compiler then puts in its place.
+    /// Adds the products of eight blocks, interleaved with AES rounds 1 to 9 on `states`. `SEALS`
+    /// and `LAST` give each caller its own instance, which the compiler then inlines.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     pub(super) fn add_between_rounds<const N: usize, const SEALS: bool, const LAST: bool>(
@@ -65,7 +65,7 @@ impl Products {
         self.add_two([g, h], &[*power_g, *power_h]);
     }
 
-    /// The products of both halves of two blocks with those of their powers.
+    /// Adds the products of two blocks with their powers of H.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn add_two(&mut self, [a, b]: [__m128i; 2], [power_a, power_b]: &[[u8; 16]; 2]) {
@@ -75,7 +75,7 @@ impl Products {
         self.add_middle(multiply(halves(a, b), halves(x, y)));
     }
 
-    /// Adds the product of one block, octets reversed, with a power of H.
+    /// Adds the product of one byte-reversed block with a power of H.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     pub(super) fn add_one(&mut self, block: __m128i, power: &[u8; 16]) {
@@ -99,7 +99,7 @@ impl Products {
         self.middle = _mm_xor_si128(self.middle, _mm_xor_si128(first, second));
     }
 
-    /// The sum modulo the field's polynomial; begins a new one.
+    /// Returns the sum modulo the GHASH polynomial, and resets the sum to zero.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     pub(super) fn take_reduced(&mut self) -> __m128i {
@@ -109,7 +109,7 @@ impl Products {
     }
 }
 
-/// The sum of both halves of `a`, and above it that of `b`.
+/// Returns the XOR of the halves of `a` in the lower half, and that of `b` in the upper half.
 #[inline]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 fn halves(a: __m128i, b: __m128i) -> __m128i {

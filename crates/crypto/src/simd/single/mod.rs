@@ -1,7 +1,9 @@
-//! One block an instruction: AES-NI and PCLMULQDQ in their forms of AVX, for processors without VAES.
+//! AES-GCM with one block per instruction, using the AVX encodings of AES-NI and PCLMULQDQ, for
+//! CPUs without VAES.
 //!
-//! Packets go one after the other: the processor begins with the next one while it waits for the last. A packet is
-//! a stream of blocks, numbered as their counters are, and worked on in groups of eight:
+//! Packets are processed one by one, and out-of-order execution overlaps each packet with the next.
+//! A packet is a stream of blocks, numbered by their counter values and processed in groups of
+//! eight:
 //!
 //! ```text
 //!   number   0     1     2 3 ... n+1    n+2
@@ -9,8 +11,8 @@
 //!   GHASH    zero  AAD   ciphertext     lengths
 //! ```
 //!
-//! GHASH of a group is worked on between the rounds of AES for the next one. Up to six blocks of data are one group
-//! by themselves.
+//! The GHASH of each group is interleaved with the AES rounds of the next group. A packet with up
+//! to six data blocks is a single group.
 
 mod hash;
 mod rounds;
@@ -29,11 +31,11 @@ use super::width::{Key, Lanes, Single, Width};
 use crate::algorithm::{DATA_LEN_MAX, NONCE_LEN, TAG_LEN};
 use hash::Products;
 
-/// Blocks that AES works on at once: as many as there are registers for, with those GHASH needs.
+/// The number of blocks in flight through AES, limited by the registers that GHASH leaves free.
 const GROUP: usize = 8;
-/// Octets of a group.
+/// The size of a group in bytes.
 const GROUP_LEN: usize = 16 * GROUP;
-/// Blocks of data in the first group.
+/// The number of data blocks in the first group.
 const HEAD: usize = GROUP - 2;
 
 impl Width for Single {
@@ -52,7 +54,7 @@ impl Width for Single {
         aad: &[u8],
         data: &mut [u8],
     ) -> [u8; TAG_LEN] {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { one(seals, key, nonce, aad, data) }
     }
 }
@@ -90,14 +92,14 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
     }
 }
 
-/// One packet on its way.
+/// The key and per-packet inputs for processing one packet.
 struct Stream<'a> {
     schedule: &'a Schedule,
-    /// Of AES.
+    /// The number of AES rounds.
     rounds: usize,
-    /// Nonce and first round key; the counter is zero.
+    /// The nonce with a zero counter, XOR-ed with the first round key.
     nonce: __m128i,
-    /// What is hashed before the data and behind it, octets reversed.
+    /// The byte-reversed GHASH blocks that come before and after the data.
     aad: __m128i,
     lengths: __m128i,
 }
@@ -118,7 +120,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Encrypts or decrypts in place, and gives the tag.
+    /// Encrypts or decrypts in place, and returns the computed tag.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn run<const SEALS: bool>(&self, data: &mut [u8]) -> __m128i {
@@ -134,7 +136,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// A packet with `N` - 1 blocks of data.
+    /// Processes a packet of `N` - 1 data blocks.
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn short<const SEALS: bool, const N: usize>(&self, data: &mut [u8]) -> __m128i {
         let mut states = self.counters::<N>(1);
@@ -149,16 +151,16 @@ impl<'a> Stream<'a> {
         _mm_xor_si128(hash, _mm_aesenclast_si128(states[0], last_key))
     }
 
-    /// A packet of more than [`HEAD`] blocks of data.
+    /// Processes a packet of more than [`HEAD`] data blocks.
     #[inline(never)]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn long<const SEALS: bool>(&self, data: &mut [u8]) -> __m128i {
-        // From the group on that is to be hashed.
+        // The number of blocks left to hash, including the pending group.
         let mut blocks = data.len().div_ceil(16) + 3;
         let mut power = power_of_next(blocks, GROUP);
         let (head, rest) = data.split_at_mut(16 * HEAD);
         let (mask, mut pending) = self.first_group::<SEALS>(head);
-        // The last group has 1 octet at least.
+        // The last group has at least one byte.
         let tail_len = rest.len().wrapping_sub(1) % GROUP_LEN + 1;
         let (groups, tail) = rest.split_at_mut(rest.len() - tail_len);
         let (mut counter, mut hash) = (GROUP, Products::zero());
@@ -169,7 +171,7 @@ impl<'a> Stream<'a> {
             blocks -= GROUP;
             power -= GROUP;
             if power == 0 {
-                // The powers are used up.
+                // The powers of H are used up, so reduce the sum and carry it into the next group.
                 pending[0] = _mm_xor_si128(pending[0], hash.take_reduced());
                 power = power_of_next(blocks, GROUP);
             }
@@ -188,7 +190,7 @@ impl<'a> Stream<'a> {
         _mm_xor_si128(hash, mask)
     }
 
-    /// Gives the mask of the tag, and what is to be hashed.
+    /// Processes the first group. Returns the tag mask and the blocks to hash.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn first_group<const SEALS: bool>(&self, head: &mut [u8]) -> (__m128i, [__m128i; GROUP]) {
@@ -205,7 +207,8 @@ impl<'a> Stream<'a> {
         (_mm_aesenclast_si128(states[0], last_key), pending)
     }
 
-    /// A group between the first and the last: hashes what is pending, which is then this one.
+    /// Processes a middle group while hashing `pending`, then stores this group's ciphertext in
+    /// `pending`.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn next_group<const SEALS: bool>(
@@ -224,8 +227,8 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// The last of more than one group; gives the hash of all. `pending` is what waits to be hashed, and the power of
-    /// H for its first block.
+    /// Processes the last group, and returns the GHASH of the whole packet. `pending` holds the
+    /// blocks that are not hashed yet, and `power` is the power of H for its first block.
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn last_group<const SEALS: bool, const N: usize>(
         &self,
@@ -250,7 +253,8 @@ impl<'a> Stream<'a> {
         self.hash_of_last(hash, &hashed)
     }
 
-    /// The hash up to the last blocks and the lengths behind them, as the tag has it.
+    /// Adds the last blocks and the lengths to `hash`, and returns the final GHASH value in the
+    /// tag's byte order.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn hash_of_last<const N: usize>(&self, mut hash: Products, last: &[__m128i; N]) -> __m128i {
@@ -259,7 +263,8 @@ impl<'a> Stream<'a> {
         reverse_block(hash.take_reduced())
     }
 
-    /// The counter blocks from `first` on, which is 1 or the first of a group, combined with the first round key.
+    /// Returns `N` counter blocks XOR-ed with the first round key. `first` must be 1 or the first
+    /// counter of a group.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn counters<const N: usize>(&self, first: usize) -> [__m128i; N] {
@@ -274,7 +279,7 @@ impl<'a> Stream<'a> {
         blocks
     }
 
-    /// AES but for the last round, whose key is returned.
+    /// Runs all inner AES rounds, and returns the key for the last round.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn all_rounds<const N: usize>(&self, states: &mut [__m128i; N]) -> __m128i {
@@ -288,7 +293,7 @@ impl<'a> Stream<'a> {
         self.last_rounds(states)
     }
 
-    /// AES from round 10 on but for the last round, whose key is returned.
+    /// Runs the inner AES rounds from 10 on, and returns the key for the last round.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn last_rounds<const N: usize>(&self, states: &mut [__m128i; N]) -> __m128i {
@@ -305,10 +310,10 @@ impl<'a> Stream<'a> {
     }
 }
 
-// Counter mode's addition is done with the last round: the data goes in with the round key. What these functions give
-// is the ciphertext as GHASH takes it.
+// The functions below XOR the data into the last round key, so that the last round also applies the
+// key stream. They produce the byte-reversed ciphertext for GHASH.
 
-/// A whole block.
+/// Encrypts or decrypts a whole block.
 #[inline]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 fn crypt_block<const SEALS: bool>(
@@ -322,9 +327,11 @@ fn crypt_block<const SEALS: bool>(
     reverse_block(if SEALS { output } else { input })
 }
 
-/// Blocks from state `FROM` on, the last of which may be short; there are two at least. That one is read and written
-/// as the last 16 octets. What of those belongs to the block before stays as it is, and that block is read first:
-/// where something was just written the processor would wait until it has left for the cache.
+/// Encrypts or decrypts at least two blocks, using the states from index `FROM` on.
+///
+/// The last block may be partial, and is loaded and stored as the last 16 bytes of the data,
+/// leaving the overlapping bytes of the previous block unchanged. That previous block is loaded
+/// first, because a load after an overlapping store would stall until the store reaches the cache.
 #[inline]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 fn crypt<const SEALS: bool, const N: usize, const FROM: usize>(
@@ -353,7 +360,7 @@ fn crypt<const SEALS: bool, const N: usize, const FROM: usize>(
     }
 }
 
-/// Up to a block by itself.
+/// Encrypts or decrypts a single block, which may be partial.
 #[inline]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 fn crypt_last<const SEALS: bool>(part: &mut [u8], state: __m128i, last_key: __m128i) -> __m128i {

@@ -1,4 +1,4 @@
-//! Counter blocks for AES, four in a vector.
+//! GCM counter blocks, four per vector.
 
 use std::arch::x86_64::*;
 
@@ -6,13 +6,14 @@ use super::vector::{broadcast, load_blocks, load_nonce};
 use crate::simd::counters::{SPAN, last_octets};
 use crate::simd::schedule::Schedule;
 
-/// Makes the counter blocks of a packet, from 1 on, each already combined with the first round key.
+/// A generator of a packet's counter blocks, starting at 1. Each block is already XOR-ed with the
+/// first round key.
 pub(super) struct Counters {
-    /// Nonce and first round key, in each place.
+    /// The nonce XOR-ed with the first round key, in every block.
     nonce: __m512i,
-    /// `nonce` with the upper three octets of the counter.
+    /// `nonce` with the upper three bytes of the counter.
     span: __m512i,
-    /// How many blocks were made, a multiple of 16.
+    /// The number of blocks generated so far, a multiple of 16.
     made: usize,
 }
 
@@ -25,7 +26,8 @@ impl Counters {
         Self { nonce, span: nonce, made: 0 }
     }
 
-    /// The next vectors. All calls but the last of a packet ask for four.
+    /// Returns the next `VECTORS` vectors of counter blocks. Only the last call for a packet may
+    /// request fewer than four.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn next<const VECTORS: usize>(&mut self) -> [__m512i; VECTORS] {
@@ -36,7 +38,7 @@ impl Counters {
         }
         self.made += 16;
         if VECTORS == 4 && at == SPAN - 16 {
-            // The sixteenth counter is the first of the next span.
+            // The sixteenth counter carries into the upper three bytes.
             let upper = (self.made as u32).swap_bytes().cast_signed();
             let next = _mm512_set1_epi32(upper);
             let next = _mm512_mask_xor_epi32(self.nonce, 0x8888, self.nonce, next);

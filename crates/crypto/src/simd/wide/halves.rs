@@ -1,12 +1,14 @@
-//! Packets whose keys are kept in half the room.
+//! AES-GCM with keys that are stored at half size.
 //!
 //! ```text
-//!   H^8 .. H^1, round keys --copied; H^16 .. H^9 and H^32 .. H^17 worked out if the packet needs them--> a whole
-//!   schedule on the stack --> the kernels, as for any key
+//!   H^8 .. H^1 and round keys (copied)        --+
+//!                                               +--> full schedule on the stack --> normal kernels
+//!   H^16 .. H^9, H^32 .. H^17 (if needed)     --+
 //! ```
 //!
-//! At four products an instruction, working them out takes about as long as fetching them from memory. Packets of one key in
-//! a row have it done once, and four short ones run with the halves as they are.
+//! At four products per instruction, recomputing the higher powers takes about as long as fetching
+//! them from memory. Consecutive packets with the same key share the work, and four short packets
+//! in lockstep use their half-size keys directly.
 
 use std::mem::ManuallyDrop;
 
@@ -25,21 +27,24 @@ use crate::simd::schedule::{HALF_POWERS, HalfSchedule, POWERS, Schedule, Size};
 use crate::simd::upcoming::Upcoming;
 use crate::simd::width::{HalfKey, Key, Wide};
 
-/// A schedule that is made of a half, as far as packets need it. Wiped when dropped.
+/// A full schedule rebuilt from a half-size key, with as many powers as the packets need. Wiped
+/// when dropped.
 pub(in crate::simd) struct Unfolded {
-    /// Its own wiping goes octet by octet.
+    /// The schedule's own `Drop` is bypassed, because it wipes one byte at a time.
     schedule: ManuallyDrop<Schedule>,
-    /// What it was made of, which outlives it; only compared.
+    /// The half-size key that the schedule was built from, which outlives it. The pointer is only
+    /// compared.
     of: *const HalfSchedule,
-    /// The highest power of H that it has.
+    /// The highest power of H computed so far.
     powers: usize,
 }
 
-/// One for each packet of a lockstep, made when a burst first needs it.
+/// Scratch space for one rebuilt schedule per lockstep packet, initialized when a burst first needs
+/// it.
 pub(in crate::simd) struct Room(ArrayVec<Unfolded, LOCKSTEP>);
 
 impl Room {
-    /// Costs a burst of whole keys one word.
+    /// Creates empty scratch space. A burst without half-size keys pays only for writing one word.
     #[inline(always)]
     pub(in crate::simd) fn new() -> Self {
         Self(ArrayVec::new())
@@ -61,7 +66,7 @@ impl Unfolded {
         Self { schedule: ManuallyDrop::new(Schedule::ZERO), of: std::ptr::null(), powers: 0 }
     }
 
-    /// The key for a packet of so many octets.
+    /// Rebuilds the schedule of `key` as far as a packet of `data_len` bytes needs, and returns it.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(in crate::simd) fn key(&mut self, key: HalfKey<'_>, data_len: usize) -> Key<'_, Wide> {
@@ -77,11 +82,11 @@ impl Unfolded {
         if self.powers < needed && self.powers < POWERS {
             self.double::<{ POWERS / 2 }>();
         }
-        // SAFETY: the instructions are those of this function.
+        // SAFETY: this function enables the required target features.
         unsafe { Key::new(key.size, &self.schedule) }
     }
 
-    /// Makes twice as many of the `N` powers that there are: each times the highest.
+    /// Doubles the number of powers from `N` by multiplying each power by H^`N`.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn double<const N: usize>(&mut self) {
@@ -102,7 +107,7 @@ impl Drop for Unfolded {
     }
 }
 
-/// Runs one job of any length that GCM allows, whose key is this half.
+/// Processes one job of any length that GCM allows, with the half-size key `half`.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_one<J: Job>(
@@ -116,7 +121,8 @@ pub(in crate::simd) fn run_one<J: Job>(
     super::run_under(&key, job, upcoming);
 }
 
-/// Runs the first jobs as long as four are alike, whose key is this half, and says how many that were.
+/// Processes leading jobs in groups of four while they match `alike`, with the half-size key
+/// `half`. Returns the number of jobs processed.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_alike<J: Job>(
@@ -132,7 +138,8 @@ pub(in crate::simd) fn run_alike<J: Job>(
     for_layout!(layout, run_alike::<J>(alike, &key, jobs))
 }
 
-/// Runs four jobs of one layout whose keys are of one size and for these kernels, halves or not.
+/// Processes four jobs of one layout and AES key size. Each key must be for the 512-bit kernels,
+/// and may be half-size or full-size.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_four<'k, J: Keyed<'k>>(
@@ -149,7 +156,8 @@ pub(in crate::simd) fn run_four<'k, J: Keyed<'k>>(
     }
 }
 
-/// Those with one vector of their own, for which a half has all powers.
+/// Processes four packets that have one own vector each. A half-size key has all the powers that
+/// they need.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn run_short<'k, J: Keyed<'k>, const SHARED: usize, const PART: bool>(
@@ -186,6 +194,6 @@ fn run_unfolded<'k, J: Keyed<'k>>(
     let [Some(a), Some(b), Some(c), Some(d)] = found else {
         return jobs.into_iter().for_each(Job::run_alone);
     };
-    // SAFETY: the instructions are those of this function.
+    // SAFETY: this function enables the required target features.
     unsafe { Wide::run_four(burst::Keys { schedules: [a, b, c, d], size }, layout, jobs) }
 }

@@ -1,4 +1,4 @@
-//! The keys of four packets in lockstep, which share vectors.
+//! The keys of four packets that run in lockstep and share vectors.
 
 use std::arch::x86_64::*;
 
@@ -14,7 +14,7 @@ pub(super) type Keys<'a, const SAME: bool, const B: usize = BLOCKS> =
     crate::simd::keys::Keys<'a, __m512i, SAME, B>;
 
 impl<'a> Keys<'a, true> {
-    /// The key of packets that are alike.
+    /// Returns the keys for a run of similar packets of one SA.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn same(alike: &Alike<'_, impl Expanded>, key: &Key<'a, Wide>) -> Self {
         let [tag, aad_power] = alike.hash(key.schedule);
@@ -24,7 +24,7 @@ impl<'a> Keys<'a, true> {
 }
 
 impl<'a, const B: usize> Keys<'a, false, B> {
-    /// A key for each packet.
+    /// Returns the keys for four packets that each have their own key.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn each(schedules: [&'a Schedule<B>; LOCKSTEP], size: Size) -> Self {
@@ -33,7 +33,7 @@ impl<'a, const B: usize> Keys<'a, false, B> {
 }
 
 impl<const SAME: bool, const B: usize> Keys<'_, SAME, B> {
-    /// A round key for the vectors of each packet, and for those that they share.
+    /// Returns a round key for each packet's own vectors, and one for the shared vectors.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn round(&self, round: usize) -> ([__m512i; LOCKSTEP], __m512i) {
@@ -51,14 +51,15 @@ impl<const SAME: bool, const B: usize> Keys<'_, SAME, B> {
         (each, spread(each))
     }
 
-    /// The last round key for the masks of the tags.
+    /// Returns the last round key for the tag masks. With `SAME`, it includes the constant part of
+    /// the tags.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn last_of_masks(&self, last: __m512i) -> __m512i {
         if SAME { _mm512_xor_si512(last, self.tag) } else { last }
     }
 
-    /// A power of H for blocks that share a vector.
+    /// Returns H^`exponent` for all four packets, to multiply a shared vector.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn power(&self, exponent: usize) -> __m512i {

@@ -1,6 +1,8 @@
-//! Four short packets in lockstep. A packet has vectors of data to itself. Up to two blocks behind them share
-//! vectors with the same part of the others, and so do AAD, lengths and the mask of the tag: then the four are
-//! reduced in one go, and the last few octets of each cost no vector of their own.
+//! AES-GCM on four short packets in lockstep.
+//!
+//! Each packet has its "own" vectors of data. Up to two further blocks share vectors with the same
+//! blocks of the other packets, and so do the AAD, the lengths and the tag mask. All four hashes
+//! are thus reduced at once, and a packet's last few bytes need no vector of their own.
 //!
 //! ```text
 //!   packet a    | 1 2 3 4 |
@@ -9,9 +11,9 @@
 //!   packet d    | 1 2 3 4 |
 //! ```
 //!
-//! A shared last block, which may be short, is read and written as the last 16 octets of the packet. What of those
-//! belongs to the block before is written anew behind it. Nothing is read where something was just written: the
-//! processor would wait until that has left for the cache.
+//! A shared last block, which may be partial, is loaded and stored as the last 16 bytes of the
+//! packet. The overlapping bytes of the previous block are stored again afterward. No load follows
+//! a store to the same bytes, because the CPU would stall until the store reaches the cache.
 
 use std::arch::x86_64::*;
 
@@ -27,8 +29,9 @@ use crate::simd::header::lengths;
 use crate::simd::job::Job;
 use crate::simd::schedule::Schedule;
 
-/// How many vectors each packet has to itself, and how many they share: one for the tags, and one for each block
-/// behind their own vectors. With `PART` there is none of those, and the last own vector may be short.
+/// The kernel for one layout. Each packet has `OWN` vectors of its own. Of the `SHARED` vectors,
+/// one is for the tags and the others each hold one further data block per packet. With `PART`, no
+/// data blocks are shared and the last own vector may be partial.
 pub(super) struct Four<const OWN: usize, const SHARED: usize, const PART: bool>;
 
 impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, PART> {
@@ -42,7 +45,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         let (own, shared) = Self::key_streams(keys, &jobs);
         let (last, last_shared) = keys.round(keys.rounds);
         let masks = _mm512_aesenclast_epi128(shared[SHARED - 1], keys.last_of_masks(last_shared));
-        // Before anything is written, as some octets are read twice; longer ones when there is room for them.
+        // Load before any store, because some bytes are read twice. `PART` layouts load later, when
+        // registers are free.
         let mut inputs = [[last_shared; OWN]; LOCKSTEP];
         if !PART {
             for packet in 0..LOCKSTEP {
@@ -50,7 +54,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
             }
         }
         let mut products = Self::cipher_shared(keys, &mut jobs, shared, last_shared);
-        // Written out, as loops are not always unrolled.
+        // Unrolled by a macro, because the compiler does not always unroll loops.
         macro_rules! own {
             ($packet:literal) => {{
                 let job = &mut *jobs[$packet];
@@ -65,7 +69,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         hand_over(jobs, _mm512_xor_si512(reverse(products.reduced()), masks));
     }
 
-    /// AES's states before the last round.
+    /// Returns the AES states of the own and shared vectors before the last round.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn key_streams<J: Job, const SAME: bool, const B: usize>(
@@ -81,7 +85,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         let mut own = [[firsts[0]; OWN]; LOCKSTEP];
         for (states, first) in own.iter_mut().zip(firsts) {
             for (index, state) in states.iter_mut().enumerate() {
-                // Counter 1 is the tag's.
+                // Counter 1 is reserved for the tag.
                 *state = _mm512_xor_si512(first, load_blocks(last_octets(1 + 4 * index)));
             }
         }
@@ -91,7 +95,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
             let counter = _mm_set_epi32((counter as u32).swap_bytes().cast_signed(), 0, 0, 0);
             *state = _mm512_xor_si512(*state, _mm512_broadcast_i32x4(counter));
         }
-        // Written out, as loops are not always unrolled.
+        // Unrolled by a macro, because the compiler does not always unroll loops.
         macro_rules! inner_rounds {
             ($($round:literal)*) => {$(
                 let (each, all) = keys.round($round);
@@ -115,7 +119,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         (own, shared)
     }
 
-    /// Whether this one of a packet's own vectors may be short.
+    /// Returns whether a packet's own vector `index` may be partial.
     const fn may_be_short(index: usize) -> bool {
         PART && index == OWN - 1
     }
@@ -137,7 +141,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         input
     }
 
-    /// Writes a packet's own vectors; gives what is to be hashed.
+    /// Encrypts or decrypts a packet's own vectors and stores them. Returns the ciphertext for
+    /// GHASH.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn cipher_own<J: Job>(
@@ -147,7 +152,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         last_key: __m512i,
     ) -> [__m512i; OWN] {
         for (index, (vector, state)) in vectors.iter_mut().zip(states).enumerate() {
-            // Counter mode's addition is done with the round: the data goes in with the round key.
+            // The data is XOR-ed into the round key, so the last round also applies the key stream.
             let output = _mm512_aesenclast_epi128(state, _mm512_xor_si512(last_key, *vector));
             let Some(rest) = job.data_mut().get_mut(index * VECTOR..) else { unreachable!() };
             let mut hashed = if J::SEALS { output } else { *vector };
@@ -165,13 +170,13 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         vectors
     }
 
-    /// Blocks of a packet's data.
+    /// Returns the number of data blocks in a packet.
     #[inline]
     const fn blocks(data_len: usize) -> usize {
         if PART { data_len.div_ceil(16) } else { 4 * OWN + SHARED - 1 }
     }
 
-    /// The products of a packet's own vectors.
+    /// Returns the GHASH products of a packet's own vectors.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn hash_own<const B: usize>(
@@ -179,7 +184,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         schedule: &Schedule<B>,
         data_len: usize,
     ) -> Products {
-        // The last block is followed by that of the lengths.
+        // The lengths block follows the last data block.
         let powers = schedule.powers_from::<16>(Self::blocks(data_len) + 1).as_chunks().0;
         let mut products = Products::of(hashed[0], load_blocks(&powers[0]));
         for index in 1..OWN {
@@ -188,7 +193,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         products
     }
 
-    /// Reads and writes the blocks behind the packets' own vectors; gives their products.
+    /// Encrypts or decrypts the blocks after the packets' own vectors. Returns their GHASH
+    /// products.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn cipher_shared<J: Job, const SAME: bool, const B: usize>(
@@ -211,7 +217,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         products
     }
 
-    /// The whole block behind each packet's own vectors, if another follows.
+    /// Loads the whole block after each packet's own vectors, for layouts in which another block
+    /// follows.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn read_full<J: Job>(jobs: &[&mut J; LOCKSTEP]) -> __m512i {
@@ -223,14 +230,14 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         join(blocks)
     }
 
-    /// The whole block behind a packet's own vectors, to be written.
+    /// Returns the whole block after a packet's own vectors, for writing.
     #[inline]
     fn full_mut<'a, J: Job>(job: &'a mut &mut J) -> &'a mut [u8; 16] {
         let Some(full) = job.data_mut().as_chunks_mut().0.get_mut(4 * OWN) else { unreachable!() };
         full
     }
 
-    /// Adds the products of AADs and lengths.
+    /// Adds the GHASH products of the AADs and the lengths blocks.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn add_headers<J: Job, const SAME: bool, const B: usize>(
@@ -244,7 +251,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
                 let Some(last) = job.aad().last_chunk() else { unreachable!() };
                 *block = _mm_cvtsi64_si128(i64::from_le_bytes(*last));
             }
-            // In the lower halves, which come to lie above.
+            // The bytes are in the lower halves, which `reverse` turns into the upper halves.
             return products.add_upper(reverse(join(aads)), keys.aad_power);
         }
         let mut powers = aads;
@@ -258,7 +265,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
     }
 }
 
-/// Reads and writes the packets' last blocks; gives what is to be hashed.
+/// Encrypts or decrypts the last block of each packet. Returns the ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn cipher_last<J: Job, const SAME: bool>(
@@ -285,14 +292,14 @@ fn cipher_last<J: Job, const SAME: bool>(
     _mm512_shuffle_epi8(if J::SEALS { output } else { input }, down)
 }
 
-/// The last 16 octets of a packet.
+/// Returns the last 16 bytes of a packet.
 #[inline]
 fn last_mut<'a, J: Job>(job: &'a mut &mut J) -> &'a mut [u8; 16] {
     let Some(last) = job.data_mut().last_chunk_mut() else { unreachable!() };
     last
 }
 
-/// The blocks of the lengths; mostly they are the same four times.
+/// Returns the lengths blocks of the four packets, which are usually identical.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn all_lengths<J: Job>(jobs: &[&mut J; LOCKSTEP]) -> __m512i {
@@ -310,7 +317,7 @@ fn all_lengths<J: Job>(jobs: &[&mut J; LOCKSTEP]) -> __m512i {
     ])
 }
 
-/// Writes or compares the tags.
+/// Writes or verifies the four tags.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn hand_over<J: Job>(jobs: [&mut J; LOCKSTEP], tags: __m512i) {

@@ -1,4 +1,4 @@
-//! Four blocks an instruction: 512-bit vectors of AVX-512.
+//! AES-GCM with four blocks per instruction, in 512-bit AVX-512 vectors.
 
 mod counters;
 mod keys;
@@ -43,7 +43,7 @@ impl Width for Wide {
         data: &mut [u8],
     ) -> [u8; TAG_LEN] {
         if seals {
-            // SAFETY: the caller says that the instructions are there.
+            // SAFETY: the caller guarantees that the CPU supports the required instructions.
             unsafe { one::<true>(key, nonce, aad, data) }
         } else {
             // SAFETY: as above.
@@ -52,7 +52,7 @@ impl Width for Wide {
     }
 }
 
-/// Runs a function of [`Four`] for a layout.
+/// Calls `$run` with the const parameters of [`Four`] for a layout.
 macro_rules! for_layout {
     ($layout:expr, $run:ident::<$($type:ty),*>($($argument:expr),*)) => {
         match $layout {
@@ -68,10 +68,10 @@ macro_rules! for_layout {
     };
 }
 
-// Behind the macro, which it uses.
+// Declared here because the module uses the macro above.
 pub(super) mod halves;
 
-/// Layouts of packets in lockstep: with longer ones the registers do not hold four.
+/// The lockstep layouts. Four longer packets would not fit in the registers.
 const ONE_VECTOR: u8 = 0;
 const AND_A_BLOCK: u8 = 1;
 const AND_TWO_BLOCKS: u8 = 2;
@@ -81,7 +81,7 @@ const PART_OF_THREE: u8 = 5;
 const PART_OF_FOUR: u8 = 6;
 const FOUR_AND_A_BLOCK: u8 = 7;
 
-/// The layout for so many blocks, if the last may be short.
+/// The layout for each number of data blocks, where the last block may be partial.
 static LAYOUTS: [u8; 18] = {
     let mut table = [PART_OF_FOUR; 18];
     let mut blocks = 0;
@@ -102,7 +102,7 @@ static LAYOUTS: [u8; 18] = {
 /// Runs every job, in any order.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<'k, J: Keyed<'k>>(jobs: &mut [J]) {
-    // SAFETY: the instructions are those of this function.
+    // SAFETY: this function enables the required target features.
     unsafe { burst::run::<Wide, J>(jobs) }
 }
 
@@ -116,19 +116,19 @@ impl Lockstep for Wide {
     #[inline(always)]
     unsafe fn run_alike<J: Job>(alike: &Alike<'_, J::Key>, layout: u8, jobs: &mut [J]) -> usize {
         let Some(key) = alike.key() else { return 0 };
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { for_layout!(layout, run_alike::<J>(alike, &key, jobs)) }
     }
 
     #[inline(always)]
     unsafe fn run_four<J: Job>(keys: burst::Keys<'_>, layout: u8, jobs: [&mut J; LOCKSTEP]) {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { for_layout!(layout, run_four::<J>(keys, jobs)) };
     }
 
     #[inline(always)]
     unsafe fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { run_one(job, upcoming) };
     }
 }
@@ -168,7 +168,7 @@ fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
     finish(job, tag);
 }
 
-/// Runs a job under another form of its key.
+/// Processes a job with `key`, the rebuilt form of the job's half-size key.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn run_under<J: Job>(key: &Key<'_, Wide>, job: &mut J, upcoming: Upcoming) {
@@ -228,7 +228,8 @@ fn dispatch<const SEALS: bool>(
     }
 }
 
-/// See [`last_aad_block`](super::header::last_aad_block); reads all of up to a block by a mask.
+/// Does the same as [`last_aad_block`](super::header::last_aad_block), but uses a masked load for
+/// any AAD of up to one block.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn last_aad_block(schedule: &Schedule, aad: &[u8]) -> __m128i {

@@ -1,23 +1,23 @@
-//! What the kernels are made of: loads, stores and arithmetic of GHASH on four blocks at a time.
+//! Loads, stores and GHASH arithmetic on vectors of four blocks.
 //!
-//! GHASH's blocks are held with their octets reversed, and its key carries one factor of x more
-//! (H·x), so that a product needs no shift before it is reduced.
+//! GHASH blocks are byte-reversed, and the hash key includes an extra factor of x (H·x), so that a
+//! product needs no shift before it is reduced.
 
 use std::arch::x86_64::*;
 
 use crate::simd::blocks::{POLYNOMIAL, SWAP_HALVES, load_block, reversal, store_block};
 
-/// Octets of a vector: four blocks.
+/// The vector size in bytes, which is four blocks.
 pub(in crate::simd) const VECTOR: usize = 64;
 
-/// Third operand of a ternary operation: all three exclusive-ored.
+/// The truth table that makes the ternary logic instruction a three-way XOR.
 const XOR3: i32 = 0x96;
 
 /// Reads a whole vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn load(from: &[u8; VECTOR]) -> __m512i {
-    // SAFETY: the reference covers the 64 octets read, and the load takes any alignment.
+    // SAFETY: the reference covers the 64 bytes read, and the load needs no alignment.
     unsafe { _mm512_loadu_si512(from.as_ptr().cast()) }
 }
 
@@ -25,7 +25,7 @@ pub(in crate::simd) fn load(from: &[u8; VECTOR]) -> __m512i {
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn store(into: &mut [u8; VECTOR], vector: __m512i) {
-    // SAFETY: the reference covers the 64 octets written, and the store takes any alignment.
+    // SAFETY: the reference covers the 64 bytes written, and the store needs no alignment.
     unsafe { _mm512_storeu_si512(into.as_mut_ptr().cast(), vector) }
 }
 
@@ -33,24 +33,24 @@ pub(in crate::simd) fn store(into: &mut [u8; VECTOR], vector: __m512i) {
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_blocks(from: &[[u8; 16]; 4]) -> __m512i {
-    // SAFETY: the reference covers the 64 octets read, and the load takes any alignment.
+    // SAFETY: the reference covers the 64 bytes read, and the load needs no alignment.
     unsafe { _mm512_loadu_si512(from.as_ptr().cast()) }
 }
 
-/// One block in all four places.
+/// Loads one block into all four positions of a vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn broadcast(from: &[u8; 16]) -> __m512i {
     _mm512_broadcast_i32x4(load_block(from))
 }
 
-/// One block in all four places, for a block that is needed elsewhere, too: read in this way it costs no shuffle, which
-/// the compiler would prefer to reading it twice.
+/// Loads one block into all four positions, always directly from memory. If the block is also used
+/// elsewhere, the compiler would otherwise load it once and add a shuffle.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn broadcast_from_memory(from: &[u8; 16]) -> __m512i {
     let vector;
-    // SAFETY: the instruction reads the 16 octets of the reference.
+    // SAFETY: the instruction reads the 16 bytes of the reference.
     unsafe {
         std::arch::asm!(
             "vbroadcasti32x4 {vector}, [{from}]",
@@ -62,89 +62,92 @@ pub(super) fn broadcast_from_memory(from: &[u8; 16]) -> __m512i {
     vector
 }
 
-/// Ones for the first `octets`, at most 64. Of a greater number the last eight bits count, so that
-/// there are never more ones than `octets`.
+/// Returns a mask for the first `octets` bytes, at most 64. Only the low eight bits of the count
+/// are used, so the mask never selects more than `octets` bytes.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn first(octets: usize) -> __mmask64 {
     _bzhi_u64(u64::MAX, octets as u32)
 }
 
-/// Reads up to a vector; the rest is zero.
+/// Loads up to 64 bytes into a zero-padded vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn load_part(from: &[u8]) -> __m512i {
     let mask = first(from.len());
-    // SAFETY: octets that the mask leaves out are not accessed, and it has no more than the slice.
+    // SAFETY: masked-out bytes are not accessed, and the mask selects no more bytes than the slice
+    // has.
     unsafe { _mm512_maskz_loadu_epi8(mask, from.as_ptr().cast()) }
 }
 
-/// Writes the first octets of a vector, as many as fit.
+/// Stores as many leading bytes of `vector` as fit into the slice.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn store_part(into: &mut [u8], vector: __m512i) {
     let mask = first(into.len());
-    // SAFETY: octets that the mask leaves out are not accessed, and it has no more than the slice.
+    // SAFETY: masked-out bytes are not accessed, and the mask selects no more bytes than the slice
+    // has.
     unsafe { _mm512_mask_storeu_epi8(into.as_mut_ptr().cast(), mask, vector) }
 }
 
-/// Zeroes all but the first octets of a vector.
+/// Zeroes all but the first `octets` bytes of a vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn keep_part(octets: usize, vector: __m512i) -> __m512i {
     _mm512_maskz_mov_epi8(first(octets), vector)
 }
 
-/// Reads up to 48 octets into the last three blocks; the rest is zero.
+/// Reads up to 48 bytes into the last three blocks; the rest is zero.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_behind_block(from: &[u8]) -> __m512i {
     let mask = first(from.len()) << 16;
-    // SAFETY: octets that the mask leaves out are not accessed; the first it has is 16 octets
-    // behind the pointer, where the slice begins, and it has no more than the slice.
+    // SAFETY: masked-out bytes are not accessed. The first selected byte is 16 bytes after the
+    // pointer, where the slice begins, and the mask selects no more bytes than the slice has.
     unsafe { _mm512_maskz_loadu_epi8(mask, from.as_ptr().wrapping_sub(16).cast()) }
 }
 
-/// Writes what [`load_behind_block`] reads.
+/// Stores up to 48 bytes from the last three blocks. This is the inverse of [`load_behind_block`].
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn store_behind_block(into: &mut [u8], vector: __m512i) {
     let mask = first(into.len()) << 16;
-    // SAFETY: octets that the mask leaves out are not accessed; the first it has is 16 octets
-    // behind the pointer, where the slice begins, and it has no more than the slice.
+    // SAFETY: masked-out bytes are not accessed. The first selected byte is 16 bytes after the
+    // pointer, where the slice begins, and the mask selects no more bytes than the slice has.
     unsafe { _mm512_mask_storeu_epi8(into.as_mut_ptr().wrapping_sub(16).cast(), mask, vector) }
 }
 
-/// Zeroes the first block and all octets but so many behind it.
+/// Zeroes the first block, and everything except the `octets` bytes that follow it.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn keep_behind_block(octets: usize, vector: __m512i) -> __m512i {
     _mm512_maskz_mov_epi8(first(octets) << 16, vector)
 }
 
-/// A short string of up to 16 octets as a block, zeroes behind it.
+/// Loads up to 16 bytes into a zero-padded block.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_short(from: &[u8]) -> __m128i {
-    // As with `first`, there are never more ones than octets.
+    // As in `first`, the mask never selects more bytes than the slice has.
     let mask = _bzhi_u32(u32::MAX, from.len() as u32) as __mmask16;
-    // SAFETY: octets that the mask leaves out are not accessed, and it has no more than the slice.
+    // SAFETY: masked-out bytes are not accessed, and the mask selects no more bytes than the slice
+    // has.
     unsafe { _mm_maskz_loadu_epi8(mask, from.as_ptr().cast()) }
 }
 
-/// Reads a nonce; the counter behind it is zero.
+/// Loads a nonce followed by a zero counter.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn load_nonce(from: &[u8; 12]) -> __m128i {
-    // SAFETY: the mask leaves all but the 12 octets of the reference out.
+    // SAFETY: the mask selects only the 12 bytes of the reference.
     unsafe { _mm_maskz_loadu_epi32(0b0111, from.as_ptr().cast()) }
 }
 
-/// An inner round of AES on one vector, which the compiler puts where it likes.
+/// Runs an inner AES round on one vector. The compiler may reorder these calls.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn inner_one(state: &mut __m512i, key: __m512i) {
-    // SAFETY: the instruction works on these registers alone.
+    // SAFETY: the instruction works only on the named registers.
     unsafe {
         std::arch::asm!(
             "vaesenc {state}, {state}, {key}",
@@ -155,7 +158,7 @@ pub(super) fn inner_one(state: &mut __m512i, key: __m512i) {
     }
 }
 
-/// The octets of each block in reverse order.
+/// Reverses the bytes of each block.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn reverse(vector: __m512i) -> __m512i {
@@ -174,7 +177,8 @@ fn xor3_block(a: __m128i, b: __m128i, c: __m128i) -> __m128i {
     _mm_ternarylogic_epi64::<XOR3>(a, b, c)
 }
 
-/// Four unreduced products, or sums of such, by 64-bit words: `high`·x^128 + `middle`·x^64 + `low`.
+/// Four unreduced GHASH products, or sums of products, each as `high`·x^128 + `middle`·x^64 +
+/// `low`.
 #[derive(Clone, Copy)]
 pub(super) struct Products {
     pub(super) low: __m512i,
@@ -190,7 +194,7 @@ impl Products {
         Self { low: zero, middle: zero, high: zero }
     }
 
-    /// The products of two vectors, block by block.
+    /// Multiplies two vectors block by block.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn of(a: __m512i, b: __m512i) -> Self {
@@ -230,7 +234,7 @@ impl Products {
         self.middle = xor3(self.middle, _mm512_clmulepi64_epi128::<0x01>(a1, b1), cross);
     }
 
-    /// Adds the sums of four products, one's in each place.
+    /// Sums the four products of each argument, and adds the total of argument i to block i.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_sums(&mut self, [a, b, c, d]: [Self; 4]) {
@@ -239,8 +243,8 @@ impl Products {
         self.high = _mm512_xor_si512(self.high, sums([a.high, b.high, c.high, d.high]));
     }
 
-    /// Adds the products of two vectors, block by block, in the first of which the lower half of each
-    /// block counts as zero.
+    /// Adds the blockwise products of `a` and `b`, treating the lower half of each block of `a` as
+    /// zero.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_upper(&mut self, a: __m512i, b: __m512i) {
@@ -248,7 +252,7 @@ impl Products {
         self.high = _mm512_xor_si512(self.high, _mm512_clmulepi64_epi128::<0x11>(a, b));
     }
 
-    /// Each of the four modulo the field's polynomial.
+    /// Reduces each of the four products modulo the GHASH polynomial.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn reduced(self) -> __m512i {
@@ -260,7 +264,7 @@ impl Products {
         xor3(self.high, folded, _mm512_shuffle_epi32::<SWAP_HALVES>(middle))
     }
 
-    /// The sum of the four modulo the field's polynomial.
+    /// Returns the sum of the four products modulo the GHASH polynomial.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn reduced_sum(self) -> __m128i {
@@ -273,7 +277,7 @@ impl Products {
     }
 }
 
-/// The sum of a vector's four blocks.
+/// Returns the XOR of a vector's four blocks.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn sum(vector: __m512i) -> __m128i {
@@ -282,8 +286,8 @@ fn sum(vector: __m512i) -> __m128i {
     _mm_xor_si128(_mm256_castsi256_si128(two), _mm256_extracti128_si256::<1>(two))
 }
 
-/// The sums of four vectors' blocks, one vector's in each place. Half of the moves are blends, which
-/// leave the shuffling unit alone: the products need it.
+/// Returns a vector whose block i is the XOR of the blocks of vector i. Half of the moves are
+/// blends, which leave the shuffle unit free for the multiplications.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn sums([a, b, c, d]: [__m512i; 4]) -> __m512i {
@@ -295,7 +299,8 @@ fn sums([a, b, c, d]: [__m512i; 4]) -> __m512i {
     _mm512_xor_si512(straight, _mm512_permutex2var_epi64(ac, crossing, bd))
 }
 
-/// The upper half of each added to the lower: the first one's in places 0 and 1.
+/// Returns the XOR of each vector's upper and lower half, with the result for `a` in blocks 0 and
+/// 1, and for `b` in blocks 2 and 3.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn halves(a: __m512i, b: __m512i) -> __m512i {
@@ -303,7 +308,7 @@ fn halves(a: __m512i, b: __m512i) -> __m512i {
     _mm512_xor_si512(straight, _mm512_shuffle_i32x4::<0x4E>(a, b))
 }
 
-/// Four blocks as one vector. From memory they are read into their places.
+/// Combines four blocks into a vector. Blocks in memory are loaded directly into position.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn join([a, b, c, d]: [__m128i; 4]) -> __m512i {
@@ -311,7 +316,7 @@ pub(super) fn join([a, b, c, d]: [__m128i; 4]) -> __m512i {
     _mm512_inserti64x2::<3>(_mm512_inserti64x2::<2>(two, c), d)
 }
 
-/// The first place of the first vector, the second one of the second, and so on.
+/// Returns a vector whose block i is block i of vector i.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn spread([a, b, c, d]: [__m512i; 4]) -> __m512i {
@@ -319,7 +324,7 @@ pub(super) fn spread([a, b, c, d]: [__m512i; 4]) -> __m512i {
     _mm512_mask_blend_epi64(0b1100_0000, _mm512_mask_blend_epi64(0b0011_0000, two, c), d)
 }
 
-/// A block in all four places.
+/// Copies a block to all four positions of a vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn broadcast_block(block: __m128i) -> __m512i {

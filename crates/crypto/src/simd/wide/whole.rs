@@ -1,7 +1,7 @@
-//! One packet after the other, of any length: AES of one group of vectors stitched with GHASH of the
-//! group before.
+//! AES-GCM on a single packet of any length. The AES rounds of each group of vectors are
+//! interleaved with the GHASH of the previous group.
 //!
-//! The packet is seen as a stream of blocks that begins one block in front of the data:
+//! The packet is treated as a stream of blocks that starts one block before the data:
 //!
 //! ```text
 //!   block    0     1 2 3 ... n        n+1
@@ -10,11 +10,12 @@
 //!   times    H^n+2 H^n+1 ...    H^2   H^1
 //! ```
 //!
-//! so that the tag's mask and the AAD cost no vector of their own. The last five to eight vectors
-//! are multiplied by the power that their place demands, and their sum is reduced once. Vectors
-//! before those are added up place by place, in groups of four, weighted by powers of H^4 only, and
-//! what they come to, reduced place by place, is added to the next vector: places are not summed up
-//! until the end, however long the packet is.
+//! This way, the tag mask and the AAD need no vector of their own.
+//!
+//! In the last five to eight vectors, each block is multiplied by its exact power of H, and the sum
+//! is reduced once. Earlier vectors are accumulated lane by lane, in groups of four, using only
+//! powers of H^4. Each lane is reduced separately and added to the next vector, so the four lanes
+//! are combined only at the end, however long the packet is.
 
 use std::arch::x86_64::*;
 
@@ -27,26 +28,28 @@ use crate::simd::blocks::{inner_rounds, load_block, reverse_block};
 use crate::simd::schedule::Schedule;
 use crate::simd::upcoming::Upcoming;
 
-/// Vectors of a group: enough that AES's latency is hidden, few enough for the registers.
+/// The number of vectors in a group: enough to hide the latency of AES, and few enough to fit the
+/// registers.
 const GROUP: usize = 4;
-/// The cache lines of a later packet that are prefetched with each group: half as many as a group has.
+/// The cache lines of a later packet that are prefetched with each group: half as many as a group
+/// has.
 const PREFETCHED_PER_GROUP: usize = 2;
-/// Octets of data in the stream's first vector.
+/// The number of data bytes in the stream's first vector.
 const HEAD: usize = VECTOR - 16;
-/// Vectors whose products are summed up with the powers of their places.
+/// The maximum number of final vectors in which each block is multiplied by its exact power of H.
 const LAST_VECTORS: usize = 8;
 
-/// What of a packet is not data.
+/// The inputs for a packet other than its key and data.
 pub(super) struct Header<'a> {
     pub(super) nonce: &'a [u8; 12],
-    /// The last block of the AAD, exclusive-ored with GHASH of those before.
+    /// The last AAD block, XOR-ed with the GHASH of the earlier AAD blocks.
     pub(super) aad: __m128i,
-    /// Lengths of AAD and data in bits, octets reversed.
+    /// The AAD and data lengths in bits, byte-reversed.
     pub(super) lengths: __m128i,
     pub(super) upcoming: Upcoming,
 }
 
-/// Seals or opens `data` in place; gives the tag.
+/// Encrypts or decrypts `data` in place, and returns the computed tag.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<const ROUNDS: usize, const SEALS: bool>(
     key: &Schedule,
@@ -67,8 +70,9 @@ pub(super) fn run<const ROUNDS: usize, const SEALS: bool>(
     _mm_xor_si128(hash, packet.mask)
 }
 
-/// Counter mode over `$count` vectors, and between its rounds the products of another group. No
-/// function: with AES-256 the compiler would call it, and the sums would go through memory.
+/// Runs AES-CTR on `$count` vectors, interleaved with the GHASH products of another group. This is
+/// a macro because the compiler would not inline a function for AES-256, and would pass the sums
+/// through memory.
 macro_rules! cipher_and_hash {
     ($packet:ident, $count:ident, $input:ident, $pending:ident, $weights:ident) => {{
         let key = $packet.key.read_anew();
@@ -97,7 +101,7 @@ struct Packet<'a, const ROUNDS: usize, const SEALS: bool> {
     sum: Products,
     aad: __m128i,
     lengths: __m512i,
-    /// What hides the tag.
+    /// The encrypted first counter block, which masks the tag.
     mask: __m128i,
     upcoming: Upcoming,
 }
@@ -108,7 +112,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
     fn stream(&mut self, data: &mut [u8]) {
         let blocks = data.len().div_ceil(16) + 2;
         let (head, rest) = data.split_at_mut(data.len().min(HEAD));
-        // The last vector has 1 to 64 octets, if there is one behind the head.
+        // The last vector has 1 to 64 bytes, if any data follows the head.
         let tail_len = rest.len().wrapping_sub(1) % VECTOR + 1;
         let (full, tail) = rest.split_at_mut(rest.len().saturating_sub(tail_len));
         let (full, _) = full.as_chunks_mut::<VECTOR>();
@@ -121,7 +125,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         }
     }
 
-    /// A packet of no more than one group.
+    /// Processes a packet of at most one group.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn short<const N: usize>(
@@ -156,7 +160,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         self.finish(reverse_all(hashed), blocks);
     }
 
-    /// A packet of more than one group.
+    /// Processes a packet of more than one group.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn long(&mut self, head: &mut [u8], full: &mut [[u8; VECTOR]], tail: &mut [u8], blocks: usize) {
@@ -166,11 +170,11 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         self.upcoming.fetch(PREFETCHED_PER_GROUP);
         let mut pending = self.first(head, first);
         let mut blocks_left = blocks - 4 * GROUP;
-        // How many groups are summed up place by place.
+        // The number of groups that are accumulated lane by lane.
         let mut by_place = blocks.div_ceil(4).saturating_sub(LAST_VECTORS).div_ceil(GROUP);
         let (groups, rest) = full.as_chunks_mut();
         for group in groups {
-            // All but the last of the groups before this one are among them.
+            // The pending group is accumulated lane by lane in every iteration.
             by_place = by_place.wrapping_sub(1);
             self.upcoming.fetch(PREFETCHED_PER_GROUP);
             pending = self.next(group, pending, by_place);
@@ -186,7 +190,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         }
     }
 
-    /// The first of more than one group; gives what to hash.
+    /// Processes the first of several groups, and returns the vectors to hash.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn first(&mut self, head: &mut [u8], full: &mut [[u8; VECTOR]; 3]) -> [__m512i; GROUP] {
@@ -203,8 +207,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         reverse_all(hashed)
     }
 
-    /// A group between the first and the last, while the one before is added up place by place;
-    /// `followed_by` tells how many more of those there are behind that one.
+    /// Processes a middle group while accumulating the `pending` group lane by lane. `followed_by`
+    /// is the number of groups after `pending` that are also accumulated that way.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn next(
@@ -215,7 +219,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
     ) -> [__m512i; GROUP] {
         let [a, b, c, d] = group;
         let input = [load(a), load(b), load(c), load(d)];
-        // H^32, 28, 24, 20 and in the group behind it H^16, 12, 8, 4: then both are reduced.
+        // One group uses H^32, H^28, H^24 and H^20, and the next uses H^16, H^12, H^8 and H^4. Both
+        // are then reduced together.
         let is_reduced = followed_by.is_multiple_of(2);
         let weights = by_place(self.key.powers_from(if is_reduced { 16 } else { 32 }));
         let output = cipher_and_hash!(self, GROUP, input, pending, weights);
@@ -230,7 +235,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         hashed
     }
 
-    /// The last of more than one group, with so many blocks to hash.
+    /// Processes the last of several groups, which has `blocks` blocks to hash, including the
+    /// lengths.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn last<const N: usize>(
@@ -266,22 +272,24 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         self.finish(hashed, blocks);
     }
 
-    /// The stream's first vector as it is hashed, octets not yet reversed.
+    /// Returns the stream's first vector for GHASH, with the AAD in its first block, not yet
+    /// byte-reversed.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn with_aad(&self, vector: __m512i, head_len: usize) -> __m512i {
-        // What was opened has only zeroes there as it is.
+        // When decrypting, the bytes outside the data are already zero.
         let data = if SEALS { keep_behind_block(head_len, vector) } else { vector };
         _mm512_or_si512(data, _mm512_zextsi128_si512(self.aad))
     }
 
-    /// Adds the lengths behind the last vectors, so many blocks in all, and hashes them.
+    /// Appends the lengths block to the last vectors and hashes them. `blocks` is their number of
+    /// blocks, including the lengths.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn finish<const N: usize>(&mut self, mut hashed: [__m512i; N], blocks: usize) {
         let place = (blocks - 1) % 4;
         if place == 0 {
-            // The last vector is full: the lengths stand alone.
+            // The last vector is full, so the lengths block is multiplied separately.
             let h = _mm512_zextsi128_si512(load_block(self.key.power(1)));
             self.sum.add(self.lengths, h);
         } else {
@@ -294,7 +302,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         }
     }
 
-    /// Adds up what is reduced, place by place, and begins anew.
+    /// Returns the sum, reduced lane by lane, and resets it to zero.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn take_sum(&mut self) -> __m512i {
@@ -303,8 +311,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         sum.reduced()
     }
 
-    /// Counter mode; `ONLY` makes each caller's copy its own, which the compiler then puts in its
-    /// place.
+    /// Runs AES-CTR on `N` vectors. `ONLY` gives each caller its own instance, which the compiler
+    /// then inlines.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn cipher<const N: usize, const ONLY: bool>(&mut self, input: [__m512i; N]) -> [__m512i; N] {
@@ -320,7 +328,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
     }
 }
 
-/// AES's last round and counter mode's addition in one: the data goes in with the round key.
+/// Runs the last AES round with the data XOR-ed into the round key, which also applies the key
+/// stream.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn last_round<const N: usize>(
@@ -334,7 +343,7 @@ fn last_round<const N: usize>(
     state
 }
 
-/// What the vectors of a group are multiplied by among the last: each place has its own power.
+/// Returns the multipliers for one of the final groups, in which each block has its own power of H.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn each(powers: &[[u8; 16]; 4 * GROUP]) -> [__m512i; GROUP] {
@@ -345,7 +354,8 @@ fn each(powers: &[[u8; 16]; 4 * GROUP]) -> [__m512i; GROUP] {
     weights
 }
 
-/// What they are multiplied by before: all places by the power of the first.
+/// Returns the multipliers for an earlier group, in which all blocks of a vector use the power of
+/// its first block.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn by_place(powers: &[[u8; 16]; 4 * GROUP]) -> [__m512i; GROUP] {

@@ -6,32 +6,37 @@ use std::fmt;
 /// One reason why a member cannot serve, or can serve only badly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// Everything that used to answer its probes on this network is silent, while another member is answered.
+    /// Every host and member that used to answer the member's probes on this network is silent,
+    /// while another member gets answers.
     Silent(Side),
-    /// Other members answer it, but the gateways or targets answer only them.
+    /// Other members answer the member's probes, but the gateways or targets answer only the other
+    /// members.
     HostsSilent(Side),
-    /// Its small probes are answered and its full-size probes are not.
+    /// The member's small probes are answered, but its full-size probes are not.
     LargeFramesLost(Side),
-    /// It loses a share of its probes on every path, while another member loses none.
+    /// The member loses some of its probes on every path, while another member loses none.
     Lossy(Side),
     /// A NIC queue passes no frames.
     Queue(Side),
-    /// Writes to its log are stalled or very slow.
+    /// Writes to the member's log are stalled or very slow.
     Disk,
-    /// As the leader it could not get entries committed, although the other members were healthy.
+    /// As the leader, the member could not get entries committed, although the other members were
+    /// healthy.
     Commits,
-    /// As the leader it could not keep its lease, although the other members were close enough to each other.
+    /// As the leader, the member could not keep its lease, although the latency between the other
+    /// members was low enough.
     Lease,
-    /// It has no BGP session.
+    /// The member has no BGP session.
     Bgp,
     /// Health checks of targets fail at this member only, or it cannot run them.
     Checks,
-    /// Its process cannot open any more files.
+    /// The member's process cannot open any more files.
     Descriptors,
 }
 
 impl Fault {
-    /// All faults. A fault's position is its bit in messages between members, so new ones go at the end.
+    /// All faults. A fault's position is its bit in messages between members, so new ones go at the
+    /// end.
     const ALL: [Self; 16] = [
         Self::Silent(Side::Outside),
         Self::Silent(Side::Inside),
@@ -55,13 +60,14 @@ impl Fault {
         Self::ALL.iter().position(|fault| *fault == self).map_or(0, |at| 1 << at)
     }
 
-    /// Returns whether a member with this fault still carries some traffic, and so is better than one that carries none.
+    /// Returns whether a member with this fault still carries some traffic, and so is better than
+    /// one that carries none.
     #[must_use]
     pub const fn is_partial(self) -> bool {
         matches!(self, Self::LargeFramesLost(_) | Self::Lossy(_) | Self::Checks | Self::Descriptors)
     }
 
-    /// Returns what an operator should do about it.
+    /// Returns the suggested remedy for the fault.
     #[must_use]
     pub const fn next_action(self) -> &'static str {
         match self {
@@ -100,7 +106,8 @@ impl fmt::Display for Fault {
             }
             Self::Lossy(side) => write!(f, "frames are lost on the {} network", side.name()),
             Self::Queue(side) => write!(f, "a queue of the {} NIC is stuck", side.name()),
-            // Upgrades recognize the next three texts in the status of any release, so they must not change.
+            // Upgrades recognize the next three texts in the status of any release, so they must
+            // not change.
             Self::Disk => f.write_str("its disk is stalled or very slow"),
             Self::Commits => f.write_str("its log entries did not reach the other members"),
             Self::Lease => f.write_str("its replication link was too slow or lossy for a lease"),

@@ -1,10 +1,12 @@
-//! Whether a queue of work is done promptly: writes to the disk, or entries on their way to a commit or to a member.
+//! Detects a slow or stuck queue of work: disk writes, or log entries waiting to be committed or
+//! replicated to a member.
 
 use crate::limits;
 
 /// Follows the oldest unfinished item of a numbered queue from one health review to the next.
 ///
-/// Waiting is counted in reviews instead of time, so a member that was paused itself learns nothing from the pause.
+/// Waiting is counted in reviews instead of time, so a member that was paused itself learns nothing
+/// from the pause.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Lag {
     /// The item that is being timed, unless nothing was issued since the last one finished.
@@ -20,7 +22,7 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// Takes the numbers of the newest item and of the newest finished one.
+    /// Updates the state from the numbers of the newest issued item and the newest finished item.
     pub(super) fn review(&mut self, issued: u64, done: u64) {
         let is_idle =
             std::mem::replace(&mut self.issued, issued) == issued && self.watched.is_none();
@@ -34,7 +36,8 @@ impl Lag {
             && !is_idle
             && (self.watched.is_some() || done >= issued);
         self.watched = Some(issued).filter(|_| done < issued);
-        // A slow disk looks fine between two writes, so idle time counts for much less than prompt work.
+        // A slow disk looks fine between two writes, so idle time counts for much less than prompt
+        // work.
         let earned = if was_prompt { limits::HEALTH_HOLD_REVIEWS / 2 } else { 1 };
         self.credit = self.credit.saturating_add(earned);
         if self.credit >= limits::HEALTH_HOLD_REVIEWS || was_prompt && !self.is_slow() {

@@ -1,5 +1,5 @@
-//! How often each member was lost lately, so that `status` shows a member that keeps crashing or dropping out even at
-//! a moment when it is back.
+//! Counts how often each member was lost recently, so that `status` shows a member that keeps
+//! crashing or dropping out even while it is connected.
 
 use crate::limits;
 use holdfast_cluster::MemberId;
@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
-    /// It was heard at this time.
+    /// The member was last heard at this time.
     Heard(Nanos),
-    /// It announced at this time that it stops.
+    /// The member announced a shutdown at about this time.
     Leaving(Nanos),
-    /// It was found missing at this time, and whose fault that is has not been decided.
+    /// The member was found missing at this time, and the loss has not been attributed yet.
     Missing(Nanos),
-    /// It is still missing, and that has been counted.
+    /// The member is still missing, and the loss has been counted.
     Gone,
 }
 
@@ -31,20 +31,21 @@ impl Losses {
     pub(crate) fn heard(&mut self, now: Nanos, member: MemberId) {
         let is_settling = |since: Nanos| now.ms_since(since) < limits::BULLETIN_STALE_MS;
         match self.presence.get(&member) {
-            // A member that stops still talks while it hands over, and one fault may be noticed in several ways.
+            // A member that stops still talks while it hands over, and one fault may be noticed in
+            // several ways.
             Some(Presence::Leaving(since) | Presence::Missing(since)) if is_settling(*since) => {}
             _ => drop(self.presence.insert(member, Presence::Heard(now))),
         }
     }
 
-    /// Takes note that a member stops on purpose.
+    /// Records that a member is shutting down on purpose.
     pub(crate) fn leaves(&mut self, now: Nanos, member: MemberId) {
         // It may hand over and pass frames on for more than a second.
         let until = now.plus_ms(limits::BULLETIN_STALE_MS);
         self.presence.insert(member, Presence::Leaving(until));
     }
 
-    /// Takes note that a member has died, restarted or failed as the owner.
+    /// Records that a member has died, restarted or failed as the owner.
     pub(crate) fn lose(&mut self, now: Nanos, member: MemberId) {
         if let Some(presence @ Presence::Heard(_)) = self.presence.get_mut(&member) {
             *presence = Presence::Missing(now);
@@ -52,7 +53,8 @@ impl Losses {
         }
     }
 
-    /// Finds members that have fallen silent, and decides whose loss an episode was.
+    /// Finds the members that have gone silent, and attributes simultaneous losses to them or to
+    /// this member.
     pub(super) fn review(&mut self, now: Nanos, own: MemberId, exists: impl Fn(MemberId) -> bool) {
         self.presence.retain(|member, _| exists(*member));
         let is_old = |at: Nanos| now.ms_since(at) > limits::BULLETIN_STALE_MS;

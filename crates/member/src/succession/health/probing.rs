@@ -1,4 +1,4 @@
-//! When probes are sent, to whom, and which replies count.
+//! Schedules and sends health probes, and matches their replies.
 
 use super::reach::Path;
 use crate::limits;
@@ -32,14 +32,16 @@ impl Schedule {
         }
     }
 
-    /// Returns how long a reply may take. A later one counts as lost, so a very slow port counts as a dead one.
+    /// Returns how long a reply may take. A later one counts as lost, so a very slow port counts as
+    /// a dead one.
     const fn timeout_ms(&self) -> u64 {
         2 * self.fast_ms
     }
 }
 
 impl Member {
-    /// Returns when a round of probes is due apart from the regular ones, which go out with each health review.
+    /// Returns when a round of probes is due apart from the regular ones, which go out with each
+    /// health review.
     pub(super) fn extra_probes_due(&self) -> Option<Nanos> {
         let health = &self.succession.health;
         let schedule = &health.schedule;
@@ -55,7 +57,8 @@ impl Member {
         self.succession.health.schedule.is_fast = true;
     }
 
-    /// Judges the probes so far and sends the next ones. A regular round is left out while fast rounds run.
+    /// Judges the probes so far and sends the next ones. A regular round is left out while fast
+    /// rounds run.
     pub(super) fn probe_when_due(&mut self, now: Nanos, is_regular: bool) {
         let is_regular = is_regular && !self.succession.health.schedule.is_fast;
         if !is_regular && self.extra_probes_due().is_none_or(|due| now < due) {
@@ -121,7 +124,8 @@ impl Member {
         let track = health.reach_mut(side).track(Path::Hosts);
         let is_hopeless =
             !track.should_answer() && track.tally(Nanos::ZERO).lost >= limits::HEALTH_PROBES_LOST;
-        // Switches and routers limit the rate of ARP, so only a member whose own probe was lost asks faster.
+        // Switches and routers limit the rate of ARP, so only a member whose own probe was lost
+        // asks faster.
         let pause_ms = match track.streak() {
             _ if is_hopeless => limits::HEALTH_UNANSWERED_HOST_MS,
             None => timeout_ms.min(limits::HEALTH_HOST_PAUSE_MS),
@@ -151,7 +155,7 @@ impl Member {
         self.replica.configuration().members().into_iter().filter_map(can_answer).collect()
     }
 
-    /// Takes another member's reply to a probe.
+    /// Handles another member's reply to a probe.
     pub(crate) fn on_probe_reply(&mut self, side: Side, from: MacAddr, number: u32) {
         if let Some(id) = self.succession.fellows.member_at(side, from) {
             let path = if number & LARGE == 0 { Path::Small(id) } else { Path::Large(id) };
@@ -159,7 +163,7 @@ impl Member {
         }
     }
 
-    /// Takes a host's reply to ARP or neighbour discovery that was addressed to this member's probe.
+    /// Handles a host's ARP or neighbour discovery reply to this member's probe.
     pub(crate) fn on_host_reply(&mut self, side: Side, host: IpAddr) {
         let health = &mut self.succession.health;
         if health.schedule.hosts.get(side.index()) == Some(&Some(host)) {

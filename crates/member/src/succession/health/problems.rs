@@ -1,4 +1,4 @@
-//! What `status` says about the health of every member.
+//! The health problems that `status` shows for each member.
 
 use super::fault::Fault;
 use super::reach::Scope;
@@ -10,7 +10,8 @@ use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Member {
-    /// Names each unhealthy member with the cause, and the failures that no single member is to blame for.
+    /// Names each unhealthy member with the cause, and the failures that no single member is to
+    /// blame for.
     pub(crate) fn health_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
         let mut explained = BTreeSet::new();
         for member in self.replica.configuration().members() {
@@ -76,7 +77,8 @@ impl Member {
         }
     }
 
-    /// A member with a stalled disk stops acknowledging too; `explained` keeps its link from being blamed for that.
+    /// Reports the members that are disconnected or lagging. Those in `explained` are skipped:
+    /// their stalled disk stops their acknowledgements, so their link is not to blame.
     fn replication_problems(
         &self,
         now: Nanos,
@@ -107,7 +109,8 @@ impl Member {
         }
     }
 
-    /// Reports silence that is not known to be this member's fault, because no other member is answered either.
+    /// Reports silence that is not known to be this member's fault, because no other member is
+    /// answered either.
     fn network_problem(&self, now: Nanos, side: Side, add: &mut impl FnMut(String, &str)) {
         let (reach, name) = (self.succession.health.reach(side), side.name());
         let others = self.succession.fellows.answers(now, side);

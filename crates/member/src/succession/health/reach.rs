@@ -1,8 +1,9 @@
-//! What the replies to a member's probes say about one of its data ports.
+//! Diagnoses one of a member's data ports from the replies to its probes.
 //!
-//! Silence alone blames nobody: the gateway may be down for all. A port has a fault only when its probes are lost while
-//! another member's probes, sent at the same time, are answered. Members therefore tell each other their best
-//! [`Streak`] of answers, and all of them probe faster while any of them is in doubt.
+//! Unanswered probes alone prove nothing, because the gateway may be down for all members. A port
+//! has a fault only if its probes are lost while another member's simultaneous probes are answered.
+//! Members therefore exchange their best [`Streak`] of answers, and all of them probe faster while
+//! any member's result is in doubt.
 
 use super::fault::{Fault, Faults};
 use super::track::{Streak, Track};
@@ -11,10 +12,10 @@ use holdfast_cluster::{MemberId, Mutation, mutated};
 use holdfast_packet::{Nanos, Side};
 use std::collections::BTreeMap;
 
-/// Where a probe goes.
+/// The destination and size of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Path {
-    /// To another member, in a frame of the least size.
+    /// To another member, in a minimum-size frame.
     Small(MemberId),
     /// To another member, in a frame of the port's MTU.
     Large(MemberId),
@@ -62,7 +63,8 @@ pub(super) struct Reach {
     faults: Faults,
     /// A scope is silent where another member is answered, and more probes are needed to be sure.
     is_suspect: bool,
-    /// Probes lost until then say nothing: the port received more frames than the workers could process.
+    /// The time until which lost probes are ignored, because the port received more frames than the
+    /// workers could process.
     overloaded_until: Nanos,
 }
 
@@ -90,7 +92,8 @@ impl Reach {
     pub(super) fn set_paths(&mut self, now: Nanos, active: &[Path], keep: impl Fn(Path) -> bool) {
         self.tracks.retain(|path, _| keep(*path));
         for (path, track) in &mut self.tracks {
-            // An overloaded port starts afresh in each round. A standby would be just as overloaded.
+            // An overloaded port starts afresh in each round. A standby would be just as
+            // overloaded.
             track.set_active(active.contains(path) && self.overloaded_until <= now);
         }
         let [all, hosts, large] = self.worked_before;
@@ -145,7 +148,8 @@ impl Reach {
         self.was_answered(Scope::All)
     }
 
-    /// Returns whether a scope worked before this process started, and its first probes have no verdict yet.
+    /// Returns whether a scope worked before this process started, and its first probes have no
+    /// verdict yet.
     pub(super) fn is_being_verified(&self) -> bool {
         let has_few = |track: &Track| track.tally(Nanos::ZERO).lost <= limits::HEALTH_PROBES_LOST;
         let is_open = |scope| !self.was_answered(scope) && self.expected(scope).any(has_few);
@@ -192,7 +196,8 @@ impl Reach {
         if now < self.overloaded_until {
             return [None; 3];
         }
-        // A few replies in a row on a path that loses probes are luck, and must not put the blame on another member.
+        // A few replies in a row on a path that loses probes are luck, and must not put the blame
+        // on another member.
         let reliable = |track: &Track| {
             let is_long = |streak: &Streak| streak.count >= limits::HEALTH_PROBES_RECOVERED;
             track.streak().filter(|it| is_long(it) || track.tally(Nanos::ZERO).lost == 0)
@@ -208,23 +213,26 @@ impl Reach {
         self.faults.iter().filter(move |fault| *fault == silent || !is_silent)
     }
 
-    /// Returns whether everything in a scope that used to answer is silent, whatever other members find.
+    /// Returns whether everything in a scope that used to answer is silent, whatever other members
+    /// find.
     pub(super) fn is_silent(&self, scope: Scope) -> bool {
         self.lost_since(scope, Nanos::ZERO).len() >= limits::HEALTH_PROBES_LOST
     }
 
-    /// Returns the lost probes of the path that has lost most since `since` and since the scope's last answer.
+    /// Returns the lost probes of the path that has lost most since `since` and since the scope's
+    /// last answer.
     fn lost_since(&self, scope: Scope, since: Nanos) -> Vec<Nanos> {
         let answered = self.tracks(scope).filter_map(Track::answered).max();
         let after = since.max(answered.unwrap_or(Nanos::ZERO));
-        // A path that had failed long before says nothing new, and it is probed faster than hosts are.
+        // A path that had failed long before says nothing new, and it is probed faster than hosts
+        // are.
         let recent = answered.map(|at| at.minus_ms(limits::BULLETIN_STALE_MS));
         let alive = self.expected(scope).filter(|track| track.answered() >= recent);
         let lost = alive.map(|track| track.lost_after(after).collect::<Vec<_>>());
         lost.max_by_key(Vec::len).unwrap_or_default()
     }
 
-    /// Compares the outcomes of the own probes with the answers that `others` get on the same network.
+    /// Compares this port's probe results with the answers that `others` get on the same network.
     pub(super) fn judge(&mut self, now: Nanos, others: &[Answers], loss_window_ms: u64) {
         self.is_suspect = false;
         for (at, scope) in Scope::EACH.into_iter().enumerate() {
@@ -249,8 +257,9 @@ impl Reach {
         if self.faults.contains(fault) || mutated(Mutation::SilenceIgnored) {
             return;
         }
-        // Probes count only from where the other member's answers begin, and those answers must reach well into the
-        // silence. Otherwise a gateway that fails or returns for all would blame the member that notices first or last.
+        // Probes count only from where the other member's answers begin, and those answers must
+        // reach well into the silence. Otherwise a gateway that fails or returns for all would
+        // blame the member that notices first or last.
         let enough = self.losses_for_silence(scope);
         let confirms = |streak: &Streak| {
             let lost = self.lost_since(scope, streak.since);
@@ -264,8 +273,8 @@ impl Reach {
         }
     }
 
-    /// Returns how many probes in a row a scope must lose to be silent. On a port that loses probes to every member
-    /// anyway, a short silence may be chance.
+    /// Returns how many probes in a row a scope must lose to be silent. On a port that loses probes
+    /// to every member anyway, a short silence may be chance.
     fn losses_for_silence(&self, scope: Scope) -> usize {
         let answered = self.tracks(scope).filter_map(Track::answered).max().unwrap_or(Nanos::ZERO);
         let more_for = |(path, small): (&Path, &Track)| {
@@ -284,14 +293,16 @@ impl Reach {
         limits::HEALTH_PROBES_LOST_MAX.min(limits::HEALTH_PROBES_LOST + more)
     }
 
-    /// Returns whether enough members answer to tell whose port loses the probes between two of them.
+    /// Returns whether enough members answer to tell whose port loses the probes between two of
+    /// them.
     fn is_decided_by_members(&self) -> bool {
         self.expected(Scope::Large).count() > 1
     }
 
     fn judge_loss(&mut self, window: Nanos, others: &[Answers]) {
         let fault = Fault::Lossy(self.side);
-        // Hosts are probed seldom and may lose nothing by chance, so they count only where few members can be asked.
+        // Hosts are probed seldom and may lose nothing by chance, so they count only where few
+        // members can be asked.
         let is_decided_by_members = self.is_decided_by_members();
         let counted = self.tracks.iter().filter(|(path, track)| {
             track.should_answer() && !(is_decided_by_members && **path == Path::Hosts)
@@ -313,13 +324,15 @@ impl Reach {
         }
     }
 
-    /// Returns whether the other members have lost so much less than this port that chance does not explain it.
+    /// Returns whether the other members have lost so much less than this port that chance does not
+    /// explain it.
     ///
-    /// A streak of another member is evidence by the number of probes that this port lost meanwhile on a path of the
-    /// same kind. Hosts are probed much less often than members, so the two kinds must not be compared with each other.
+    /// A streak of another member is evidence by the number of probes that this port lost meanwhile
+    /// on a path of the same kind. Hosts are probed much less often than members, so the two kinds
+    /// must not be compared with each other.
     fn is_worse_than(&self, others: &[Answers]) -> bool {
-        // After a loss this port asks its host twice as often as the others do. Where hosts are the only evidence, that
-        // is accepted so that loss is found in seconds.
+        // After a loss this port asks its host twice as often as the others do. Where hosts are the
+        // only evidence, that is accepted so that loss is found in seconds.
         let discount = if self.is_decided_by_members() { 2 } else { 1 };
         let evidence = |[all, hosts, large]: &Answers| {
             let members = large.or(all.filter(|_| all != hosts));
@@ -330,7 +343,8 @@ impl Reach {
         strong.sum::<usize>() >= (others.len() / 2 + 1) * limits::HEALTH_LOSS_EVIDENCE
     }
 
-    /// Returns how many probes an average one of the chosen paths lost during another member's streak.
+    /// Returns how many probes an average one of the chosen paths lost during another member's
+    /// streak.
     fn lost_during(&self, streak: Option<Streak>, is_chosen: impl Fn(Path) -> bool) -> usize {
         let Some(Streak { since, latest, .. }) = streak else { return 0 };
         let (mut lost, mut paths) = (0, 0);

@@ -1,4 +1,4 @@
-//! What a member tells the others about its probes and its view of them, and how that is encoded.
+//! The health report in a member's status message, and its wire encoding.
 
 use super::reach::Answers;
 use super::track::Streak;
@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 pub(crate) struct HealthReport {
     /// The sender's best streaks of answers, outside and inside.
     pub(crate) answers: [Answers; 2],
-    /// The scopes in which the sender has ever seen each other member answered, outside and inside. A member that
-    /// restarts learns from this what used to work, so that a restart hides no fault.
+    /// The scopes in which the sender has ever seen each other member answered, outside and inside.
+    /// A member that restarts learns from this what used to work, so that a restart hides no fault.
     pub(crate) worked: BTreeMap<MemberId, [[bool; 3]; 2]>,
     /// The sender asks all members to probe faster.
     pub(crate) is_in_doubt: bool,

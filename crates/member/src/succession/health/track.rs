@@ -1,4 +1,4 @@
-//! The recent probes on one path, and what became of them.
+//! The recent probes on one path, and their outcomes.
 
 use crate::limits;
 use holdfast_packet::Nanos;
@@ -21,11 +21,11 @@ struct Probe {
 /// Probes that were answered one after the other, up to the newest probe with an outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Streak {
-    /// When the first of them was sent.
+    /// The send time of the first probe.
     pub(crate) since: Nanos,
-    /// When the last of them was sent.
+    /// The send time of the last probe.
     pub(crate) latest: Nanos,
-    /// How many they are.
+    /// The number of probes.
     pub(crate) count: u32,
 }
 
@@ -34,7 +34,8 @@ pub(crate) struct Streak {
 pub(super) struct Tally {
     pub(super) answered: usize,
     pub(super) lost: usize,
-    /// Series of lost probes that an answer has ended. A single short outage makes one, steady loss makes many.
+    /// Series of lost probes that an answer has ended. A single short outage makes one, steady loss
+    /// makes many.
     pub(super) gaps: usize,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct Tally {
 pub(super) struct Track {
     probes: VecDeque<Probe>,
     streak: Option<Streak>,
-    /// When the newest answered probe was sent.
+    /// The send time of the newest answered probe.
     answered: Option<Nanos>,
     /// The other end says that the path worked before this process started.
     worked_before: bool,
@@ -94,7 +95,8 @@ impl Track {
         self.probes.push_back(Probe { number, sent: now, outcome: Outcome::Pending });
     }
 
-    /// Takes a reply. ARP and neighbour discovery carry no number, so such a reply counts for the newest probe.
+    /// Records a reply. ARP and neighbour discovery carry no number, so such a reply counts for the
+    /// newest probe.
     pub(super) fn take_reply(&mut self, number: Option<u32>) {
         let matches = |probe: &Probe| number.is_none_or(|number| probe.number == number);
         let Some(at) = self.probes.iter().rposition(matches) else { return };

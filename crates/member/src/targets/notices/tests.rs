@@ -1,4 +1,4 @@
-//! Notices and reports in virtual time, one target at a time.
+//! Tests of owner announcements and health reports, with one target and simulated time.
 
 use super::*;
 
@@ -22,7 +22,7 @@ fn notices(marked: bool, follows_load: bool) -> Notices {
     }])
 }
 
-/// Every moment the target is told until `end`.
+/// Returns the times, in milliseconds, of all announcements up to `end`.
 fn told_until(notices: &mut Notices, end: Nanos) -> Vec<u64> {
     let mut moments = Vec::new();
     while let Some(due) = notices.due().filter(|due| *due <= end) {
@@ -35,7 +35,7 @@ fn told_until(notices: &mut Notices, end: Nanos) -> Vec<u64> {
 }
 
 #[test]
-fn a_notice_is_repeated_with_growing_pauses_until_it_is_acknowledged() {
+fn owner_announcement_is_retried_with_backoff_until_acknowledged() {
     let mut notices = notices(false, false);
     notices.hear(Nanos::ZERO, TARGET, TargetEvent::Joined);
     notices.begin(Nanos::ZERO, FIVE);
@@ -51,7 +51,7 @@ fn a_notice_is_repeated_with_growing_pauses_until_it_is_acknowledged() {
 }
 
 #[test]
-fn a_target_that_joins_learns_at_once_and_again_when_it_joins_again() {
+fn owner_is_announced_immediately_each_time_a_target_connects() {
     let mut notices = notices(false, false);
     notices.begin(Nanos::ZERO, FIVE);
     assert_eq!(told_until(&mut notices, Nanos::from_secs(9)), Vec::<u64>::new());
@@ -66,7 +66,7 @@ fn a_target_that_joins_learns_at_once_and_again_when_it_joins_again() {
 }
 
 #[test]
-fn a_target_that_knows_a_later_owner_is_left_alone_and_counted() {
+fn refused_owner_announcement_is_counted_and_not_retried() {
     let mut notices = notices(true, false);
     let now = Nanos::from_secs(1);
     notices.hear(now, TARGET, TargetEvent::Joined);
@@ -81,7 +81,7 @@ fn a_target_that_knows_a_later_owner_is_left_alone_and_counted() {
 }
 
 #[test]
-fn a_marked_target_that_never_acknowledges_is_overdue_and_gets_nothing_new() {
+fn marked_target_that_never_acknowledges_is_overdue_and_gets_no_new_flows() {
     for (marked, open) in [(true, false), (false, true)] {
         let mut notices = notices(marked, false);
         notices.hear(Nanos::ZERO, TARGET, TargetEvent::Joined);
@@ -100,7 +100,7 @@ fn a_marked_target_that_never_acknowledges_is_overdue_and_gets_nothing_new() {
 }
 
 #[test]
-fn without_the_program_a_clear_target_is_neither_told_nor_overdue() {
+fn clear_target_without_an_agent_gets_no_announcement_and_is_not_overdue() {
     let mut notices = notices(false, false);
     notices.begin(Nanos::ZERO, FIVE);
     assert_eq!(notices.due(), None);
@@ -109,14 +109,14 @@ fn without_the_program_a_clear_target_is_neither_told_nor_overdue() {
 }
 
 #[test]
-fn an_unhealthy_target_gets_nothing_new_until_it_is_well_or_silent() {
+fn unhealthy_target_gets_no_new_flows_until_its_report_expires() {
     let mut notices = notices(false, false);
     let sick = TargetReport { healthy: false, ..TargetReport::default() };
     notices.hear(Nanos::ZERO, TARGET, TargetEvent::Joined);
     notices.hear(Nanos::ZERO, TARGET, TargetEvent::Report(sick));
     let closed = Standing { healthy: false, follows: true, quarters: 4 };
     assert_eq!(notices.review(Nanos::ZERO), [Change { target: TARGET, standing: closed }]);
-    // What nobody says any more is not believed for ever; ARP decides then.
+    // A report expires if it is not repeated. ARP decides after that.
     let stale = notices.due().unwrap();
     assert_eq!(stale, Nanos::from_ms(limits::REPORT_LIFETIME_MS));
     notices.review(stale);
@@ -124,7 +124,7 @@ fn an_unhealthy_target_gets_nothing_new_until_it_is_well_or_silent() {
 }
 
 #[test]
-fn weights_follow_load_in_steps_only_where_wanted() {
+fn target_weight_follows_reported_load_in_steps_only_if_enabled() {
     let report = |load_percent| {
         TargetEvent::Report(TargetReport { healthy: true, load_percent, ..Default::default() })
     };
@@ -140,7 +140,7 @@ fn weights_follow_load_in_steps_only_where_wanted() {
 }
 
 #[test]
-fn each_target_and_epoch_has_a_key_of_its_own() {
+fn mark_key_is_distinct_for_each_target_and_epoch() {
     let secret = SecretBytes::new(vec![1; 32]);
     let key = |epoch, target| mark_key(&secret, Epoch(epoch), TargetId(target)).unwrap();
     assert_eq!(key(1, 1), key(1, 1));

@@ -1,30 +1,30 @@
-//! Lists of connections as members send them to each other.
+//! The wire format of flow placement lists.
 
 use crate::limits;
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6};
 use std::net::IpAddr;
 
-/// A standby wants a part of the owner's list.
+/// A standby's request for a part of the owner's list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ListRequest {
-    /// Which list.
+    /// The list's ID.
     pub(crate) number: u64,
-    /// Which part of it, from 0 on.
+    /// The index of the part, from 0.
     pub(crate) part: u32,
 }
 
 /// A part of the owner's list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Part {
-    /// Which list.
+    /// The list's ID.
     pub(crate) number: u64,
-    /// Which part of it, from 0 on.
+    /// The index of the part, from 0.
     pub(crate) part: u32,
-    /// No other follows.
+    /// Whether this is the last part.
     pub(crate) last: bool,
-    /// In the first part: id and weight of the targets in the table.
+    /// The ID and weight of each target in the Maglev table; only in the first part.
     pub(crate) weights: Vec<(u64, u32)>,
-    /// Connections that are not where the table has them, each with the id of its target.
+    /// The flows that deviate from the table, each with the ID of its target.
     pub(crate) elsewhere: Vec<(Flow, u64)>,
 }
 
@@ -97,7 +97,7 @@ impl Part {
         }
     }
 
-    /// `None` when a connection in it is none, or when there are more than any member sends.
+    /// Decodes a part. Returns `None` if a flow is malformed or the part exceeds the size limits.
     pub(crate) fn from_wire(wire: &PartWire) -> Option<Self> {
         let is_bounded = wire.weights.len() <= limits::TARGETS_MAX
             && wire.elsewhere.len() <= limits::PLACEMENTS_PER_PART;
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_survives_the_wire_and_one_with_a_broken_connection_is_refused() {
+    fn placement_part_round_trips_and_a_malformed_flow_is_rejected() {
         let part = part();
         let mut wire = part.to_wire();
         assert_eq!(Part::from_wire(&wire), Some(part));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_part_fits_a_message() {
+    fn largest_placement_part_fits_in_one_message() {
         let Part { elsewhere, .. } = part();
         let longest = Part {
             weights: vec![(u64::MAX, u32::MAX); limits::TARGETS_MAX],

@@ -1,4 +1,4 @@
-//! What a test can see of a peer.
+//! Accessors with which tests observe a simulated peer.
 
 use super::Peer;
 use holdfast_cluster::IkeSpi;
@@ -8,44 +8,44 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 impl Peer {
-    /// The pairs the cluster told this peer it has, by the cluster's inbound SPI, of those this
-    /// peer still has: any owner must know them.
+    /// Returns the cluster's inbound SPIs of this peer's current Child SAs that the cluster has
+    /// confirmed. Every owner must know these SAs.
     pub fn acknowledged(&self) -> impl Iterator<Item = Spi> {
         let spis = self.pairs.values().map(|pair| pair.parameters.outbound_spi);
         spis.filter(|spi| self.acknowledged.contains(spi))
     }
 
-    /// Returns its own address.
+    /// Returns the peer's address.
     #[must_use]
     pub fn address(&self) -> Ipv4Addr {
         self.address
     }
 
-    /// Returns the address of the client behind it.
+    /// Returns the address of the client behind the peer.
     #[must_use]
     pub fn client(&self) -> Ipv4Addr {
         self.client
     }
 
-    /// Datagrams of IKE that it has sent or received.
+    /// Returns the number of IKE datagrams sent and received.
     #[must_use]
     pub fn ike_messages(&self) -> u64 {
         self.ike_messages
     }
 
-    /// Requests sent so far.
+    /// Returns the number of requests sent so far.
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.requests
     }
 
-    /// Packets received from targets that began to talk themselves.
+    /// Returns the number of unsolicited packets received from targets.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.calls
     }
 
-    /// Answers received so far.
+    /// Returns the number of replies received so far.
     #[must_use]
     pub fn answers(&self) -> u64 {
         self.answers.len() as u64
@@ -58,21 +58,21 @@ impl Peer {
         requests.filter(|(id, _)| !self.answers.contains_key(id)).count() as u64
     }
 
-    /// Whether a request sent at or after `since` was answered.
+    /// Returns whether a request sent at or after `since` was answered.
     #[must_use]
     pub fn was_answered_since(&self, since: Nanos) -> bool {
         self.answered >= since
     }
 
-    /// The moment of the first answer to a request sent at or after `since`.
+    /// Returns the time of the first reply to a request sent at or after `since`.
     #[must_use]
     pub fn first_answer_since(&self, since: Nanos) -> Option<Nanos> {
         let requests = self.sent.iter().filter(|(_, at)| **at >= since);
         requests.filter_map(|(id, _)| self.answers.get(id)).min().copied()
     }
 
-    /// When the request was sent that was answered first of those sent at or after `since`, and when
-    /// its answer came.
+    /// Returns the send time and the reply time of the first answered request among those sent at
+    /// or after `since`.
     #[must_use]
     pub fn first_answered(&self, since: Nanos) -> Option<(Nanos, Nanos)> {
         let requests = self.sent.iter().filter(|(_, at)| **at >= since);
@@ -80,7 +80,7 @@ impl Peer {
         answered.min_by_key(|(_, answered)| *answered)
     }
 
-    /// The longest time without an answer between two moments, in milliseconds.
+    /// Returns the longest gap without a reply between `from` and `to`, in milliseconds.
     #[must_use]
     pub fn longest_silence_ms(&self, from: Nanos, to: Nanos) -> u64 {
         let mut moments: Vec<Nanos> =
@@ -91,47 +91,47 @@ impl Peer {
         gaps.map(|(earlier, later)| later.ms_since(*earlier)).max().unwrap_or(0)
     }
 
-    /// The pair packets are sent with, by this peer's own SPI.
+    /// Returns the peer's inbound SPI of the Child SA that is used for sending.
     #[must_use]
     pub fn sending(&self) -> Option<Spi> {
         self.sending
     }
 
-    /// The cluster's SPIs of the IKE SAs on which it waits for an answer.
+    /// Returns the cluster's SPIs of the IKE SAs on which the peer is waiting for a response.
     pub(crate) fn waiting(&self) -> impl Iterator<Item = IkeSpi> {
         self.ike.waiting().map(|spi| IkeSpi(spi.0))
     }
 
-    /// How many pairs of Child SAs it has.
+    /// Returns the number of Child SAs.
     #[must_use]
     pub fn child_sas(&self) -> usize {
         self.pairs.len()
     }
 
-    /// How many IKE SAs it has.
+    /// Returns the number of IKE SAs.
     pub fn ike_sas(&mut self) -> usize {
         self.ike.ike().sas().count()
     }
 
-    /// How often a pair took another's place.
+    /// Returns how often the peer switched its sending to another Child SA.
     #[must_use]
     pub fn rekeys(&self) -> u64 {
         self.rekeys
     }
 
-    /// Octets of the inner packets received with the pair that brought most.
+    /// Returns the most inner bytes received on any one Child SA.
     #[must_use]
     pub fn most_received(&self) -> u64 {
         self.most_received
     }
 
-    /// Packets of the cluster this peer refused, by reason.
+    /// Returns the number of ESP packets from the cluster that the peer dropped, by reason.
     #[must_use]
     pub fn refused(&self) -> &BTreeMap<&'static str, u64> {
         &self.refused
     }
 
-    /// Every frame with ESP sent so far.
+    /// Returns every ESP frame sent so far.
     #[must_use]
     pub fn sent_esp(&self) -> &[Vec<u8>] {
         &self.sent_esp

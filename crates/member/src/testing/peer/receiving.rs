@@ -1,4 +1,4 @@
-//! What a peer does with what reaches it.
+//! The receive path of a simulated peer.
 
 use super::{FLAGS_OFFSET, Outer, Peer, RESPONSE_FLAG, TIMEOUT_MS};
 use holdfast_ike::Datagram;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 impl Peer {
-    /// Takes a frame in.
+    /// Processes a received frame.
     pub(crate) fn receive(&mut self, now: Nanos, bytes: &[u8]) {
         let Ok(view) = ethernet::View::parse(bytes) else { return };
         if self.silent {
@@ -56,7 +56,8 @@ impl Peer {
         }
     }
 
-    /// Like Linux: news of a known neighbour are believed, those of an unknown one only when asked for.
+    /// Handles neighbor discovery like Linux: advertisements update a known neighbor, but create an
+    /// entry only if solicited.
     fn on_neighbour(&mut self, message: &ndp::Repr) {
         let (own, common) = self.ends();
         match message {
@@ -108,7 +109,8 @@ impl Peer {
     fn on_esp(&mut self, now: Nanos, outer: &Outer, esp: &[u8]) {
         match self.open(outer, esp) {
             Ok((spi, payload)) => {
-                // The cluster uses the pair: it has it, whoever asked for it.
+                // Traffic on a pair confirms that the cluster has it, regardless of which side
+                // initiated it.
                 let used = self.pairs.get(&spi).map(|pair| pair.parameters.outbound_spi);
                 self.acknowledged.extend(used);
                 let newer = self.order(Some(spi)) > self.order(self.sending);
@@ -144,7 +146,7 @@ impl Peer {
         spi.and_then(|spi| self.pairs.get(&spi)).map_or(0, |pair| pair.order)
     }
 
-    /// The UDP payload inside, with the SPI it came under.
+    /// Decrypts an ESP packet and returns its SPI and the inner UDP payload.
     fn open(&mut self, outer: &Outer, esp: &[u8]) -> Result<(Spi, Vec<u8>), DropReason> {
         let spi = esp.first_chunk().map(|spi| u32::from_be_bytes(*spi)).unwrap_or_default();
         let spi = Spi::new(spi).map_err(|_| DropReason::UnknownSpi)?;

@@ -1,4 +1,4 @@
-//! The verbs for a [`Crowd`], and the delivery of its frames.
+//! The [`World`] methods that control a [`Crowd`] of SAs and deliver its frames.
 
 use super::setup::COMMON;
 use super::{Event, World};
@@ -15,12 +15,12 @@ const TICK_US: u64 = 200;
 const SAS_PER_ENTRY: usize = 2_048;
 const ENTRY_PAUSE_MS: u64 = 10;
 
-/// The time in which all members apply the last entry and prepare its SAs.
+/// The timeout for all members to apply the last entry and prepare its SAs.
 const PATIENCE_MS: u64 = 10_000;
 
 impl World {
-    /// Has the owner commit the [`crowd_sas`](super::Setup::crowd_sas), as further children of a peer's IKE SA. Returns
-    /// `None` if there is no such IKE SA or the cluster does not accept them.
+    /// Makes the owner commit [`crowd_sas`](super::Setup::crowd_sas) extra Child SAs under a peer's
+    /// IKE SA. Returns `None` if there is no IKE SA or the cluster does not accept the SAs.
     pub fn add_crowd(&mut self) -> Option<()> {
         let (owner, sas) = (self.owner()?, self.setup.crowd_sas);
         let crowd = Crowd::new(sas, COMMON, self.peers.iter().map(Peer::address).collect());
@@ -51,8 +51,8 @@ impl World {
         Some(())
     }
 
-    /// Has each SA of the crowd carry `sa_pps` packets per second in each direction. The SAs start one after another
-    /// during `ramp_ms`. A rate of 0 stops the traffic.
+    /// Makes each SA of the crowd carry `sa_pps` packets per second in each direction. The SAs
+    /// start one after another during `ramp_ms`. A rate of 0 stops the traffic.
     pub fn set_crowd_traffic(&mut self, sa_pps: u64, ramp_ms: u64) {
         let Some(crowd) = &mut self.crowd else { return };
         let interval_ns = (u64::from(self.setup.frame_packets) * 1_000_000_000).checked_div(sa_pps);
@@ -61,13 +61,14 @@ impl World {
             interval_ns.map(|interval_ns| Schedule { start, ramp_ns, interval_ns, turns: 0 });
     }
 
-    /// Returns what became of the crowd's frames so far.
+    /// Returns the crowd's frame counters.
     #[must_use]
     pub fn crowd_counts(&self) -> CrowdCounts {
         self.crowd.as_ref().map(|crowd| crowd.counts).unwrap_or_default()
     }
 
-    /// Delivers relayed frames, and new frames to the member that the first peer and the first target send to.
+    /// Delivers relayed frames, and new frames to the member that the first peer and the first
+    /// target send to.
     pub(super) fn run_crowd(&mut self) {
         let Self { crowd: Some(crowd), nodes, peers, targets, .. } = self else { return };
         let mut receivers = Vec::new();
@@ -88,7 +89,7 @@ impl World {
         self.schedule(TICK_US, Event::Crowd);
     }
 
-    /// Takes a frame that a member sent if it is the crowd's, and returns any other frame.
+    /// Consumes a frame that a member sent if it belongs to the crowd, and returns any other frame.
     pub(super) fn pass_crowd(
         &mut self,
         member: MemberId,

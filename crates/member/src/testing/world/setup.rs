@@ -1,4 +1,4 @@
-//! What a world is a function of, and what it makes of that: members, peers and targets.
+//! The parameters of a simulation, and the members, peers and targets that are built from them.
 
 use crate::testing::host::{Target, TargetAddresses};
 use crate::testing::login::{Login, admit};
@@ -25,131 +25,144 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 pub(super) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
-/// Another one.
+/// A second common address.
 const FURTHER_COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 101);
 pub(super) const INSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 
-/// What targets serve beside the common address, for clients that send packets for that one outside the tunnel.
+/// A second service address of the targets, for clients that route the common address outside the
+/// tunnel.
 pub const SERVICE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 8);
-/// A host of the inside network that is no target.
+/// A host on the inside network that is not a target.
 pub const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 53);
-/// The gateway of that network, and a host beyond it.
+/// The gateway of the inside network.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
-/// See [`GATEWAY`].
+/// A host behind [`GATEWAY`].
 pub const BEYOND: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 99);
 
-/// Peers of a world: what fits into its outside network beside the common address.
+/// The maximum number of peers, limited by the free addresses on the outside network.
 pub const PEERS_MAX: u8 = 80;
 
 /// The password of every user.
 pub(crate) const PASSWORD: &str = "a password of the test bed";
 const PSK: &[u8] = b"a pre-shared key of the test bed";
 
-/// How long the connections of a silent target wait for it.
+/// The time for which flows stay assigned to an unresponsive target.
 const TARGET_PATIENCE_MS: u64 = 30_000;
 
-/// What a world is a function of.
+/// The parameters that fully determine a simulation.
 #[derive(Debug, Clone)]
 pub struct Setup {
-    /// The seed of everything that happens by chance.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// How many members.
+    /// The number of members.
     pub members: u64,
-    /// How many of them, the last ones, vote and never own.
+    /// The number of members that are witnesses, which vote but never own. They have the highest
+    /// IDs.
     pub witnesses: u64,
-    /// Workers of each member; a power of two.
+    /// The number of workers per member. Must be a power of two.
     pub workers: u32,
-    /// The driver of each member's outside NIC. Without one, every frame arrives at the first worker.
+    /// The driver of each member's outside NIC. With `None`, every frame arrives at the first
+    /// worker.
     pub nic: Option<Driver>,
-    /// The holding buffers of each worker.
+    /// The number of packets that each worker can hold back.
     pub held_packets: usize,
-    /// How many peers, at most [`PEERS_MAX`].
+    /// The number of peers, at most [`PEERS_MAX`].
     pub peers: u8,
-    /// How many targets.
+    /// The number of targets.
     pub targets: u8,
-    /// The clockwork of elections.
+    /// The heartbeat and election timing.
     pub timing: Timing,
-    /// One way through the management network, at least.
+    /// The minimum one-way delay of the management network.
     pub delay_us: u64,
-    /// What chance adds to it at most.
+    /// The maximum random delay added to `delay_us`.
     pub jitter_us: u64,
-    /// Messages lost of thousand.
+    /// The number of messages lost per thousand on the management network.
     pub loss_per_mille: u64,
-    /// Time a disk takes to sync.
+    /// The time that a disk takes to sync.
     pub sync_us: u64,
-    /// One way through the outside and inside networks.
+    /// The one-way delay of the outside and inside networks.
     pub lan_us: u64,
     /// Whether Child SAs have 64-bit sequence numbers.
     pub esn: bool,
-    /// Packets a Child SA may carry in each direction; 0 for no bound.
+    /// The lifetime of a Child SA in packets per direction, or 0 for no limit.
     pub child_lifetime_packets: u64,
-    /// Octets of inner packets it may carry; 0 for no bound.
+    /// The lifetime of a Child SA in bytes of inner packets, or 0 for no limit.
     pub child_lifetime_bytes: u64,
-    /// What a new owner does about the SAs it took over.
+    /// The policy that a new owner applies to the SAs that it takes over.
     pub policy: TakeoverPolicy,
-    /// Which member should own.
+    /// The policy that selects the preferred owner.
     pub succession: SuccessionPolicy,
-    /// How packets are delivered to the targets. Those of a world take clear packets only.
+    /// The method of delivering packets to targets. Simulated targets accept only unencapsulated
+    /// packets.
     pub delivery: Delivery,
-    /// What peers assert of RFC 6311.
+    /// The RFC 6311 capabilities that peers announce.
     pub peer_sync: SyncSupport,
-    /// Whether peers are hosts that ask for transport mode, not gateways of a client.
+    /// Whether peers are hosts that request transport mode, instead of gateways with a client
+    /// behind them.
     pub transport: bool,
-    /// Whether peers may have an SA for each worker, and ask for that.
+    /// Whether per-worker Child SAs are allowed and requested by the peers.
     pub per_worker: bool,
-    /// What peers offer for their IKE SAs, in the notation of operators; empty for what they usually do.
+    /// The peers' IKE proposal in configuration syntax, or empty for their default.
     pub ike_proposal: &'static str,
-    /// Whether few numbers are granted at a time and queues are short, so that their ends are met within
-    /// seconds.
+    /// Whether sequence number grants and queues are small, so that a test reaches their limits
+    /// within seconds.
     pub small_numbers: bool,
-    /// What handing one SA to a worker takes of the controller's time.
+    /// The controller's time for installing one SA in a worker.
     pub load_us: u64,
-    /// The controller's time for one event of a worker. Unless it is 0, events wait in their rings for their turn.
+    /// The controller's time for one event of a worker. Unless it is 0, events wait in their rings
+    /// for their turn.
     pub event_ns: u64,
     /// The controller's time for one committed horizon or range.
     pub grant_ns: u64,
-    /// The packets that one frame stands for. Peers, targets and workers count frames; members count packets. A worker's
-    /// budget has a minimum, so `held_packets` should be at least [`HELD_PACKETS_MIN`] times this number.
+    /// The packets that one frame stands for. Peers, targets and workers count frames; members
+    /// count packets. A worker's budget has a minimum, so `held_packets` should be at least
+    /// [`HELD_PACKETS_MIN`] times this number.
     pub frame_packets: u16,
     /// The SAs that [`World::add_crowd`](super::World::add_crowd) adds.
     pub crowd_sas: u32,
-    /// Whether the peers' clients call over IPv6; their SAs carry both versions of IP then.
+    /// Whether the peers' clients use IPv6. Their SAs then carry both IPv4 and IPv6.
     pub ipv6: bool,
     /// Whether peers reach the cluster over IPv6.
     pub outside_v6: bool,
-    /// Whether peers are behind a NAT each.
+    /// Whether each peer is behind a NAT.
     pub nat: bool,
-    /// Whether peers are phones, which send everything through the tunnel but packets for the common address. They call
-    /// [`SERVICE`] first, and reach [`HOST`] and, through [`GATEWAY`], [`BEYOND`].
+    /// Whether peers behave like phones, which tunnel everything except packets to the common
+    /// address. They send to [`SERVICE`] initially, and can also reach [`HOST`] and, through
+    /// [`GATEWAY`], [`BEYOND`].
     pub phones: bool,
-    /// Whether peers connect to a common address beside the first.
+    /// Whether peers connect to a second common address.
     pub further_common: bool,
-    /// Whether the members' files become the cluster's configuration, as a daemon's do.
+    /// Whether the members' files become the cluster-wide configuration, as they do in the daemon.
     pub shared_settings: bool,
-    /// Each peer has a connection of its own, which the cluster begins then; `None` leaves that to the peers.
+    /// If set, each peer has its own connection with this start mode. With `None`, only the peers
+    /// initiate.
     pub start: Option<Start>,
-    /// Subnets behind each peer that the cluster dials, with a Child SA for each; 0 for the one client.
+    /// The number of subnets behind each peer that the cluster initiates to, each with its own
+    /// Child SA. With 0, a peer has a single client.
     pub subnets: u8,
-    /// How peers prove who they are, by their numbers; the others have the key.
+    /// The authentication method of each peer, by index. Peers beyond the list use the pre-shared
+    /// key.
     pub logins: Vec<Login>,
-    /// Whether these connections are ways to one network, each less preferred than the one before.
+    /// Whether the peers' connections are redundant tunnels to one network, in descending order of
+    /// preference.
     pub in_reserve: bool,
-    /// Whether peers are users with a password each: `user0` and so on.
+    /// Whether peers log in with passwords, as `user0`, `user1` and so on.
     pub users: bool,
-    /// Whether a RADIUS server knows them, and not the members.
+    /// Whether a RADIUS server authenticates the users, instead of the members.
     pub by_server: bool,
-    /// Up to which level the members are ready for more.
+    /// The highest cluster feature level that the members support.
     pub level_max: u32,
-    /// Whether each member has a guardian that tells the others when its process is dead.
+    /// Whether each member has a crash monitor that notifies the other members when its process
+    /// dies.
     pub guardians: bool,
-    /// What new connections are spread over the targets by.
+    /// The affinity key by which new flows are load-balanced over the targets.
     pub spread: Spread,
-    /// The law that is broken on purpose.
+    /// A bug to inject on purpose, to show that the checks detect it.
     pub mutation: Option<Mutation>,
 }
 
 impl Default for Setup {
-    /// Three members in one rack with good disks.
+    /// Returns a setup of three members in one rack with fast disks.
     fn default() -> Self {
         Self {
             seed: 1,
@@ -202,7 +215,7 @@ impl Default for Setup {
     }
 }
 
-/// Switches on what a setup breaks on purpose, for the thread it runs on.
+/// Enables the setup's injected bug, if any, for the current thread.
 pub(super) fn break_rules(setup: &Setup) {
     holdfast_ike::set_mutation(match setup.mutation {
         Some(Mutation::IkeIvBehind) => Some(holdfast_ike::Mutation::IvBehind),
@@ -221,7 +234,7 @@ pub(super) fn break_rules(setup: &Setup) {
     });
 }
 
-/// Where a member is on the management network.
+/// Returns a member's address on the management network.
 pub(super) fn address_of(id: MemberId) -> String {
     format!("10.99.0.{}:7000", id.0)
 }
@@ -292,7 +305,7 @@ fn outside_v6() -> OutsideV6 {
     OutsideV6 { common, prefix: Prefix { address: common.into(), length: 120 }, gateway: None }
 }
 
-/// The connection of one peer, which says where that is.
+/// Returns a connection for a single peer, with that peer's address.
 fn site(setup: &Setup, all: &Connection, number: u8, start: Start) -> Connection {
     let peer = peer_setup(setup, number);
     let remote_ts = if setup.subnets > 0 { subnets(setup) } else { all.remote_ts.clone() };
@@ -308,7 +321,7 @@ fn site(setup: &Setup, all: &Connection, number: u8, start: Start) -> Connection
     }
 }
 
-/// Of a member that would have the id 0; the others' follow.
+/// The base of the members' own addresses. Each member adds its ID.
 const OWN_FROM: MemberAddresses = MemberAddresses {
     v4: [Some(Ipv4Addr::new(198, 51, 100, 200)), Some(Ipv4Addr::new(192, 0, 2, 200))],
     v6: [None; 2],

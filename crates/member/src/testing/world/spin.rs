@@ -1,12 +1,12 @@
-//! Detection of a world in which time cannot pass, because a deadline stays due however often it is handled.
+//! Livelock detection: virtual time cannot advance if a deadline stays due after it is handled.
 
 use super::World;
 use holdfast_packet::Nanos;
 
-/// Steps at one moment after which a world counts as spinning.
+/// The number of steps at one instant after which the simulation counts as livelocked.
 const STEPS_MAX: u32 = 100_000;
 
-/// The steps of the present moment that could repeat without end.
+/// A count of the steps at the current instant that could repeat forever.
 #[derive(Debug, Default)]
 pub(super) struct Spin {
     moment: Nanos,
@@ -16,10 +16,10 @@ pub(super) struct Spin {
 }
 
 impl World {
-    /// Counts the step that is about to be taken, and panics if the world spins.
+    /// Counts the next step, and panics if the simulation is livelocked.
     ///
-    /// Events that were queued before this moment do not count. Their number is finite, but a replay of recorded
-    /// traffic can make it larger than any limit.
+    /// Events that were queued before the current instant do not count. Their number is finite, but
+    /// a replay of recorded traffic can make it exceed any limit.
     pub(super) fn check_progress(&mut self) {
         if self.spin.moment != self.now {
             self.spin = Spin { moment: self.now, queued_before: self.queued, steps: 0 };
@@ -55,7 +55,7 @@ mod tests {
     use holdfast_packet::Side;
 
     #[test]
-    fn a_burst_of_frames_that_arrive_at_one_moment_is_not_a_spin() {
+    fn burst_of_simultaneous_frames_is_not_a_livelock() {
         let mut world = World::new(Setup { members: 1, peers: 0, ..Setup::default() }).unwrap();
         for _ in 0..=STEPS_MAX {
             let to = Attachment::Host(0);
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "the deadline of peer 1 stays due")]
-    fn a_spin_names_whose_deadline_is_stuck() {
+    fn livelock_panic_names_the_stuck_deadline() {
         let mut world = World::new(Setup { peers: 2, ..Setup::default() }).unwrap();
         let now = world.now();
         world.peers_mut()[1].set_traffic(now, Some(1_000));

@@ -1,4 +1,4 @@
-//! Everything that a test can do to a world.
+//! The actions and faults that a test can apply to a simulation.
 
 use super::World;
 use crate::testing::Disk;
@@ -13,18 +13,18 @@ use holdfast_packet::{MacAddr, Side, arp, ethernet, frame};
 use std::net::Ipv4Addr;
 
 impl World {
-    /// Ends the process of a member.
+    /// Kills a member's process. Its crash monitor, if enabled, notifies the other members.
     pub fn kill(&mut self, id: MemberId) {
         self.mourn(id);
         self.set_life(id, Life::Dead);
     }
 
-    /// Ends the machine of a member: nobody is left there to tell the others.
+    /// Powers off a member's machine, so no crash monitor notifies the other members.
     pub fn switch_off(&mut self, id: MemberId) {
         self.set_life(id, Life::Dead);
     }
 
-    /// Stops a member, its workers included, or lets it go on.
+    /// Suspends or resumes a member's process, including its workers.
     pub fn freeze(&mut self, id: MemberId, frozen: bool) {
         if frozen && mutated(Mutation::DeathAssumed) {
             self.mourn(id);
@@ -32,7 +32,7 @@ impl World {
         self.set_life(id, if frozen { Life::Frozen } else { Life::Running });
     }
 
-    /// Pauses the machine of a running member, its clock too, as a hypervisor does.
+    /// Pauses a running member's machine, including its clock, as a hypervisor does.
     pub fn pause_machine(&mut self, id: MemberId) {
         let now = self.now();
         if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.life() == Life::Running) {
@@ -40,7 +40,8 @@ impl World {
         }
     }
 
-    /// Has a paused machine go on. It may believe in the lease it had, for as long as a lease lasts.
+    /// Resumes a paused machine. The member may believe in its old lease for up to one lease
+    /// duration.
     pub fn wake_machine(&mut self, id: MemberId) {
         let now = self.now();
         if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_paused()) {
@@ -49,10 +50,12 @@ impl World {
         }
     }
 
-    /// Switches on a machine with an empty disk that is to join, under an id never used before.
+    /// Boots a new machine with an empty disk that will join the cluster. `id` must never have been
+    /// used.
     ///
     /// # Errors
-    /// [`MemberError`] when the setup makes no valid configuration for it.
+    /// Returns a [`MemberError`] if the setup does not produce a valid configuration for the
+    /// member.
     pub fn join(&mut self, id: MemberId) -> Result<(), MemberError> {
         self.joined.insert(id);
         let config = self.config_of(id);
@@ -65,28 +68,28 @@ impl World {
         Ok(())
     }
 
-    /// A member may find out that it is none any more, or that its disk went back, and end.
+    /// Allows a member to exit when it finds that it was removed or that its disk was rolled back.
     pub fn expect_end(&mut self, id: MemberId) {
         self.leaving.insert(id);
     }
 
-    /// Takes the processor from a member's controller but not from its workers, or gives it back.
+    /// Stalls or resumes a member's controller. Its workers keep running.
     pub fn stall_controller(&mut self, id: MemberId, stalled: bool) {
         self.set_life(id, if stalled { Life::ControllerStalled } else { Life::Running });
     }
 
     fn set_life(&mut self, id: MemberId, life: Life) {
-        // Nothing in a paused machine goes on, whatever is asked of it.
+        // A paused machine can be killed, but its state cannot change otherwise.
         let may_change = |node: &&mut Node| life == Life::Dead || !node.is_paused();
         if let Some(node) = self.nodes.get_mut(&id).filter(may_change) {
             node.set_life(life);
         }
     }
 
-    /// Boots a member again; with `power_loss` its disk lost what was not synced.
+    /// Restarts a member. With `power_loss`, its disk loses all unsynced writes.
     ///
     /// # Errors
-    /// [`MemberError`] when it cannot start with what its disk holds.
+    /// Returns a [`MemberError`] if the member cannot start from the data on its disk.
     pub fn restart(&mut self, id: MemberId, power_loss: bool) -> Result<(), MemberError> {
         let config = self.config_of(id);
         if !power_loss {
@@ -99,18 +102,18 @@ impl World {
         Ok(())
     }
 
-    /// Writes something else into the file of one member, for its next start.
+    /// Changes a member's configuration file. The change takes effect at the member's next start.
     pub fn edit(&mut self, id: MemberId, edit: fn(&mut MemberConfig)) {
         self.edits.insert(id, edit);
     }
 
-    /// The disk of a member, as a backup has it.
+    /// Returns a backup copy of a member's disk.
     #[must_use]
     pub fn copy_disk(&self, id: MemberId) -> Disk {
         self.nodes.get(&id).map(Node::disk).unwrap_or_default()
     }
 
-    /// Puts a member's disk back to an earlier state, while it is dead.
+    /// Restores a dead member's disk from an earlier copy.
     pub fn put_back(&mut self, id: MemberId, copy: Disk) {
         let acknowledged: Vec<_> = self.peers.iter().flat_map(Peer::acknowledged).collect();
         self.checks.history_forked(acknowledged);
@@ -132,12 +135,12 @@ impl World {
         }
     }
 
-    /// Mends the management network.
+    /// Removes all partitions from the management network.
     pub fn heal(&mut self) {
         self.cut.clear();
     }
 
-    /// Pulls the cable of a member's port, or puts it back, and has the member notice.
+    /// Plugs in or unplugs a member's port, and reports the link state to the member.
     pub fn set_port(&mut self, id: MemberId, side: Side, up: bool) {
         let lan = match side {
             Side::Outside => &mut self.outside,
@@ -147,7 +150,7 @@ impl World {
         self.input(id, Input::PortState { side, up });
     }
 
-    /// Has the switch port of a member forward nothing, or again; its link stays up.
+    /// Enables or disables forwarding on a member's switch port. The link stays up.
     pub fn set_forwarding(&mut self, id: MemberId, side: Side, forwarding: bool) {
         let lan = match side {
             Side::Outside => &mut self.outside,
@@ -156,27 +159,27 @@ impl World {
         lan.set_plugged(Attachment::Member(id), forwarding);
     }
 
-    /// Has both switches keep members from reaching each other, as isolated ports and most clouds do.
+    /// Makes both switches block traffic between members, as isolated ports and most clouds do.
     pub fn isolate_ports(&mut self) {
         (self.outside.is_isolating, self.inside.is_isolating) = (true, true);
     }
 
-    /// Pulls the cable of a peer, or puts it back; nobody notices but by silence.
+    /// Plugs in or unplugs a peer's cable without notifying anyone.
     pub fn set_peer_plugged(&mut self, number: usize, plugged: bool) {
         self.outside.set_plugged(Attachment::Host(number), plugged);
     }
 
-    /// Has a worker of a member stop polling, which its shell notices in time, or poll again.
+    /// Stalls or resumes a worker's polling. The node's watchdog detects a stall after a delay.
     pub fn stall_worker(&mut self, id: MemberId, worker: u32, stalled: bool) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.stall_worker(worker, stalled);
         }
     }
 
-    /// The operator's override: a dead member becomes the whole cluster, and is booted.
+    /// Forces a quorum as an operator would: makes a dead member the only member, and boots it.
     ///
     /// # Errors
-    /// [`MemberError`] when its log cannot be read.
+    /// Returns a [`MemberError`] if the member's log cannot be read.
     pub fn force_quorum(&mut self, id: MemberId) -> Result<(), MemberError> {
         let config = self.config_of(id);
         if let Some(node) = self.nodes.get_mut(&id) {
@@ -187,7 +190,7 @@ impl World {
         self.restart(id, false)
     }
 
-    /// A member's disk is full or broken from now on.
+    /// Makes all further writes to a member's disk fail, as if the disk were full or broken.
     pub fn fail_disk(&mut self, id: MemberId) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.fail_disk();
@@ -195,13 +198,13 @@ impl World {
         self.run_node(id);
     }
 
-    /// Changes how lossy the management network is.
+    /// Sets the loss rate of the management network.
     pub fn set_loss(&mut self, per_mille: u64) {
         self.setup.loss_per_mille = per_mille;
     }
 
-    /// Lets every ESP packet the peer ever sent arrive once more at whoever has the common address
-    /// now, as an attacker would.
+    /// Replays every ESP packet that the peers have sent to the current holder of the common
+    /// address, as an attacker would.
     pub fn replay_everything(&mut self) {
         for number in 0..self.peers.len() {
             let Some(peer) = self.peers.get(number) else { continue };
@@ -214,7 +217,7 @@ impl World {
         }
     }
 
-    /// Has a router that is where a peer is send a packet to the common address.
+    /// Sends a packet to the common address from a router at a peer's location.
     pub fn router_says(&mut self, number: usize, packet: &[u8]) {
         let Some(peer) = self.peers.get(number) else { return };
         let Some(station) = peer.common_mac() else { return };
@@ -222,33 +225,34 @@ impl World {
         self.forward(Side::Outside, Attachment::Host(number), bytes);
     }
 
-    /// Has all peers believe that the common address is at this member, as a neighbour does that
-    /// missed an announcement.
+    /// Points every peer's neighbor entry for the common address at this member, as if the peers
+    /// had missed an announcement.
     pub fn mislead_peers(&mut self, id: MemberId) {
         let station = member_mac(id, 0);
         self.peers.iter_mut().for_each(|peer| peer.mislead(station));
     }
 
-    /// Lets a target say something to a member.
+    /// Delivers an event from a target to a member.
     pub fn target_says(&mut self, id: MemberId, target: TargetId, event: TargetEvent) {
         self.input(id, Input::Target { target, event });
     }
 
-    /// Has a target ask whether its address is free; see [`crate::testing::Target::is_probing`].
+    /// Makes a target send an ARP probe for its own address. See
+    /// [`crate::testing::Target::is_probing`].
     pub fn target_probes(&mut self, number: usize) {
         let Some(target) = self.targets.get(number) else { return };
         let frame = target.probe();
         self.forward(Side::Inside, Attachment::Host(number), frame);
     }
 
-    /// Has a target begin to talk to a client of a peer.
+    /// Makes a target send an unsolicited packet to a client behind a peer.
     pub fn target_calls(&mut self, number: usize, client: Ipv4Addr) {
         if let Some(frame) = self.targets.get(number).and_then(|target| target.call(client)) {
             self.forward(Side::Inside, Attachment::Host(number), frame);
         }
     }
 
-    /// A host outside says that it has the common address.
+    /// Makes a host on the outside network claim the common address with a gratuitous ARP.
     pub fn claim_common(&mut self) {
         let station = MacAddr([2, 0, 0, 0, 9, 8]);
         let claim = arp::Repr::announcement(station, traffic_of(&mut self.config).addresses.common);
@@ -256,14 +260,14 @@ impl World {
         self.transmit(Side::Outside, Attachment::Host(usize::MAX), frame);
     }
 
-    /// Asks a member something; see [`Self::answer`].
+    /// Sends an operator request to a member and returns the ID to pass to [`Self::answer`].
     pub fn ask(&mut self, id: MemberId, request: OperatorRequest) -> u64 {
         self.questions = self.questions.saturating_add(1);
         self.input(id, Input::Operator { id: self.questions, request });
         self.questions
     }
 
-    /// The answer a member gave, once it is there.
+    /// Takes a member's reply to an operator request, if the reply has arrived.
     pub fn answer(&mut self, id: MemberId, question: u64) -> Option<OperatorReply> {
         self.nodes.get_mut(&id)?.take_reply(question)
     }
