@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The shares of the zero-loss rate at which the events happen.
 pub(crate) const EVENT_LOAD: f64 = 0.7;
 pub(crate) const KILL_LOAD: f64 = 0.5;
-/// The probe rate of an idle cluster, as in the failover benchmark.
+/// The rate of the probes through one tunnel of an idle cluster, as in the failover benchmark.
 const IDLE_PPS: f64 = 1_000.0;
 /// The time for which the worker is saturated to find the start of a search.
 const SATURATION_NS: u64 = 150_000_000;
@@ -198,7 +198,9 @@ impl<'a> Bench<'a> {
     fn compare_kills(&mut self, load: Load) -> Result {
         let pps = KILL_LOAD * self.baseline(load)?;
         for _ in 0..self.arguments.kills {
+            self.rig.switch.set(Setting::Active, 1)?;
             let idle = self.undisturbed(|bench| bench.event(Kind::Kill, IDLE_PPS))?;
+            self.rig.switch.set(Setting::Active, load.tunnels as u64)?;
             self.finding.idle_kills.push(idle);
             let loaded = self.undisturbed(|bench| bench.event(Kind::Kill, pps))?;
             self.finding.trials.push(loaded);
@@ -211,6 +213,7 @@ impl<'a> Bench<'a> {
         if kind == Kind::Idle {
             // Earlier traffic leaves large grants behind. The successor of an idle SA has none.
             let_pass(IDLE_TIME)?;
+            self.rig.switch.set(Setting::WarmUpNs, 0)?;
             self.rig.swarm.rekey_all(Duration::from_secs_f64(EVENT_LIMIT_S))?;
             self.rig.settle()?;
         } else {

@@ -23,6 +23,8 @@ use std::time::Duration;
 const SETTLE_LIMIT: Duration = Duration::from_secs(180);
 /// With more negotiations at once, the gateway would demand cookies.
 const AT_ONCE: usize = 24;
+/// Each trial moves a worker to another CPU, whose caches are then cold for a few milliseconds.
+const WARM_UP_NS: u64 = 10_000_000;
 /// The time for which an idle worker sleeps while it may be needed at any moment.
 pub(crate) const SHORT_NAP_NS: u64 = 200_000;
 
@@ -133,6 +135,8 @@ impl Rig {
             self.confine_to(self.cpus - 1)?;
         }
         self.traffic().load(load)?;
+        self.switch.set(Setting::Active, load.tunnels as u64)?;
+        self.switch.set(Setting::WarmUpNs, WARM_UP_NS)?;
         self.switch.set(Setting::SyncNs, commit_us * 1_000)?;
         self.settle().map(drop)
     }

@@ -71,7 +71,11 @@ struct frame {
 
 static struct shared {
         /* The harness writes these. A trial runs while `trial` is not 0. With a `pps` of 0, every poll gets a full burst. */
-        uint64_t trial, packets, pps, ingress, is_bare, killed, nap_ns, sync_ns, tunnels, stride;
+        uint64_t trial, packets, pps, ingress, is_bare, killed, nap_ns, sync_ns;
+        /* There are templates for `tunnels` tunnels, `stride` bytes apart, and the first `active` of them carry traffic. */
+        uint64_t tunnels, stride, active;
+        /* The receive ring does not fill during this time, in which a worker that has changed its CPU warms the caches. */
+        uint64_t warm_up_ns;
         /* The harness clears these before each trial. */
         AT(256) uint64_t sent;
         uint64_t received, missed, unreachable, misnumbered, longest_gap_ns, stalls, stalled_ns, longest_poll_ns;
@@ -204,7 +208,8 @@ static void advance_clock(void)
                 shared->page_faults += worker.usage.page_faults - before.page_faults;
         }
         worker.now_ns = now_ns;
-        worker.ring += ran_ns * 1e-9 * shared->pps;
+        if (now_ns - shared->start_ns >= shared->warm_up_ns)
+                worker.ring += ran_ns * 1e-9 * shared->pps;
 }
 
 static unsigned receiver(void)
@@ -287,7 +292,7 @@ static uint64_t *sequence_of(struct tunnel *tunnel, uint64_t bank)
 /* Loses the next frames. Their senders have spent the sequence numbers. */
 static void lose(uint64_t count, uint64_t *counter)
 {
-        uint64_t first = LOAD(shared->sent), tunnels = shared->tunnels;
+        uint64_t first = LOAD(shared->sent), tunnels = shared->active;
         if (!claim(first, count))
                 return;
         ADD(*counter, count);
@@ -331,11 +336,11 @@ static uint16_t generate(struct rte_mbuf **packets, uint64_t first, uint16_t cou
                 rte_pktmbuf_free_bulk(packets, count);
                 return 0;
         }
-        const uint64_t tunnels = shared->tunnels, stride = shared->stride;
+        const uint64_t tunnels = shared->tunnels, stride = shared->stride, active = shared->active;
         const bool is_esp = shared->ingress == 0;
-        uint64_t at = first % tunnels, size = first % SIZE_PATTERN;
+        uint64_t at = first % active, size = first % SIZE_PATTERN;
         for (uint16_t i = 0; i < count; i++) {
-                if (at + PREFETCH_FRAMES < tunnels) {
+                if (at + PREFETCH_FRAMES < active) {
                         uint64_t ahead = at + PREFETCH_FRAMES, its_size = (size + PREFETCH_FRAMES) % SIZE_PATTERN;
                         const uint8_t *next = shared->templates + (shared->tunnel[ahead].bank * tunnels + ahead) * stride;
                         for (uint32_t line = 0; line < TAG_BYTES + shared->pattern[its_size].length; line += 64)
@@ -349,7 +354,7 @@ static uint16_t generate(struct rte_mbuf **packets, uint64_t first, uint16_t cou
                 frame[MAC_MEMBER] = me;
                 if (is_esp)
                         number(frame, template, length, ++*sequence_of(tunnel, bank));
-                at = at + 1 == tunnels ? 0 : at + 1;
+                at = at + 1 == active ? 0 : at + 1;
                 size = size + 1 == SIZE_PATTERN ? 0 : size + 1;
         }
         return count;

@@ -44,6 +44,8 @@ pub(crate) enum Setting {
     SyncNs,
     Tunnels,
     Stride,
+    Active,
+    WarmUpNs,
 }
 
 /// The switch's counters for the current trial.
