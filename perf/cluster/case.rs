@@ -85,6 +85,12 @@ pub(crate) struct Load {
     pub(crate) tunnels: usize,
 }
 
+impl Load {
+    pub(crate) const fn has_many_tunnels(self) -> bool {
+        self.tunnels > 1_000
+    }
+}
+
 /// One measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Case {
@@ -154,11 +160,15 @@ impl Case {
         let (is_rate, is_small) = (self.kind == Kind::Rate, self.load.size == Size::Small);
         let commit = match self.kind {
             _ if self.commit_us == Self::USUAL_COMMIT_US => true,
+            // With many tunnels, an outbound SA is too slow to need a grant within a trial.
+            Kind::Rate if self.load.has_many_tunnels() => {
+                is_small && self.load.direction == Direction::Decrypt
+            }
             Kind::Rate => is_small,
             Kind::Kill => false,
             _ => self.commit_us > Self::USUAL_COMMIT_US,
         };
-        [true, true, is_rate || is_small, is_rate || self.load.tunnels <= 1_000, commit]
+        [true, true, is_rate || is_small, is_rate || !self.load.has_many_tunnels(), commit]
     }
 
     pub(crate) fn commit(&self) -> String {

@@ -31,6 +31,7 @@ mod trial;
 use case::Case;
 use clap::Parser;
 use holdfast_bed::leftovers::clean_up_orphans;
+use holdfast_bed::member::Profile;
 use holdfast_bed::tool::{clean_up_on_panic, write_file};
 use holdfast_bed::wait::catch_signals;
 use measure::{Bench, Finding};
@@ -114,9 +115,29 @@ fn perform(arguments: &Arguments) -> Result {
     catch_signals()?;
     clean_up_on_panic();
     clean_up_orphans()?;
-    let mut bench = Bench::new(arguments)?;
+    let (many, few): (Vec<Case>, _) =
+        cases.into_iter().partition(|case| case.load.has_many_tunnels());
     let mut findings = Vec::new();
-    let measured: Result = cases.into_iter().try_for_each(|case| {
+    // The three controllers share their CPUs. With many tunnels, they delay each other by more than the default lease.
+    let measured = measure_all(arguments, Profile::Default, few, &mut findings)
+        .and_then(|()| measure_all(arguments, Profile::Relaxed, many, &mut findings));
+    // The cases before a failure took minutes, so they are reported too.
+    publish(arguments, &findings, measured.is_ok())?;
+    measured
+}
+
+/// Measures cases on a new cluster, and adds them to `findings`.
+fn measure_all(
+    arguments: &Arguments,
+    profile: Profile,
+    cases: Vec<Case>,
+    findings: &mut Vec<(Case, Finding)>,
+) -> Result {
+    if cases.is_empty() {
+        return Ok(());
+    }
+    let mut bench = Bench::new(arguments, profile)?;
+    let measured = cases.into_iter().try_for_each(|case| {
         let finding = bench.measure(case).map_err(|error| format!("{case}: {error}"))?;
         println!("{}", results::line(&case, &finding));
         findings.push((case, finding));
@@ -125,9 +146,6 @@ fn perform(arguments: &Arguments) -> Result {
     if let Some(directory) = &arguments.output {
         bench.rig.keep_logs(directory)?;
     }
-    drop(bench);
-    // The cases before a failure took minutes, so they are reported too.
-    publish(arguments, &findings, measured.is_ok())?;
     measured
 }
 

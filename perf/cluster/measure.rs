@@ -2,10 +2,11 @@
 
 use crate::case::{Case, Kind, Load};
 use crate::report::spread;
-use crate::rig::{Rig, SHORT_NAP_NS};
+use crate::rig::{EVENT_NAP_NS, Rig};
 use crate::switch::Setting;
 use crate::trial::{Outcome, System, Trial};
 use crate::{Arguments, Result};
+use holdfast_bed::member::Profile;
 use holdfast_bed::wait::let_pass;
 use std::time::Duration;
 
@@ -28,8 +29,6 @@ const FLOOR: f64 = 0.01;
 const ATTEMPTS: u32 = 4;
 /// Trials with very many tunnels are this much longer, so that every SA needs new grants.
 const MANY_TUNNELS_FACTOR: f64 = 3.0;
-/// Standbys have nothing to do during a search, and their wake-ups take time from the controllers.
-const LONG_NAP_NS: u64 = 1_000_000;
 /// A member forgets the rate of an SA after one second.
 const IDLE_TIME: Duration = Duration::from_millis(1_200);
 /// The traffic before and after an event, in seconds.
@@ -72,9 +71,9 @@ pub(crate) struct Bench<'a> {
 }
 
 impl<'a> Bench<'a> {
-    pub(crate) fn new(arguments: &'a Arguments) -> Result<Self> {
+    pub(crate) fn new(arguments: &'a Arguments, profile: Profile) -> Result<Self> {
         Ok(Self {
-            rig: Rig::start(arguments)?,
+            rig: Rig::start(arguments, profile)?,
             arguments,
             baselines: Vec::new(),
             finding: Finding::default(),
@@ -136,9 +135,8 @@ impl<'a> Bench<'a> {
     /// Returns the zero-loss rate of each system. The systems take turns on a descending staircase, which is quicker than
     /// a bisection because a trial ends at its first loss.
     fn search<const N: usize>(&mut self, load: Load, systems: [System; N]) -> Result<[f64; N]> {
-        self.rig.switch.set(Setting::NapNs, LONG_NAP_NS)?;
-        let seconds =
-            self.arguments.seconds * if load.tunnels > 1_000 { MANY_TUNNELS_FACTOR } else { 1.0 };
+        let seconds = self.arguments.seconds
+            * if load.has_many_tunnels() { MANY_TUNNELS_FACTOR } else { 1.0 };
         let mut start = HEADROOM * self.saturation()?;
         let mut attempts = 1..=ATTEMPTS;
         loop {
@@ -158,7 +156,6 @@ impl<'a> Bench<'a> {
                 self.finding
                     .trials
                     .extend(of_cluster.filter_map(|stair| stair.last_failure.take()));
-                self.rig.switch.set(Setting::NapNs, SHORT_NAP_NS)?;
                 return Ok(stairs.map(|stair| stair.pps));
             }
             start *= HEADROOM * HEADROOM;
@@ -209,6 +206,7 @@ impl<'a> Bench<'a> {
     }
 
     fn event(&mut self, kind: Kind, pps: f64) -> Result<Outcome> {
+        self.rig.switch.set(Setting::NapNs, EVENT_NAP_NS)?;
         let owner = self.rig.settle()?;
         if kind == Kind::Idle {
             // Earlier traffic leaves large grants behind. The successor of an idle SA has none.

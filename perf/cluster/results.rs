@@ -230,7 +230,7 @@ pub(crate) fn verdicts(findings: &[(Case, Finding)]) -> String {
     };
     let ratio = |case: &Case, finding: &Finding, has_many: bool| {
         let is_target = case.kind == Kind::Rate && case.commit_us == Case::USUAL_COMMIT_US;
-        (is_target && (case.load.tunnels > 1_000) == has_many).then(|| finding.ratios()[1])
+        (is_target && case.load.has_many_tunnels() == has_many).then(|| finding.ratios()[1])
     };
     judge(
         "Zero-loss rate against the bare worker, 1 and 1000 tunnels",

@@ -23,10 +23,12 @@ use std::time::Duration;
 const SETTLE_LIMIT: Duration = Duration::from_secs(180);
 /// With more negotiations at once, the gateway would demand cookies.
 const AT_ONCE: usize = 24;
-/// Each trial moves a worker to another CPU, whose caches are then cold for a few milliseconds.
+/// Each trial moves a worker to another CPU, whose caches are then cold until every SA has had a packet.
 const WARM_UP_NS: u64 = 10_000_000;
-/// The time for which an idle worker sleeps while it may be needed at any moment.
-pub(crate) const SHORT_NAP_NS: u64 = 200_000;
+const WARM_UP_NS_PER_TUNNEL: u64 = 1_000;
+/// The time for which an idle worker sleeps. Wake-ups are costly in a virtual machine, so only events have short naps.
+pub(crate) const NAP_NS: u64 = 1_000_000;
+pub(crate) const EVENT_NAP_NS: u64 = 300_000;
 
 /// The bare worker, and the value of [`Traffic::negotiated`] when it got its SAs.
 #[derive(Debug)]
@@ -54,8 +56,8 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
-    pub(crate) fn start(arguments: &Arguments) -> Result<Self> {
-        let cpus = std::thread::available_parallelism()?.get();
+    pub(crate) fn start(arguments: &Arguments, profile: Profile) -> Result<Self> {
+        let cpus = run("getconf", &["_NPROCESSORS_ONLN"])?.trim().parse()?;
         if cpus < 2 {
             return Err("the benchmark needs at least two CPUs".into());
         }
@@ -74,10 +76,10 @@ impl Rig {
             limit_bytes_per_s: 1 << 20,
         })?;
         let switch = Arc::new(Switch::create(bed.memory_path("switch"))?);
-        switch.set(Setting::NapNs, SHORT_NAP_NS)?;
+        switch.set(Setting::NapNs, NAP_NS)?;
         let options = ClusterOptions {
             programs: Programs::in_folder_or_found(arguments.programs.as_deref())?,
-            profile: Profile::Default,
+            profile,
             connection_settings: connection_table()
                 + "esp_proposals = [\"aes128gcm16\"]\nesn = \"require\"\n",
         };
@@ -125,7 +127,7 @@ impl Rig {
 
     /// Negotiates the tunnels that are missing, writes the templates and sets the commit time.
     pub(crate) fn prepare(&mut self, load: Load, commit_us: u64) -> Result {
-        self.switch.set(Setting::NapNs, SHORT_NAP_NS)?;
+        self.switch.set(Setting::NapNs, NAP_NS)?;
         if self.swarm.established() < load.tunnels {
             self.bare = None;
             self.switch.set(Setting::SyncNs, 0)?;
@@ -136,14 +138,22 @@ impl Rig {
         }
         self.traffic().load(load)?;
         self.switch.set(Setting::Active, load.tunnels as u64)?;
-        self.switch.set(Setting::WarmUpNs, WARM_UP_NS)?;
+        self.switch
+            .set(Setting::WarmUpNs, WARM_UP_NS.max(WARM_UP_NS_PER_TUNNEL * load.tunnels as u64))?;
         self.switch.set(Setting::SyncNs, commit_us * 1_000)?;
         self.settle().map(drop)
     }
 
     /// Waits until every member could take over, and returns the owner.
     pub(crate) fn settle(&mut self) -> Result<u8> {
-        let owner = self.cluster.wait_until_warm(SETTLE_LIMIT)?;
+        // The status lists only the first SAs, and after a failover the others may still wait for their rekey.
+        let tunnels = self.swarm.established() as u64;
+        let owner = wait_until("every tunnel to have one SA that is ready", SETTLE_LIMIT, || {
+            let owner = self.cluster.wait_until_warm(SETTLE_LIMIT)?;
+            let status = self.cluster.status(owner)?.0;
+            let totals = ["child_sas_total", "child_sas_ready"].map(|name| status[name].as_u64());
+            Ok((totals == [Some(tunnels); 2]).then_some(owner))
+        })?;
         self.cluster.numbers().into_iter().try_for_each(|member| self.wait_until_mapped(member))?;
         Ok(owner)
     }

@@ -85,7 +85,7 @@ static struct shared {
         /* These outlast trials. */
         AT(512) uint64_t buffers;
         uint64_t mapped[BARE_WORKER + 1], announced[2];
-        struct { pid_t thread; bool has_cpu; } workers[BARE_WORKER + 1];
+        pid_t threads[BARE_WORKER + 1];
         AT(4096) struct { uint32_t offset, length; } pattern[SIZE_PATTERN];
         AT(8192) uint32_t timeline[TIMELINE_MS];
         AT(1 << 18) struct frame sample[SAMPLES];
@@ -97,6 +97,7 @@ static struct shared {
 } *shared;
 
 static unsigned me;
+static int last_cpu;
 static struct rte_mempool *pool;
 static eth_rx_burst_t port_receive[2];
 static eth_tx_burst_t port_send[2];
@@ -130,20 +131,19 @@ static void raise_to(uint64_t *most, uint64_t value)
                 *most = value;
 }
 
-/* Scheduling. The worker that carries traffic has the last CPU, and all other threads share the rest. */
+/* Scheduling. The worker that carries traffic has the last CPU, and all other threads share the rest. Between trials,
+ * workers may use any CPU, because three real-time controllers could starve them on a single one. */
 
-static void place(unsigned member, bool has_cpu)
+enum cpus { LAST_CPU = 1, OTHER_CPUS = 2 };
+
+static void place(unsigned member, enum cpus allowed)
 {
-        if (shared->workers[member].has_cpu == has_cpu)
-                return;
-        shared->workers[member].has_cpu = has_cpu;
-        int last = sysconf(_SC_NPROCESSORS_ONLN) - 1;
         cpu_set_t cpus;
         CPU_ZERO(&cpus);
-        for (int cpu = 0; cpu <= last; cpu++)
-                if ((cpu == last) == has_cpu)
+        for (int cpu = 0; cpu <= last_cpu; cpu++)
+                if (allowed & (cpu == last_cpu ? LAST_CPU : OTHER_CPUS))
                         CPU_SET(cpu, &cpus);
-        sched_setaffinity(shared->workers[member].thread, sizeof cpus, &cpus);
+        sched_setaffinity(shared->threads[member], sizeof cpus, &cpus);
 }
 
 static void sleep_while_turn_is(uint32_t turn, uint64_t until_ns)
@@ -168,6 +168,7 @@ static void nap(void)
                         ADD(((uint8_t *)shared)[at + 4095], 0);
                 shared->mapped[me] = mapped + PREFAULT_BYTES;
         }
+        place(me, LOAD(shared->trial) ? OTHER_CPUS : OTHER_CPUS | LAST_CPU);
         uint64_t nap_ns = me == BARE_WORKER ? BARE_NAP_NS : shared->nap_ns;
         sleep_while_turn_is(LOAD(shared->turn), clock_ns(CLOCK_MONOTONIC) + nap_ns);
         worker.quiet_polls = 0;
@@ -232,7 +233,7 @@ static void take_turns(unsigned owner, unsigned successor)
                 return;
         advance_clock();
         if (LOAD(shared->turn) == me) {
-                place(other, true);
+                place(other, LAST_CPU);
                 STORE(shared->turn, other);
                 wake(other);
         }
@@ -245,15 +246,13 @@ static void take_turns(unsigned owner, unsigned successor)
 static void begin_poll(void)
 {
         if (!worker.now_ns) {
-                shared->workers[me].thread = gettid();
-                shared->workers[me].has_cpu = false;
+                shared->threads[me] = gettid();
                 restart_clock();
         }
         uint64_t trial = LOAD(shared->trial);
         unsigned owner = receiver(), successor = LOAD(shared->successor);
         if (!trial || (me != owner && me != successor)) {
                 worker.trial = 0;
-                place(me, false);
                 if (++worker.quiet_polls >= POLLS_BEFORE_NAP)
                         nap();
                 return;
@@ -261,7 +260,7 @@ static void begin_poll(void)
         if (worker.trial != trial) {
                 worker.trial = trial;
                 worker.ring = 0;
-                place(me, true);
+                place(me, LAST_CPU);
                 restart_clock();
                 if (!shared->start_ns)
                         shared->start_ns = shared->last_tx_ns = worker.now_ns;
@@ -433,7 +432,7 @@ static void learn(unsigned port, const struct rte_mbuf *packet)
         if (previous == shared->killed && due > sent) {
                 lose(due - sent, &shared->unreachable);
         } else if (previous != shared->killed) {
-                place(previous, false);
+                place(previous, OTHER_CPUS);
                 STORE(shared->turn, me);
                 wake(previous);
         }
@@ -527,6 +526,7 @@ __attribute__((constructor)) static void map_shared_file(void)
                 _exit(2);
         }
         close(file);
+        last_cpu = sysconf(_SC_NPROCESSORS_ONLN) - 1;
 }
 
 int rte_eth_rx_queue_setup(uint16_t port, uint16_t queue, uint16_t descriptors, unsigned socket,
