@@ -12,13 +12,35 @@ use std::{fs, io};
 /// Returns the error of the system call, or of listing the threads.
 pub(crate) fn vacate(cpus: &[usize]) -> io::Result<bool> {
     let Some(others) = without(sched_getaffinity(None)?, cpus) else { return Ok(false) };
-    sched_setaffinity(None, &others)?;
+    confine(&others)?;
+    Ok(true)
+}
+
+/// Runs `start` while this thread may use every CPU, and then gives all threads this thread's previous affinity.
+///
+/// DPDK notes the NUMA node of the thread that starts it, and aborts if that node has no hugepages. It notes no node for
+/// a thread whose CPUs are on several.
+pub(super) fn on_all_nodes<T>(start: impl FnOnce() -> T) -> T {
+    let Ok(before) = sched_getaffinity(None) else { return start() };
+    let mut all = CpuSet::new();
+    (0..CpuSet::MAX_CPU).for_each(|cpu| all.set(cpu));
+    // If this fails, DPDK still starts wherever the thread's node has hugepages.
+    let _ = sched_setaffinity(None, &all);
+    let started = start();
+    if let Err(error) = confine(&before) {
+        tracing::warn!(%error, "cannot restore the CPU affinity of the daemon's threads");
+    }
+    started
+}
+
+fn confine(cpus: &CpuSet) -> io::Result<()> {
+    sched_setaffinity(None, cpus)?;
     for thread in fs::read_dir("/proc/self/task")?.flatten() {
         let id = thread.file_name().to_str().and_then(|id| Pid::from_raw(id.parse().ok()?));
         // The thread may have ended since it was listed.
-        let _ = sched_setaffinity(id, &others);
+        let _ = sched_setaffinity(id, cpus);
     }
-    Ok(true)
+    Ok(())
 }
 
 fn without(mut allowed: CpuSet, cpus: &[usize]) -> Option<CpuSet> {

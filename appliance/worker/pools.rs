@@ -1,9 +1,12 @@
 //! Starts DPDK with the memory that [`Demand`] allocates, creates the buffer pools, and logs every compromise.
 
+use super::affinity::on_all_nodes;
 use super::memory::{Allocation, Demand, Layout, Pages};
 use crate::{config, topology};
 use holdfast_crypto::Level;
-use holdfast_dpdk_wrap::{Device, DpdkError, Eal, EalConfig, Hugepages, Mempool, MempoolOptions};
+use holdfast_dpdk_wrap::{
+    Device, DpdkError, Eal, EalConfig, HugepageTurn, Hugepages, Mempool, MempoolOptions,
+};
 use std::path::Path;
 
 /// The name of the directory that DPDK creates in its run directory. It stays empty, so members on one host share it.
@@ -29,12 +32,14 @@ impl Pools {
         devices: Vec<Device>,
     ) -> Result<Self, DpdkError> {
         let root = Path::new("/");
-        let mut allocation = demand.allocate(root, |node| topology::free_mb(root, node));
+        let allocate = || demand.allocate(root, |node| topology::free_mb(root, node));
+        let turn = (allocate().pages != Pages::Small).then(HugepageTurn::wait);
+        let mut allocation = allocate();
         let has_nics = !demand.nics().is_empty();
         // CPUs with AVX-512 but without VAES, such as Skylake, lower their clock for 512-bit instructions. An operator who
         // chooses a narrower cipher probably wants to avoid those instructions too.
         let is_wide = dpdk.aead.is_none_or(|level| level == Level::Vaes512);
-        let eal = Eal::start(&EalConfig {
+        let config = EalConfig {
             hugepages: match allocation.pages {
                 Pages::Small => Hugepages::Off,
                 _ => Hugepages::Auto,
@@ -47,7 +52,9 @@ impl Pools {
             avx512: has_nics && is_wide && Level::Vaes512.is_available(),
             telemetry: dpdk.telemetry,
             ..EalConfig::new(devices, FILE_PREFIX)
-        })?;
+        };
+        let start = || Eal::start_in_turn(&config, turn);
+        let eal = if config.node_memory_mb.is_empty() { start() } else { on_all_nodes(start) }?;
         // Another process may have taken the hugepages since they were counted.
         if !eal.has_hugepages() {
             allocation.pages = Pages::Small;

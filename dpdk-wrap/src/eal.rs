@@ -143,6 +143,23 @@ pub struct Eal {
     has_hugepages: bool,
 }
 
+/// The right to count and take hugepages. Processes that start together would otherwise all count the same free pages,
+/// and DPDK fails when they are gone.
+#[derive(Debug)]
+pub struct HugepageTurn {
+    _lock: Option<fs::File>,
+}
+
+impl HugepageTurn {
+    /// Waits until no other process has its turn, for a limited time.
+    #[must_use]
+    pub fn wait() -> Self {
+        Self { _lock: wait_for_turn(Path::new(HUGEPAGES_LOCK)) }
+    }
+}
+
+const HUGEPAGES: &str = "/sys/kernel/mm/hugepages";
+
 static STARTED: AtomicBool = AtomicBool::new(false);
 
 impl Eal {
@@ -153,10 +170,21 @@ impl Eal {
     /// [`DpdkError::Refused`] when memory or a device is not to be had (DPDK writes the particulars
     /// to standard error). A process whose start failed cannot try again.
     pub fn start(config: &EalConfig) -> Result<Self, DpdkError> {
-        let wants_hugepages = || config.wants_hugepages(Path::new("/sys/kernel/mm/hugepages"));
-        // Processes that start together would all count the same free pages, and DPDK fails when they are gone.
-        let turn = wants_hugepages().then(|| wait_for_turn(Path::new(HUGEPAGES_LOCK)));
-        let with_hugepages = turn.is_some() && wants_hugepages();
+        Self::start_in_turn(
+            config,
+            config.wants_hugepages(Path::new(HUGEPAGES)).then(HugepageTurn::wait),
+        )
+    }
+
+    /// Starts the environment for a caller that sized its memory during its `turn`. Without one, it uses no hugepages.
+    ///
+    /// # Errors
+    /// The same as [`Self::start`].
+    pub fn start_in_turn(
+        config: &EalConfig,
+        turn: Option<HugepageTurn>,
+    ) -> Result<Self, DpdkError> {
+        let with_hugepages = turn.is_some() && config.wants_hugepages(Path::new(HUGEPAGES));
         let arguments = config.arguments(with_hugepages, &config.cpu_list());
         let arguments: Vec<CString> =
             arguments.iter().map(|text| c_string(text)).collect::<Result<_, _>>()?;
@@ -257,8 +285,11 @@ pub fn free_hugepages_mb(folder: &Path) -> u64 {
     let free_kb = entries.flatten().filter_map(|entry| {
         let name = entry.file_name();
         let size_kb = name.to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse::<u64>();
-        let free = fs::read_to_string(entry.path().join("free_hugepages")).ok()?;
-        size_kb.ok()?.checked_mul(free.trim().parse().ok()?)
+        let read =
+            |name| fs::read_to_string(entry.path().join(name)).ok()?.trim().parse::<u64>().ok();
+        // Pages that a process has mapped but not touched still count as free. A NUMA node has no such file.
+        let reserved = read("resv_hugepages").unwrap_or(0);
+        size_kb.ok()?.checked_mul(read("free_hugepages")?.saturating_sub(reserved))
     });
     free_kb.fold(0, u64::saturating_add) / 1024
 }
@@ -346,6 +377,18 @@ mod tests {
         drop(turn);
         assert!(wait_for_turn(&path).is_some());
         fs::remove_file(path).unwrap();
+    }
+
+    #[test]
+    fn hugepages_that_another_process_has_reserved_are_not_free() {
+        let folder = std::env::temp_dir().join(format!("holdfast-reserved-{}", std::process::id()));
+        let size = folder.join("hugepages-2048kB");
+        fs::create_dir_all(&size).unwrap();
+        fs::write(size.join("free_hugepages"), "500\n").unwrap();
+        assert_eq!(free_hugepages_mb(&folder), 1_000);
+        fs::write(size.join("resv_hugepages"), "400\n").unwrap();
+        assert_eq!(free_hugepages_mb(&folder), 200);
+        fs::remove_dir_all(folder).unwrap();
     }
 
     #[test]

@@ -35,7 +35,7 @@ mod queue;
 mod sockets;
 
 pub use device::Device;
-pub use eal::{Eal, EalConfig, Hugepages, RegisteredThread, free_hugepages_mb};
+pub use eal::{Eal, EalConfig, HugepageTurn, Hugepages, RegisteredThread, free_hugepages_mb};
 pub use error::{DpdkError, Errno};
 pub use mbuf::Mbuf;
 pub use mempool::{Mempool, MempoolOptions};

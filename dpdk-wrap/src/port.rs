@@ -17,6 +17,9 @@ use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+/// The vmxnet3 driver fills two receive rings for each queue. With larger ones, it could use up the pool.
+const VMXNET3_RX_DESCRIPTORS_MAX: u16 = 2_048;
+
 /// `ENOTSUP`: a driver has no such call.
 const NOT_SUPPORTED: c_int = -95;
 
@@ -390,6 +393,9 @@ impl OpenDevice {
             // The driver refuses other counts, and its limits do not say so. The pool was sized for the count that
             // was asked for, so the count is rounded down.
             [rx, tx] = [rx, tx].map(|count| 1 << count.max(1).ilog2());
+        }
+        if self.has_driver(c"net_vmxnet3") {
+            rx = rx.min(VMXNET3_RX_DESCRIPTORS_MAX);
         }
         // A device on no particular NUMA node says -1, which means any.
         // SAFETY: an open port.
