@@ -164,9 +164,9 @@ impl<'a> Demand<'a> {
     /// Returns the packet rates that `held` buffers cover: of a tunnel that starts from idle, and of a worker during a
     /// switchover.
     pub(crate) fn covered_pps(&self, held: usize) -> [u64; 2] {
-        let (held, [idle_ms, switchover_ms]) =
-            (held.max(HELD_PACKETS_MIN) as u64, self.holding_times_ms());
-        [held / 2 * 1_000 / idle_ms, (held - held / 5) * 1_000 / switchover_ms]
+        let [idle_ms, switchover_ms] = self.holding_times_ms();
+        let half = held.max(HELD_PACKETS_MIN) / 2;
+        [half as u64 * 1_000 / idle_ms, (held - held / 5).max(half) as u64 * 1_000 / switchover_ms]
     }
 
     /// Returns how long packets are held when a tunnel starts from idle, and during a switchover.

@@ -203,7 +203,7 @@ impl<P: Port> Worker<P> {
                 reassembly: Reassembly::new(),
                 handoff: parts.handoff,
                 load: Load::default(),
-                handover: Handover::new(holding_budget),
+                handover: Handover::new(holding_budget, parts.limits.held),
                 aead: parts.aead,
                 spi_mask,
                 unknown_spi: Pace::default(),
@@ -258,11 +258,12 @@ impl<P: Port> Worker<P> {
         nodes.take_stance(&mut context);
         nodes.give_up_reassembly(&context);
         nodes.give_up_fragments(&context);
-        packets += nodes.receive(&context, Side::Outside);
-        packets += nodes.receive(&context, Side::Inside);
+        let outside = nodes.receive(&context, Side::Outside);
+        let inside = nodes.receive(&context, Side::Inside);
+        packets += outside + inside;
         if nodes.backlog.is_draining() {
-            packets += nodes.receive_behind_backlog(&context, Side::Outside);
-            packets += nodes.receive_behind_backlog(&context, Side::Inside);
+            packets += nodes.receive_behind_backlog(&context, Side::Outside, outside);
+            packets += nodes.receive_behind_backlog(&context, Side::Inside, inside);
         }
         packets += nodes.receive_local(&context);
         if !nodes.handoff.is_empty() {

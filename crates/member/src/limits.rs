@@ -125,6 +125,12 @@ pub const GRANT_DEMAND_MS: u64 = 250;
 /// The rate that a worker reported for an SA counts as current for this long. A busy SA reports with every request.
 pub const GRANT_RATE_VALID_MS: u64 = 200;
 
+/// Before a switchover, the rate of a busy SA is averaged over one to two times this period.
+pub const GRANT_AVERAGE_MS: u64 = 100;
+
+/// A horizon moves further by the traffic of the time that commits take beyond this one.
+pub const GRANT_COMMIT_ORDINARY_MS: u64 = 4;
+
 /// A grant that was asked for is asked for again after this long, should it have been lost.
 pub const GRANT_RETRY_MS: u64 = 100;
 

@@ -9,6 +9,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod activity;
+mod busy;
 pub(crate) mod carrying;
 pub(crate) mod grants;
 pub(crate) mod hearing;
@@ -27,8 +28,9 @@ use crate::event::MemberEvent;
 use crate::member::Member;
 use crate::sas::accounts::Accounts;
 use crate::sas::activity::Activity;
+use crate::sas::busy::Report;
 use crate::sas::carrying::Carrying;
-use crate::sas::grants::{Grants, Traffic};
+use crate::sas::grants::Grants;
 use crate::sas::hearing::Hearing;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Census, Continuity, Renewals};
@@ -183,7 +185,8 @@ impl Member {
     /// Outbound numbers were granted: the owner's worker may use them.
     pub(crate) fn on_granted(&mut self, now: Nanos, ours: bool, spi: Spi, range: SequenceRange) {
         self.sas.grants.answered(spi, Direction::Outbound);
-        if ours && !self.sas.grants.gives_up(now, spi, range.len()) {
+        let reserve = || self.replica.state().child(spi).map_or(0, |child| child.outbound_reserve);
+        if ours && !self.sas.grants.gives_up(now, spi, range.len(), reserve) {
             let worker = spi.worker(self.config.spi_mask());
             self.command(worker, WorkerCommand::Grant { id: spi, range });
         }
@@ -192,7 +195,7 @@ impl Member {
     /// Higher inbound numbers may be accepted.
     pub(crate) fn on_horizon_moved(&mut self, now: Nanos, ours: bool, spi: Spi, horizon: u64) {
         self.sas.activity.note(now, spi);
-        self.sas.grants.horizon_moved(spi, horizon);
+        self.sas.grants.horizon_moved(now, spi, horizon);
         if ours {
             let worker = spi.worker(self.config.spi_mask());
             self.command(worker, WorkerCommand::Horizon { spi, horizon });
@@ -288,8 +291,9 @@ impl Member {
             Some(_) => 0,
         };
         let packets = life.grant(&carried, base, wanted);
-        let traffic = Traffic { at: now, right_edge, rate_pps };
-        self.sas.grants.note_traffic(spi, step.is_busy().then_some(traffic));
+        let allowed = base.saturating_add(life.grant(&carried, base, u32::MAX).into());
+        let report = Report { at: now, right_edge, rate_pps, allowed };
+        self.sas.grants.busy.note(spi, step.is_busy().then_some(report));
         self.mind_volume(now, spi, life.wear(&carried, spi));
         if let Some(item) = self.grant_item((spi, Direction::Inbound), (life, carried), packets) {
             let horizon = numbers::extend_horizon(base, packets.into(), esn, step.level);
@@ -300,9 +304,11 @@ impl Member {
         }
     }
 
-    /// Returns the time of traffic by which a horizon moves. No successor is elected in less time.
+    /// Returns the time of traffic by which a horizon moves. No successor is elected in less time. Slow commits
+    /// use up a part of each step before it arrives, so their delay is added.
     fn horizon_ahead_ms(&self) -> u64 {
-        self.config.timing.promise_ns() / 1_000_000
+        let promise_ms = self.config.timing.promise_ns() / 1_000_000;
+        promise_ms + self.sas.grants.commit_delay_ms().min(promise_ms)
     }
 
     /// Returns the grants that the horizons of busy SAs lack to last for `ms`.
@@ -317,7 +323,7 @@ impl Member {
                 bytes: 0,
             })
         };
-        self.sas.grants.forecast(now, ms).filter_map(shortfall).collect()
+        self.sas.grants.busy.forecast(now, ms).filter_map(shortfall).collect()
     }
 
     pub(crate) fn on_child_installed(&mut self, now: Nanos, ours: bool, spi: Spi) {

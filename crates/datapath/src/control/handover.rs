@@ -87,10 +87,10 @@ pub(crate) struct Handover<B> {
 }
 
 impl<B> Handover<B> {
-    pub(crate) fn new(budget: usize) -> Self {
+    pub(crate) fn new(budget: usize, buffers: usize) -> Self {
         Self {
             stance: Stance::Serving,
-            kept: Kept::new(budget),
+            kept: Kept::new(budget, buffers),
             treating: false,
             missing_left: 0,
             reporting: None,
@@ -240,8 +240,11 @@ impl<P: Port> Nodes<P> {
             {
                 break;
             }
-            let Some((side, mut burst)) = self.handover.kept.next_burst() else { break };
-            self.dispatch(context, side, &mut burst, Origin::Port);
+            for (side, burst) in &mut self.handover.kept.next_bursts() {
+                if !burst.is_empty() {
+                    self.dispatch(context, *side, burst, Origin::Port);
+                }
+            }
         }
         self.handover.treating =
             self.handover.kept.has_arrived() && !self.handover.kept.is_stalled();
@@ -249,8 +252,9 @@ impl<P: Port> Nodes<P> {
 
     fn treat_kept(&mut self, mut treat: impl FnMut(&mut Self, Side, P::Buf)) {
         for _ in 0..RELEASED_BURSTS_PER_POLL {
-            let Some((side, burst)) = self.handover.kept.next_burst() else { break };
-            burst.into_iter().for_each(|buf| treat(self, side, buf));
+            for (side, burst) in self.handover.kept.next_bursts() {
+                burst.into_iter().for_each(|buf| treat(self, side, buf));
+            }
         }
         self.handover.treating = self.handover.kept.has_arrived();
     }

@@ -313,7 +313,15 @@ impl<P: Port> Nodes<P> {
         mut burst: ArrayVec<Arriving<P::Buf>, BURST>,
     ) {
         let mut onward = OnwardBurst::new();
-        self.accept::<AeadShape, true>(context, places, &mut burst, &mut onward);
+        if places
+            .keys()
+            .filter_map(|place| self.sad.inbound(place?))
+            .all(|inbound| inbound.sa.is_usual())
+        {
+            self.accept::<AeadShape, false>(context, places, &mut burst, &mut onward);
+        } else {
+            self.accept::<AeadShape, true>(context, places, &mut burst, &mut onward);
+        }
         self.distribute_burst(context, &mut onward);
     }
 }

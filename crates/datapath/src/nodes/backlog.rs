@@ -4,6 +4,9 @@
 //! receive ring would overflow while the worker is busy with it. So the release pauses while a port refuses frames, and
 //! the worker empties its receive rings between two portions. New packets queue up behind the backlog, which therefore
 //! shrinks by whatever capacity the worker has to spare.
+//!
+//! A packet that waited costs more than one that did not, because it has left the caches. A worker that could carry the
+//! traffic may therefore fail to catch up. The backlog then takes precedence, so that packets are lost only once.
 
 use crate::control::counters::Metric;
 use crate::control::lease::LeaseState;
@@ -21,6 +24,10 @@ const TRANSMIT_PATIENCE_MS: u64 = 50;
 /// because a standing queue would only add delay.
 const CATCH_UP_MS: u64 = 2_000;
 
+/// A backlog that grows by this many packets during its release is not going to shrink. The number is several receive
+/// rings, because a worker that was descheduled takes in a whole ring at once.
+const GROWTH_PACKETS_MAX: usize = 1 << 14;
+
 /// The further bursts that a poll receives from a port during a release. Even at 32 frames each, they exceed what the
 /// poll releases.
 const FURTHER_BURSTS_MAX: usize = 8;
@@ -32,6 +39,10 @@ pub(crate) struct Backlog {
     since: Option<Nanos>,
     /// When the ports had last accepted all frames.
     sent_at: Nanos,
+    /// The fewest packets that have waited during this release.
+    shortest: usize,
+    /// The backlog grew by [`GROWTH_PACKETS_MAX`] and has not been worked off since.
+    is_outrun: bool,
 }
 
 impl Backlog {
@@ -55,7 +66,12 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn plan_retries(&mut self, context: &Context<'_>) {
         let has_rest = self.io.is_retrying() && self.io.has_unsent();
         let is_busy = context.lease == LeaseState::Valid && (self.has_backlog() || has_rest);
-        let Self { backlog, io, handover, .. } = self;
+        let Self { backlog, io, handover, ahead, .. } = self;
+        let waiting = ahead.len() + handover.kept.len();
+        let restarts = backlog.since.is_none() || handover.kept.is_stalled();
+        backlog.shortest = if restarts { waiting } else { backlog.shortest.min(waiting) };
+        backlog.is_outrun =
+            waiting - backlog.shortest > GROWTH_PACKETS_MAX || backlog.is_outrun && waiting > BURST;
         if backlog.since.is_none() {
             backlog.sent_at = context.now;
         }
@@ -78,19 +94,28 @@ impl<P: Port> Nodes<P> {
         is_sent
     }
 
-    /// Empties the receive rings while a backlog is being released, and returns the number of frames.
+    /// Empties a receive ring while a backlog is being released, and returns the number of frames. `received` is the
+    /// length of the port's previous burst.
     #[inline(never)]
-    pub(crate) fn receive_behind_backlog(&mut self, context: &Context<'_>, side: Side) -> usize {
-        if !self.has_backlog() || !self.backlog.is_catching_up(context.now) {
+    pub(crate) fn receive_behind_backlog(
+        &mut self,
+        context: &Context<'_>,
+        side: Side,
+        mut received: usize,
+    ) -> usize {
+        if !self.has_backlog()
+            || self.backlog.is_outrun
+            || !self.backlog.is_catching_up(context.now)
+        {
             return 0;
         }
         let mut packets = 0;
         for _ in 0..FURTHER_BURSTS_MAX {
-            let received = self.receive(context, side);
-            packets += received;
             if received < LONG_BURST {
                 break;
             }
+            received = self.receive(context, side);
+            packets += received;
         }
         packets
     }

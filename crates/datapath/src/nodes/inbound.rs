@@ -432,7 +432,8 @@ impl<P: Port> Nodes<P> {
         let Parts { sad, connections: Connections { flows, .. }, events, .. } = K::parts(self);
         let Some(inbound) = sad.inbound_mut(place) else { return 0 };
         let (mut count, mut allowed) = (0, None);
-        let before = inbound.sa.right_edge();
+        // Packets that waited for their horizon have counted towards the rate already.
+        let before = inbound.sa.highest_authenticated();
         // One alone may always be accepted.
         let until = match packets.len() {
             0..=1 => packets.len(),

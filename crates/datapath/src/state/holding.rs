@@ -24,6 +24,10 @@ pub const HELD_PACKETS_MAX: usize = 1 << 22;
 /// The packets at the front of a reordered queue that are searched for ready ones. It bounds the work of a poll.
 const SEARCHED_PACKETS_MAX: usize = 1 << 14;
 
+/// The searches for one horizon that may find less than an eighth of the packets ready. Without this limit, a peer could
+/// order its packets so that each costs a whole search.
+const POOR_SEARCHES_MAX: u8 = 3;
+
 /// The number of counters of held packets. Peers whose addresses hash to the same counter have one share together.
 const SHARES: usize = 4_096;
 
@@ -97,6 +101,8 @@ struct Queue {
     len: usize,
     /// A packet arrived after one with a higher number.
     is_reordered: bool,
+    /// See [`POOR_SEARCHES_MAX`].
+    poor_searches: u8,
     share: usize,
     /// The committed horizon, while the SA is in [`Queues::raised`].
     raised_to: Option<u64>,
@@ -208,23 +214,29 @@ impl<T> Queues<T> {
     /// Moves the ready packets of a [reordered](Self::note_reordered) queue in front of the others, and returns whether
     /// there are any. Both groups keep their order.
     pub(crate) fn move_to_front(&mut self, spi: Spi, is_ready: impl Fn(&T) -> bool) -> bool {
-        let Some(queue) = self.queues.get_mut(spi).filter(|queue| queue.is_reordered) else {
+        let Some(queue) = self
+            .queues
+            .get_mut(spi)
+            .filter(|queue| queue.is_reordered && queue.poor_searches < POOR_SEARCHES_MAX)
+        else {
             return false;
         };
-        let (mut ready, mut rest) = (None, None);
+        let (mut ready, mut rest, mut found) = (None, None, 0);
         let mut next = queue.ends.map(|(first, _)| first);
         for _ in 0..SEARCHED_PACKETS_MAX {
             let Some((at, slot)) = next.and_then(|at| Some((at, self.slots.get_mut(at)?))) else {
                 break;
             };
             next = slot.next.take();
-            let list =
-                if slot.packet.as_ref().is_some_and(&is_ready) { &mut ready } else { &mut rest };
+            let is_found = slot.packet.as_ref().is_some_and(&is_ready);
+            found += usize::from(is_found);
+            let list = if is_found { &mut ready } else { &mut rest };
             *list = join(&mut self.slots, *list, Some((at, at)));
         }
         let unsearched = next.zip(queue.ends.map(|(_, last)| last));
         rest = join(&mut self.slots, rest, unsearched);
         queue.ends = join(&mut self.slots, ready, rest);
+        queue.poor_searches += u8::from(found < queue.len.min(SEARCHED_PACKETS_MAX) / 8);
         ready.is_some()
     }
 
@@ -298,6 +310,7 @@ impl<T> Queues<T> {
             self.raised.push_back(spi);
         }
         queue.raised_to = queue.raised_to.max(Some(horizon));
+        queue.poor_searches = 0;
         true
     }
 
@@ -397,6 +410,20 @@ mod tests {
         queues.note_reordered(spi(256));
         assert!(queues.move_to_front(spi(256), |packet| [1, len - 1].contains(packet)));
         assert!(queues.packets(spi(256)).copied().eq([1, 0].into_iter().chain(2..len)));
+    }
+
+    #[test]
+    fn a_queue_with_few_ready_packets_is_searched_only_a_few_times_per_horizon() {
+        let mut queues = Queues::new(BUDGET, 1, 0);
+        fill(&mut queues, spi(256), 1);
+        queues.note_reordered(spi(256));
+        let searches = |queues: &mut Queues<usize>, ready_from| {
+            queues.raise(spi(256), 1);
+            (0..10)
+                .take_while(|_| queues.move_to_front(spi(256), |packet| *packet >= ready_from))
+                .count()
+        };
+        assert_eq!([31, 31, 1].map(|ready_from| searches(&mut queues, ready_from)), [3, 3, 10]);
     }
 
     #[test]

@@ -28,6 +28,10 @@ use std::net::IpAddr;
 /// out not to exist, so this limit does not grow with the budget of holding buffers.
 const AWAITING_FRAMES_MAX: usize = 4_096;
 
+/// After so many frames for SAs that do not exist, a switchover stops waiting for room in that list. Anyone can send such
+/// frames, and they must not hold up the SAs that are loaded.
+const STRAYS_MAX: usize = 64;
+
 /// SAs of which is remembered that they were asked for; two in one place are asked for again.
 const ASKED_SLOTS: usize = 256;
 
@@ -86,15 +90,20 @@ pub(crate) struct Kept<B> {
     pub(crate) is_planned: bool,
     /// The holding buffers that a switchover leaves to packets that wait for a horizon.
     spared: usize,
+    /// The frames since the last [`Self::ask_anew`] that waited for an SA that does not exist.
+    strays: usize,
 }
 
 impl<B> Kept<B> {
-    /// Allocates room for the share that these frames can get of `budget` holding buffers.
-    pub(crate) fn new(budget: usize) -> Self {
+    /// Allocates room for the share that these frames can get of `budget` holding buffers. The budget may exceed the
+    /// `buffers` that exist, because no user gets more than half of a small one.
+    pub(crate) fn new(budget: usize, buffers: usize) -> Self {
+        let most = (buffers - buffers / 5).max(budget.div_ceil(2));
         Self {
-            arrived: VecDeque::with_capacity(budget - budget / 5),
+            arrived: VecDeque::with_capacity(most),
             is_planned: false,
-            spared: budget / 5,
+            spared: budget - most,
+            strays: 0,
             waiting: VecDeque::with_capacity(AWAITING_FRAMES_MAX.min(budget)),
             installed: false,
             unasked: false,
@@ -142,12 +151,15 @@ impl<B> Kept<B> {
     /// Returns whether all frames must wait until more SAs are loaded, because further ones might find no room among
     /// those that wait for an SA. After a failover, the SAs that are loaded take precedence instead.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.is_planned && self.waiting.len() * frame_packets() >= AWAITING_FRAMES_MAX / 2
+        self.is_planned
+            && self.strays < STRAYS_MAX
+            && self.waiting.len() * frame_packets() >= AWAITING_FRAMES_MAX / 2
     }
 
     /// Forgets what was asked for.
     pub(crate) fn ask_anew(&mut self) {
         self.asked = [None; ASKED_SLOTS];
+        self.strays = 0;
     }
 
     /// Keeps a frame without a look; to be asked first whether there is [room](Self::is_full).
@@ -238,6 +250,7 @@ impl<B> Kept<B> {
         self.waiting.retain(|waiting| {
             let keeps = waiting.missing.id() != id;
             if !keeps {
+                self.strays = self.strays.saturating_add(1);
                 give_up(waiting.missing);
             }
             keeps
@@ -269,22 +282,21 @@ impl<B> Kept<B> {
         self.arrived.front().map(|frame| frame.since)
     }
 
-    /// The next frames of one side that arrived.
-    pub(crate) fn next_burst(&mut self) -> Option<(Side, ArrayVec<B, BURST>)>
+    /// Takes the next [`BURST`] frames that arrived, and returns those of each side in their order.
+    pub(crate) fn next_bursts(&mut self) -> [(Side, ArrayVec<B, BURST>); 2]
     where
         B: PacketBuf,
     {
-        let side = self.arrived.front()?.side;
-        let mut burst = ArrayVec::new();
-        while !burst.is_full() && self.arrived.front().is_some_and(|next| next.side == side) {
-            burst.extend(self.arrived.pop_front().map(|frame| frame.buf));
+        let (mut outside, mut inside) = (ArrayVec::new(), ArrayVec::new());
+        for Frame { side, buf, .. } in self.arrived.drain(..self.arrived.len().min(BURST)) {
+            if side == Side::Outside { outside.push(buf) } else { inside.push(buf) }
         }
         // The frames have left the caches. A buffer's metadata says where its frame lies, so it is fetched a burst earlier.
         let mut bufs = self.arrived.iter().map(|frame| &frame.buf);
         let headers = bufs.by_ref().take(BURST).filter_map(|buf| buf.bytes().first());
         headers.for_each(|first| prefetch_near(first, 2));
         bufs.take(BURST).for_each(PacketBuf::approach);
-        Some((side, burst))
+        [(Side::Outside, outside), (Side::Inside, inside)]
     }
 }
 

@@ -93,6 +93,71 @@ fn a_switchover_keeps_more_frames_than_can_wait_for_their_sa() {
 }
 
 #[test]
+fn frames_of_alternating_directions_are_released_as_fast_as_those_of_one() {
+    let mut bench = Bench::new();
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    for port in 0..200 {
+        let sealed = bench.peer.seal(&request(port));
+        bench.receive(Side::Outside, &sealed);
+        deliver(&mut bench, port..port + 1);
+        bench.poll();
+    }
+    bench.command(WorkerCommand::Serve);
+    bench.poll();
+    assert_eq!([Metric::Opened, Metric::Sealed].map(|it| bench.metric(it)), [128; 2]);
+}
+
+#[test]
+fn a_switchover_keeps_no_more_frames_than_a_small_pool_has_buffers() {
+    let mut bench = Bench::with_holding_buffers(1_024);
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    deliver(&mut bench, 0..1_030);
+    while bench.poll().packets > 0 {}
+    assert_eq!((bench.metric(Metric::Held), bench.dropped(DropReason::HoldFull)), (1_024, 6));
+}
+
+#[test]
+fn frames_for_sas_that_do_not_exist_do_not_stall_a_switchover() {
+    let mut bench = Bench::with_holding_buffers(16_384);
+    bench.install(&parameters(0, Encapsulation::Esp));
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    bench.command(WorkerCommand::Fill { keep_ms: 1_000 });
+    let strays = [1, 2].map(|n| parameters(n, Encapsulation::Esp));
+    for (stray, bursts) in strays.iter().zip([2, 60]) {
+        let burst = vec![Peer::new(stray).seal(&request(1)); 50];
+        (0..bursts).for_each(|_| assert!(bench.inbound(&burst).is_empty()));
+    }
+    assert!(bench.outbound(&[reply(0)]).is_empty(), "the SAs might exist");
+    bench.command(WorkerCommand::NoSuchSa(strays[0].inbound_spi));
+    for _ in 0..5 {
+        bench.poll();
+    }
+    assert_eq!(bench.sent(Side::Outside).len(), 1);
+}
+
+#[test]
+fn a_backlog_that_keeps_growing_takes_precedence_until_it_is_gone() {
+    let mut bench = Bench::with_holding_buffers(32_768);
+    bench.install(&parameters(0, Encapsulation::Esp));
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    deliver(&mut bench, 0..300);
+    while bench.poll().packets > 0 {}
+    bench.command(WorkerCommand::Serve);
+    let frame = from_target(&reply(1));
+    let mut received_by_poll = || {
+        let before = bench.metric(Metric::Held);
+        while bench.worker.port(Side::Inside).waiting() < 10 * BURST {
+            bench.receive(Side::Inside, &frame);
+        }
+        bench.poll();
+        bench.sent(Side::Outside);
+        bench.metric(Metric::Held) - before
+    };
+    let polls: Vec<_> = (0..60).map(|_| received_by_poll()).collect();
+    assert_eq!(polls, [[576; 52].as_slice(), &[64; 8]].concat());
+}
+
+#[test]
 fn a_packet_for_the_member_itself_does_not_wait_behind_kept_frames() {
     let own = Ipv4Addr::new(192, 0, 2, 201);
     let mut bench = new_owner();

@@ -7,32 +7,13 @@
 //! ```
 
 use crate::limits;
+use crate::sas::busy::BusySas;
 use crate::sas::steps::{Demand, OUTBOUND_PACKETS_MIN, narrow};
 use holdfast_cluster::{Direction, GrantItem, Mutation, limits::GRANTS_MAX, mutated};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-
-/// The latest report of a worker on the inbound traffic of a busy SA.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Traffic {
-    pub(crate) at: Nanos,
-    /// The highest number that had authenticated.
-    pub(crate) right_edge: u64,
-    pub(crate) rate_pps: u64,
-}
-
-impl Traffic {
-    fn is_current(&self, now: Nanos) -> bool {
-        now.ms_since(self.at) < limits::GRANT_RATE_VALID_MS
-    }
-
-    /// Returns the number that the peer reaches by `time` if it keeps its rate.
-    fn number_at(&self, time: Nanos) -> u64 {
-        self.right_edge.saturating_add(self.rate_pps.saturating_mul(time.ms_since(self.at)) / 1_000)
-    }
-}
 
 /// A request that waits for the next batch.
 #[derive(Debug, Clone, Copy)]
@@ -57,8 +38,10 @@ pub(crate) struct Grants {
     asked: BTreeMap<(Spi, Direction), Asked>,
     /// Outbound numbers yet to be given up.
     giving_up: BTreeMap<Spi, u64>,
-    busy: BTreeMap<Spi, Traffic>,
+    pub(crate) busy: BusySas,
     pub(crate) demand: Demand,
+    /// A moving average of the time from proposing a horizon until it is committed.
+    commit_us: u64,
     flush_at: Nanos,
     /// The earliest time for a batch with an urgent request.
     urgent_at: Nanos,
@@ -108,25 +91,6 @@ impl Grants {
         }
     }
 
-    /// Notes the traffic of a busy SA, or that the SA is not busy.
-    pub(crate) fn note_traffic(&mut self, spi: Spi, traffic: Option<Traffic>) {
-        match traffic {
-            Some(traffic) => self.busy.insert(spi, traffic),
-            None => self.busy.remove(&spi),
-        };
-    }
-
-    /// Returns the inbound rate of an SA that is busy now.
-    pub(crate) fn current_rate(&self, now: Nanos, spi: Spi) -> Option<u64> {
-        self.busy.get(&spi).filter(|traffic| traffic.is_current(now)).map(|it| it.rate_pps)
-    }
-
-    /// Returns the numbers that the peers of at most [`GRANTS_MAX`] busy SAs will have reached in `ms`.
-    pub(crate) fn forecast(&self, now: Nanos, ms: u64) -> impl Iterator<Item = (Spi, u64)> {
-        let busy = self.busy.iter().filter(move |(_, traffic)| traffic.is_current(now));
-        busy.map(move |(spi, traffic)| (*spi, traffic.number_at(now.plus_ms(ms)))).take(GRANTS_MAX)
-    }
-
     /// So many outbound numbers are to be given up, in addition to those at the worker.
     pub(crate) fn count_on(&mut self, now: Nanos, spi: Spi, packets: u64) {
         let left = self.giving_up.entry(spi).or_insert(0);
@@ -136,14 +100,20 @@ impl Grants {
     }
 
     /// Numbers were granted: whether they are to be given up. The worker gives up what it has when it
-    /// gets numbers behind a gap.
-    pub(crate) fn gives_up(&mut self, now: Nanos, spi: Spi, packets: u64) -> bool {
+    /// gets numbers behind a gap, so the last request also replaces the SA's `reserve`.
+    pub(crate) fn gives_up(
+        &mut self,
+        now: Nanos,
+        spi: Spi,
+        packets: u64,
+        reserve: impl FnOnce() -> u32,
+    ) -> bool {
         let Some(left) = self.giving_up.remove(&spi) else { return false };
         let left = left.saturating_sub(packets);
         if left > 0 {
             self.giving_up.insert(spi, left);
         }
-        let next = left.max(OUTBOUND_PACKETS_MIN);
+        let next = left.max(OUTBOUND_PACKETS_MIN) + if left == 0 { reserve().into() } else { 0 };
         self.want(now, spi, Direction::Outbound, narrow(next));
         true
     }
@@ -186,12 +156,18 @@ impl Grants {
     }
 
     /// Notes a committed horizon. It answers the SA's requests unless a higher one is still in the log.
-    pub(crate) fn horizon_moved(&mut self, spi: Spi, horizon: u64) {
+    pub(crate) fn horizon_moved(&mut self, now: Nanos, spi: Spi, horizon: u64) {
         if let Entry::Occupied(asked) = self.asked.entry((spi, Direction::Inbound))
             && asked.get().horizon.is_none_or(|planned| planned <= horizon)
         {
-            asked.remove();
+            let took_us = now.since(asked.remove().at) / 1_000;
+            self.commit_us = (3 * self.commit_us + took_us) / 4;
         }
+    }
+
+    /// Returns the time by which commits take longer than ordinary ones.
+    pub(crate) fn commit_delay_ms(&self) -> u64 {
+        (self.commit_us / 1_000).saturating_sub(limits::GRANT_COMMIT_ORDINARY_MS)
     }
 
     /// The answer to what was asked for, whatever it was.
@@ -202,7 +178,7 @@ impl Grants {
     /// The SA is gone.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.giving_up.remove(&spi);
-        self.busy.remove(&spi);
+        self.busy.note(spi, None);
         for direction in [Direction::Inbound, Direction::Outbound] {
             self.wanted.remove(&(spi, direction));
             self.asked.remove(&(spi, direction));
@@ -216,20 +192,6 @@ mod tests {
 
     fn spi(value: u32) -> Spi {
         Spi::new(value).unwrap()
-    }
-
-    #[test]
-    fn only_sas_that_are_busy_now_have_a_forecast() {
-        let mut grants = Grants::default();
-        let traffic =
-            |ms| Some(Traffic { at: Nanos::from_ms(ms), right_edge: 500, rate_pps: 8_000 });
-        grants.note_traffic(spi(256), traffic(990));
-        grants.note_traffic(spi(257), traffic(100));
-        grants.note_traffic(spi(258), traffic(990));
-        grants.note_traffic(spi(258), None);
-        let now = Nanos::from_ms(1_000);
-        assert_eq!(grants.forecast(now, 90).collect::<Vec<_>>(), [(spi(256), 1_300)]);
-        assert_eq!([256, 257].map(|it| grants.current_rate(now, spi(it))), [Some(8_000), None]);
     }
 
     #[test]
@@ -263,11 +225,11 @@ mod tests {
         };
         grants.count_on(Nanos::ZERO, spi(256), 100_000);
         assert_eq!(asks(&mut grants, 10), 100_000, "cut to one grant's bound when applied");
-        assert!(grants.gives_up(Nanos::from_ms(10), spi(256), 65_536));
+        assert!(grants.gives_up(Nanos::from_ms(10), spi(256), 65_536, || 5_000));
         assert_eq!(asks(&mut grants, 20), 34_464);
-        assert!(grants.gives_up(Nanos::from_ms(20), spi(256), 34_464));
-        assert_eq!(asks(&mut grants, 30), 1_024, "numbers behind the gap, to send with");
-        assert!(!grants.gives_up(Nanos::from_ms(30), spi(256), 1_024));
+        assert!(grants.gives_up(Nanos::from_ms(20), spi(256), 34_464, || 5_000));
+        assert_eq!(asks(&mut grants, 30), 6_024, "numbers behind the gap, to send with");
+        assert!(!grants.gives_up(Nanos::from_ms(30), spi(256), 6_024, || 5_000));
     }
 
     #[test]

@@ -55,7 +55,7 @@ impl Member {
         }
         let life = self.volume(&parameters.connection);
         let predecessor = replaces.or_else(|| self.rekeyed_by_us(ike, parameters));
-        let rate_pps = predecessor.and_then(|old| self.sas.grants.current_rate(now, old));
+        let rate_pps = predecessor.and_then(|old| self.sas.grants.busy.rate_pps(now, old));
         let inbound = rate_pps.map_or(0, |rate_pps| {
             // In a steady flow the horizon lies up to two steps ahead, so a failover finds no larger zone here.
             let step = Step { rate_pps, doublings: 0, level: self.level() };

@@ -5,7 +5,8 @@
 //! With the rate `r` that the worker has measured, a grant moves the horizon one *step* of `r * T` numbers above the
 //! highest number that authenticated or above the previous horizon, whichever is higher. `T` is the time for which a
 //! follower that heard the leader elects no other (25 ms in the `default` profile), and so the shortest outage. The
-//! worker requests a grant when half of the way is gone. A step has at least 64 numbers.
+//! worker requests a grant when half of the way is gone. A step has at least 64 numbers. With slow commits it also has
+//! the numbers that the peer uses up during a commit, so the horizon ends up as far ahead as with fast ones.
 //!
 //! A steady peer above 2560 packets a second therefore passes the ambiguous zone (at most two steps) at about the end of
 //! the outage. A slower peer needs 64 to 128 packets, which is up to 13 seconds at 10 a second. That is why an SA whose
