@@ -71,7 +71,11 @@ struct frame {
 
 static struct shared {
         /* The harness writes these. A trial runs while `trial` is not 0. With a `pps` of 0, every poll gets a full burst. */
-        uint64_t trial, packets, pps, ingress, is_bare, killed, nap_ns, sync_ns, tunnels, stride;
+        uint64_t trial, packets, pps, ingress, is_bare, killed, nap_ns, sync_ns;
+        /* There are templates for `tunnels` tunnels, `stride` bytes apart, and the first `active` of them carry traffic. */
+        uint64_t tunnels, stride, active;
+        /* The receive ring does not fill during this time, in which a worker that has changed its CPU warms the caches. */
+        uint64_t warm_up_ns;
         /* The harness clears these before each trial. */
         AT(256) uint64_t sent;
         uint64_t received, missed, unreachable, misnumbered, longest_gap_ns, stalls, stalled_ns, longest_poll_ns;
@@ -81,7 +85,7 @@ static struct shared {
         /* These outlast trials. */
         AT(512) uint64_t buffers;
         uint64_t mapped[BARE_WORKER + 1], announced[2];
-        struct { pid_t thread; bool has_cpu; } workers[BARE_WORKER + 1];
+        pid_t threads[BARE_WORKER + 1];
         AT(4096) struct { uint32_t offset, length; } pattern[SIZE_PATTERN];
         AT(8192) uint32_t timeline[TIMELINE_MS];
         AT(1 << 18) struct frame sample[SAMPLES];
@@ -93,6 +97,7 @@ static struct shared {
 } *shared;
 
 static unsigned me;
+static int last_cpu;
 static struct rte_mempool *pool;
 static eth_rx_burst_t port_receive[2];
 static eth_tx_burst_t port_send[2];
@@ -126,20 +131,19 @@ static void raise_to(uint64_t *most, uint64_t value)
                 *most = value;
 }
 
-/* Scheduling. The worker that carries traffic has the last CPU, and all other threads share the rest. */
+/* Scheduling. The worker that carries traffic has the last CPU, and all other threads share the rest. Between trials,
+ * workers may use any CPU, because three real-time controllers could starve them on a single one. */
 
-static void place(unsigned member, bool has_cpu)
+enum cpus { LAST_CPU = 1, OTHER_CPUS = 2 };
+
+static void place(unsigned member, enum cpus allowed)
 {
-        if (shared->workers[member].has_cpu == has_cpu)
-                return;
-        shared->workers[member].has_cpu = has_cpu;
-        int last = sysconf(_SC_NPROCESSORS_ONLN) - 1;
         cpu_set_t cpus;
         CPU_ZERO(&cpus);
-        for (int cpu = 0; cpu <= last; cpu++)
-                if ((cpu == last) == has_cpu)
+        for (int cpu = 0; cpu <= last_cpu; cpu++)
+                if (allowed & (cpu == last_cpu ? LAST_CPU : OTHER_CPUS))
                         CPU_SET(cpu, &cpus);
-        sched_setaffinity(shared->workers[member].thread, sizeof cpus, &cpus);
+        sched_setaffinity(shared->threads[member], sizeof cpus, &cpus);
 }
 
 static void sleep_while_turn_is(uint32_t turn, uint64_t until_ns)
@@ -164,6 +168,7 @@ static void nap(void)
                         ADD(((uint8_t *)shared)[at + 4095], 0);
                 shared->mapped[me] = mapped + PREFAULT_BYTES;
         }
+        place(me, LOAD(shared->trial) ? OTHER_CPUS : OTHER_CPUS | LAST_CPU);
         uint64_t nap_ns = me == BARE_WORKER ? BARE_NAP_NS : shared->nap_ns;
         sleep_while_turn_is(LOAD(shared->turn), clock_ns(CLOCK_MONOTONIC) + nap_ns);
         worker.quiet_polls = 0;
@@ -204,7 +209,8 @@ static void advance_clock(void)
                 shared->page_faults += worker.usage.page_faults - before.page_faults;
         }
         worker.now_ns = now_ns;
-        worker.ring += ran_ns * 1e-9 * shared->pps;
+        if (now_ns - shared->start_ns >= shared->warm_up_ns)
+                worker.ring += ran_ns * 1e-9 * shared->pps;
 }
 
 static unsigned receiver(void)
@@ -227,7 +233,7 @@ static void take_turns(unsigned owner, unsigned successor)
                 return;
         advance_clock();
         if (LOAD(shared->turn) == me) {
-                place(other, true);
+                place(other, LAST_CPU);
                 STORE(shared->turn, other);
                 wake(other);
         }
@@ -240,15 +246,13 @@ static void take_turns(unsigned owner, unsigned successor)
 static void begin_poll(void)
 {
         if (!worker.now_ns) {
-                shared->workers[me].thread = gettid();
-                shared->workers[me].has_cpu = false;
+                shared->threads[me] = gettid();
                 restart_clock();
         }
         uint64_t trial = LOAD(shared->trial);
         unsigned owner = receiver(), successor = LOAD(shared->successor);
         if (!trial || (me != owner && me != successor)) {
                 worker.trial = 0;
-                place(me, false);
                 if (++worker.quiet_polls >= POLLS_BEFORE_NAP)
                         nap();
                 return;
@@ -256,7 +260,7 @@ static void begin_poll(void)
         if (worker.trial != trial) {
                 worker.trial = trial;
                 worker.ring = 0;
-                place(me, true);
+                place(me, LAST_CPU);
                 restart_clock();
                 if (!shared->start_ns)
                         shared->start_ns = shared->last_tx_ns = worker.now_ns;
@@ -287,7 +291,7 @@ static uint64_t *sequence_of(struct tunnel *tunnel, uint64_t bank)
 /* Loses the next frames. Their senders have spent the sequence numbers. */
 static void lose(uint64_t count, uint64_t *counter)
 {
-        uint64_t first = LOAD(shared->sent), tunnels = shared->tunnels;
+        uint64_t first = LOAD(shared->sent), tunnels = shared->active;
         if (!claim(first, count))
                 return;
         ADD(*counter, count);
@@ -331,11 +335,11 @@ static uint16_t generate(struct rte_mbuf **packets, uint64_t first, uint16_t cou
                 rte_pktmbuf_free_bulk(packets, count);
                 return 0;
         }
-        const uint64_t tunnels = shared->tunnels, stride = shared->stride;
+        const uint64_t tunnels = shared->tunnels, stride = shared->stride, active = shared->active;
         const bool is_esp = shared->ingress == 0;
-        uint64_t at = first % tunnels, size = first % SIZE_PATTERN;
+        uint64_t at = first % active, size = first % SIZE_PATTERN;
         for (uint16_t i = 0; i < count; i++) {
-                if (at + PREFETCH_FRAMES < tunnels) {
+                if (at + PREFETCH_FRAMES < active) {
                         uint64_t ahead = at + PREFETCH_FRAMES, its_size = (size + PREFETCH_FRAMES) % SIZE_PATTERN;
                         const uint8_t *next = shared->templates + (shared->tunnel[ahead].bank * tunnels + ahead) * stride;
                         for (uint32_t line = 0; line < TAG_BYTES + shared->pattern[its_size].length; line += 64)
@@ -349,7 +353,7 @@ static uint16_t generate(struct rte_mbuf **packets, uint64_t first, uint16_t cou
                 frame[MAC_MEMBER] = me;
                 if (is_esp)
                         number(frame, template, length, ++*sequence_of(tunnel, bank));
-                at = at + 1 == tunnels ? 0 : at + 1;
+                at = at + 1 == active ? 0 : at + 1;
                 size = size + 1 == SIZE_PATTERN ? 0 : size + 1;
         }
         return count;
@@ -428,7 +432,7 @@ static void learn(unsigned port, const struct rte_mbuf *packet)
         if (previous == shared->killed && due > sent) {
                 lose(due - sent, &shared->unreachable);
         } else if (previous != shared->killed) {
-                place(previous, false);
+                place(previous, OTHER_CPUS);
                 STORE(shared->turn, me);
                 wake(previous);
         }
@@ -522,6 +526,7 @@ __attribute__((constructor)) static void map_shared_file(void)
                 _exit(2);
         }
         close(file);
+        last_cpu = sysconf(_SC_NPROCESSORS_ONLN) - 1;
 }
 
 int rte_eth_rx_queue_setup(uint16_t port, uint16_t queue, uint16_t descriptors, unsigned socket,
